@@ -50,6 +50,10 @@ class Snapshot:
         """Return the first rows that a key range had. See ``StateStore.window``."""
         return merge_buffered(self._store.window, (self.undo,), start, stop, count, is_reverse)
 
+    def key_window(self, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> Window:
+        """Return the first keys that a key range had. See ``StateStore.key_window``."""
+        return merge_buffered(self._store.key_window, (self.undo,), start, stop, count, is_reverse)
+
 
 class Snapshots:
     """The open snapshots of one store. They are invalid once a snapshot from a peer has replaced the state."""

@@ -51,7 +51,9 @@ _NO_TIMERS: Final = (
 )
 READS_PER_CHECKPOINT: Final = 32
 """How many rows a query reads between two checks of its time."""
-_WINDOW_ROWS_MAX: Final = 512
+_SMALL_WINDOW_ROWS: Final = 100
+"""Windows grow slowly up to this size, so that a query of a few hundred large rows can pause. Then they double."""
+_WINDOW_ROWS_MAX: Final = 4096
 SMALL_VALUE_BYTES = 1024
 """Values up to this size are limited only by the number of writes. Larger ones count towards a byte limit."""
 
@@ -62,7 +64,7 @@ class _ClosedStore:
     def _refuse(self, *_: object, **__: object) -> NoReturn:
         raise RuntimeError("the state view was used after its query returned; do not keep it between calls")
 
-    get = get_all = get_record = window = _refuse
+    get = get_all = get_record = key_window = window = _refuse
 
 
 _CLOSED_STORE: Final[Any] = _ClosedStore()
@@ -167,7 +169,7 @@ class Reader:
     ) -> list[tuple[bytes, bytes]]:
         """Return the first ``count`` rows of a scan, usually from one read of the store. For library code only."""
         found: list[tuple[bytes, bytes]] = []
-        for rows in self._windows(*scan_range(prefix, start, stop), is_reverse, count):
+        for rows in self._windows(self._scan_source(), *scan_range(prefix, start, stop), is_reverse, count):
             found += rows
             if len(found) >= count:
                 break
@@ -175,20 +177,20 @@ class Reader:
 
     def count(self, prefix: bytes, start: bytes | None = None, stop: bytes | None = None) -> int:
         """Return the number of rows that a scan has. It verifies their checksums. For library code only."""
-        return sum(map(len, self._windows(*scan_range(prefix, start, stop), False, READS_PER_CHECKPOINT)))
+        read = self._store.key_window if self.is_local else self._scan_source()
+        return sum(map(len, self._windows(read, *scan_range(prefix, start, stop), False, READS_PER_CHECKPOINT)))
 
     def _windows(
-        self, start: bytes, stop: bytes | None, is_reverse: bool, count: int
+        self, read: _Window, start: bytes, stop: bytes | None, is_reverse: bool, count: int
     ) -> Iterator[list[tuple[bytes, bytes]]]:
         """Yield the rows of a key range in batches. The first has up to ``count`` rows, and later ones are larger."""
-        read = self._scan_source()
         while True:
             rows, bound = self._window(read, start, stop, count := min(count, _WINDOW_ROWS_MAX), is_reverse)
             yield rows
             if bound is None:
                 return
             start, stop = (start, bound) if is_reverse else (bound + b"\0", stop)
-            count += 1 + count // 4
+            count += 1 + count // 4 if count < _SMALL_WINDOW_ROWS else count
 
     def _scan_source(self) -> _Window:
         return self._store.window

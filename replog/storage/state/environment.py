@@ -47,7 +47,17 @@ from replog.storage.lmdb.page_check import Layout, check_roots, records_from
 from .errors import StateFile, UnknownFormat, rebuild
 from .preallocation import StateSpace
 from .read_ahead import LARGE_VALUE_BYTES
-from .row_checksums import DATA, ROW_KEY_BYTES_MAX, SEEDS, SOUND, SUM_BYTES, TREE_NAMES, first_damaged, is_sound
+from .row_checksums import (
+    DATA,
+    ROW_KEY_BYTES_MAX,
+    SEEDS,
+    SOUND,
+    SUM_BYTES,
+    TREE_NAMES,
+    are_sound,
+    first_damaged,
+    is_sound,
+)
 from .write_buffer import Row
 
 INCOMING_FOLDER: Final = "incoming"
@@ -273,6 +283,33 @@ class StateEnvironment(StateFile):
         if not is_more:
             return rows, None
         self.space.read_ahead.on_window(stop if is_reverse else start, rows, count)
+        return rows, rows[-1][0]
+
+    def keys(
+        self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Container[bytes]
+    ) -> tuple[list[Row], bytes | None]:
+        """Do what ``rows`` does for application data, but faster, because the values of the result mean nothing."""
+        if is_reverse or stop is None:
+            return self.rows(DATA, start, stop, count, is_reverse, covered)
+        rows: list[Row] = []
+        size = 0
+        try:
+            with self._lock, begin_reading(self._env, self.trees[DATA]) as transaction:
+                cursor = transaction.cursor()
+                is_there = cursor.set_range(start) if start else cursor.first()
+                for row in islice(cursor.iternext(), count) if is_there else ():
+                    if row[0] >= stop or size >= _ROWS_BYTES:
+                        break
+                    rows.append(row)
+                    size += len(row[1])
+            is_checked = are_sound(rows)
+        except lmdb.Error:
+            is_checked = False
+        if not is_checked:  # the damage may be outside the range, or in a row that ``covered`` hides
+            return self.rows(DATA, start, stop, count, is_reverse, covered)
+        if len(rows) < count and size < _ROWS_BYTES:
+            return rows, None
+        self.space.read_ahead.on_window(start, rows, count)
         return rows, rows[-1][0]
 
     def rows_in(

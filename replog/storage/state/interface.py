@@ -111,6 +111,11 @@ class StateStore(Protocol):
         has a newer one.
         """
 
+    def key_window(
+        self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
+    ) -> Window:
+        """Do what ``window`` does, also verifying checksums, but return any values. This is faster for counting."""
+
     def get_record(self, key: bytes) -> bytes | None:
         """Return one of the applier's records (a session, ``applied_through``, the digest or log time), or None."""
 

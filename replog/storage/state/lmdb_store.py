@@ -133,6 +133,14 @@ class LmdbStateStore:
         self.write = self._data.update  # switch before the scan records empty ranges, so that an error cannot hide rows
         return self._window(DATA, start, stop, count, is_reverse, covered)
 
+    def key_window(
+        self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
+    ) -> Window:
+        """Do what ``window`` does, also verifying checksums, but return any values. This is faster for counting."""
+        self.write = self._data.update  # as in ``window``
+        generations = self._data_flushing, self._data
+        return merge_buffered(self._environment.keys, generations, start, stop, count, is_reverse, covered)
+
     # --- the Applier's records ---
 
     def get_record(self, key: bytes) -> bytes | None:

@@ -174,6 +174,12 @@ class MemoryStateStore:
         rows = self._data.first(start, stop, count, is_reverse=is_reverse)
         return rows, rows[-1][0] if len(rows) == count else None
 
+    def key_window(
+        self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
+    ) -> Window:
+        """Do what ``window`` does."""
+        return self.window(start, stop, count, is_reverse, covered)
+
     # --- the Applier's records ---
 
     def get_record(self, key: bytes) -> bytes | None:

@@ -26,6 +26,10 @@ SEEDS: Final = tuple(
     tuple(crc32c(b"%d/%d/" % (tree, length)) for length in range(ROW_KEY_BYTES_MAX + 1)) for tree in (DATA, RECORDS)
 )
 """The initial CRC value for a row, indexed by its tree and its key length."""
+_RESET: Final = bytes.fromhex("6cd087d3")
+"""The bytes that turn the CRC value ``SOUND`` into 0."""
+_LINKS: Final = tuple(_RESET + b"%d/%d/" % (DATA, length) for length in range(ROW_KEY_BYTES_MAX + 1))
+"""The bytes that turn ``SOUND`` into the seed of a data row, indexed by its key length."""
 
 
 def seal(tree: int, key: bytes, value: bytes) -> bytes:
@@ -45,6 +49,18 @@ def seal_all(tree: int, rows: list[Row]) -> Iterator[Row]:
 def is_sound(tree: int, key: bytes, stored: bytes) -> bool:
     """Return whether a stored row has a valid checksum. The key itself may be corrupt."""
     return len(key) <= ROW_KEY_BYTES_MAX and crc32c(key + stored, SEEDS[tree][len(key)]) == SOUND
+
+
+def are_sound(rows: list[Row]) -> bool:
+    """Return whether some data rows all have valid checksums. One CRC runs through them, which is faster."""
+    keys = [key for key, _ in rows]
+    parts = [b""] * (3 * len(rows))
+    try:
+        parts[0::3] = [_LINKS[len(key)] for key in keys]
+    except IndexError:
+        return False
+    parts[1::3], parts[2::3] = keys, [stored for _, stored in rows]
+    return crc32c(b"".join(parts), SOUND) == SOUND
 
 
 def first_damaged(tree: int, rows: Iterable[Row]) -> bytes | None:

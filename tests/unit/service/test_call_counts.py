@@ -130,7 +130,7 @@ class Counted(App):
         pytest.param(App.stored_page, (), 50, id="stored page"),
         pytest.param(App.stored_page_in, ("Oslo",), 60, id="stored page of an index"),
         pytest.param(App.rows_of_page, (), 150, id="rows of a page"),
-        pytest.param(App.count_in, ("Oslo",), 70, id="two counts"),
+        pytest.param(App.count_in, ("Oslo",), 76, id="two counts"),
     ],
 )
 def test_a_typed_call_makes_few_python_calls(method: Any, arguments: tuple[Any, ...], calls_max: int) -> None:

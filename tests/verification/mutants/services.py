@@ -73,8 +73,8 @@ MUTANTS = (
     _mutant(
         "a count misses the command's own writes",
         STATE,
-        "read = self._scan_source()",
-        "read = self._store.window",
+        "if self.is_local else self._scan_source()",
+        "",
         MODEL,
     ),
     _mutant("decoding skips a descriptor", "service/values/record_kinds.py", "not has_setter and ", "", BATCHES),

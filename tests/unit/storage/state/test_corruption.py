@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -26,7 +26,7 @@ from replog.storage.state.environment import SCRUB_ROWS, STATE_LAYOUT
 from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import DAMAGED_ROWS_SHOWN, open_records_read_only, read_genesis, verify_state
-from replog.storage.state.row_checksums import DATA, RECORDS, is_sound, seal
+from replog.storage.state.row_checksums import DATA, RECORDS, are_sound, is_sound, seal
 from tests.unit.storage.state_cases import STEP_BYTES, chunks, contents, fill, flush, transfer
 
 PAGE_BYTES = 4096
@@ -109,6 +109,33 @@ def test_any_bit_flip_in_a_row_is_detected() -> None:
 
 
 # --- reading ---
+
+
+def test_one_checksum_over_many_rows_detects_any_bit_flip() -> None:
+    rows = [(key, seal(DATA, key, value)) for key, value in [(b"a", b""), (b"bc", b"value"), (b"d" * 511, b"\0")]]
+    assert are_sound(rows)
+    assert not are_sound([(b"a" * 512, rows[0][1])])
+    for at, (key, stored) in enumerate(rows):
+        whole = int.from_bytes(key + stored)
+        for bit in range(8 * len(key + stored)):
+            flipped = (whole ^ 1 << bit).to_bytes(len(key + stored))
+            assert not are_sound([*rows[:at], (flipped[: len(key)], flipped[len(key) :]), *rows[at + 1 :]])
+
+
+def test_a_count_verifies_only_the_rows_that_it_counts(store: LmdbStateStore, path: Path) -> None:
+    key, count = flip_row(path, 700), Reader(store).count
+    assert count(b"row/", stop=key) == 700
+    store.write({key: None})
+    assert count(b"row/") == len(list(store.scan(b"row/", b"row0")))
+
+
+def test_a_count_goes_on_after_a_window_of_large_rows(tmp_path: Path) -> None:
+    with closing(LmdbStateStore.open(tmp_path)) as store:
+        store.write({b"row/%d" % number: bytes(2**20) for number in range(12)})
+        store.begin_flush(1)
+        store.flush()
+        store.end_flush()
+        assert len(store.key_window(b"row/", b"row0", 32, False)[0]) < 12 == Reader(store).count(b"row/")
 
 
 def test_reading_a_corrupt_row_raises_an_error_with_advice(store: LmdbStateStore, path: Path) -> None:

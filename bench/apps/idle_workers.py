@@ -30,7 +30,7 @@ async def commands_per_job(endpoints: Sequence[str]) -> float:
     async with AsyncExitStack() as stack:
         observer = await stack.enter_async_context(replog.connect(endpoints))
         producer, *workers = [await stack.enter_async_context(connect(endpoints)) for _ in range(1 + IDLE_WORKERS)]
-        tasks = [asyncio.create_task(worker.work(done.put_nowait)) for worker in workers]
+        tasks = [asyncio.create_task(worker.work(done.put_nowait, ahead=0)) for worker in workers]
         try:
             async with asyncio.timeout(_DEADLINE_S):
                 await producer.push(b"first")  # Opening the producer's session is not part of a job's cost.

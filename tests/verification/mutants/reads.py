@@ -101,7 +101,7 @@ MUTANTS = (
     Mutant(
         "a long query's scans see later writes",
         0,
-        (Change(SNAPSHOTS, "(self.undo,), start", "(Generation(),), start"),),
+        (Change(SNAPSHOTS, "store.window, (self.undo,)", "store.window, (Generation(),)"),),
     ),
     Mutant(
         "a long query's answer names the slot at its end",

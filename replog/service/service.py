@@ -124,7 +124,9 @@ class Scheduling:
 def _command_frame(what: str) -> Any:
     frame = current_frame(what)
     if frame.time_ms is None:
-        raise RuntimeError(f"{what} is not available in a query, which runs outside the log; use a @replog.command")
+        is_time = what == "self.now" and frame.state.is_local  # in the log, the text must not change
+        advice = "pass the time as an argument" if is_time else "use a @replog.command"
+        raise RuntimeError(f"{what} is not available in a query, which runs outside the log; {advice}")
     return frame
 
 

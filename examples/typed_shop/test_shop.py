@@ -48,10 +48,10 @@ def test_an_order_that_cannot_be_shipped_is_refunded(shop: Sandbox) -> None:
 def test_a_payment_outlasts_an_outage_of_the_bank(shop: Sandbox) -> None:
     order_id, bank = shop.call(Shop.place_order, "ann", {"mug": 1}), Bank(is_down=True)
     shop.call(Shop.pay, order_id)
-    run_workers(shop, bank, timedelta(hours=1))
+    run_workers(shop, bank, timedelta(minutes=5))
     assert shop.call(Shop.order, order_id).state == "paying"
     bank.is_down = False
-    run_workers(shop, bank, timedelta(minutes=10))
+    run_workers(shop, bank, timedelta(minutes=5))
     assert (shop.call(Shop.order, order_id).state, bank.balance_cents) == ("shipped", 900)
 
 

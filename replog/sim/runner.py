@@ -291,6 +291,7 @@ class Simulation:
             )
 
     def _finish_leases(self, leases: LeaseClients) -> None:
+        leases.are_callers_idle = lambda: self._is_idle
         leases.heal(self.checker.members.newest, self._healed.intersection(self._members))
         self._run_until(leases.is_done, DRAIN_LIMIT_S + self._founder_wait_s())
         leases.check_done()

@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 import msgspec
 
 from replog.apply.execution.state_access import Reader
-from replog.errors import StorageError
 
 from .node_view import NodeView
 
@@ -33,7 +32,7 @@ def read_queues(node: NodeView) -> dict[str, QueueGauges]:
     view = Reader(node.state_store)
     try:
         reply = Context().run(node.machine.query, view, _REQUEST)
-    except StorageError:  # the code that needs these rows reports the error
+    except Exception:  # monitoring must go on, and the code that needs these rows reports the error
         return {}
     finally:
         view.close()

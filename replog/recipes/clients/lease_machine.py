@@ -202,9 +202,9 @@ class LeaseMachine:
         until_s = math.inf if is_once else self._now_s() + timeout_s
         late_replies = 0
         if self._first_answer is not None:
-            sent_s, answer = self._first_answer[0], self._first_answer[1]()
-            if isinstance(answer, Granted) and self._is_in_time(sent_s, answer):
-                self._extend(sent_s, answer)
+            asked_s, first = self._first_answer[0], self._first_answer[1]()
+            if isinstance(first, Granted) and self._is_in_time(asked_s, first):
+                self._extend(asked_s, first)
                 return True
         while sent := (yield from self._call(requests.ask, until_s, self._asks, is_once=is_once)):
             sent_s, reply = sent

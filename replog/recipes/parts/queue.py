@@ -122,8 +122,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     _ids_by_key_hash = Table[bytes, int](name="ids_by_key_hash")
     """The ids of the jobs that have a key and are not dead, by the hash of the key."""
     _idle = IdleWorkers()
-    _ready_by_time = Table[tuple[int, int], None](name="ready_by_time")
-    """A key for each ready job: the log time at which it became ready, in milliseconds, and its id."""
+    _ready_by_time = Table[str, None](name="ready_by_time")
+    """A key for each ready job, which ``_time_key`` makes. The first is that of the job that has waited longest."""
     _unhandled_results = Table[int, bytes](name="unhandled_results")
     """The encoded results of the jobs whose ``on_done`` has failed, by id."""
 
@@ -215,7 +215,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             Rejected: The job has more than about 8 MiB.
         """
         has_version_12 = has_cluster_version(CLUSTER_VERSION_12)
-        if not has_version_12 and (self._handler("on_done") or self._handler("on_dead")):
+        if not has_version_12 and (self._active_handler("on_done") or self._active_handler("on_dead")):
             raise LookupError(not_finalized("a queue with handlers"))
         if key is not None and (existing := self._ids_by_key_hash.get(_hashed(key))) is not None:
             return existing
@@ -280,8 +280,11 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """
         allow_on_full_disk()
         if job := self._taken(id, attempt):
-            self._refuse_without_result()
-            self._end_done(job, pack(None))
+            if self._active_handler("on_done") is None:
+                self._store(job, None)
+            else:
+                self._refuse_without_result()
+                self._end_done(job, pack(None))
         return job is not None
 
     @command
@@ -446,8 +449,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         That is the oldest version of the service whose results have the worker's type.
         """
         allow_on_full_disk()
-        self._check_worker(result_since)
-        grant = self._grant(taker, worker)
+        self._check_worker_results(result_since)
+        grant = self._grant_job(taker, worker)
         if grant is None and not self._counts.get("ready"):
             self._idle.add(taker)
         else:
@@ -460,18 +463,18 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         self, id: int, attempt: int, takers: list[str], worker: str, *, result_since: int = 0, result: R | None = None
     ) -> tuple[bool, list[Grant]]:
         """Acknowledge a job, and lease one to each of ``takers`` as long as some are ready."""
-        self._check_worker(result_since)
+        self._check_worker_results(result_since)
         is_ended = self.complete(id, attempt, cast("R", result)) if result_since else self.ack(id, attempt)
         grants: list[Grant] = []
         size = 0
         for taker in takers[:AHEAD_MAX]:
-            if size >= BATCH_BYTES_MAX or (grant := self._grant(taker, worker)) is None:
+            if size >= BATCH_BYTES_MAX or (grant := self._grant_job(taker, worker)) is None:
                 break
             grants.append(grant)
             size += len(grant.row)
         return is_ended, grants
 
-    def _grant(self, taker: str, worker: str) -> Grant | None:
+    def _grant_job(self, taker: str, worker: str) -> Grant | None:
         worker = worker[:WORKER_LENGTH_MAX]
         if type(self).take is Queue.take:
             job = self._take(taker, worker, restarts=True)
@@ -519,7 +522,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     # --- handlers and results ---
 
-    def _handler(self, event: _Event) -> Handler | None:
+    def _active_handler(self, event: _Event) -> Handler | None:
         frame = current_frame("a queue")
         return handler_at(frame.layout, self, event, frame.version)
 
@@ -541,13 +544,13 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return handler.event == "on_done" and self._replog_result_shape() is not NONE and handler.accepts(2)
 
     def _refuse_without_result(self) -> None:
-        if (handler := self._handler("on_done")) and self._replog_takes_result(handler):
+        if (handler := self._active_handler("on_done")) and self._replog_takes_result(handler):
             raise ResultNeeded(
                 f"the jobs of {self._replog_path[:-1]} need a result, which this worker cannot send. Upgrade the "
                 "worker's replog and its service class, or use take(has_result=True) and complete"
             )
 
-    def _check_worker(self, result_since: int) -> None:
+    def _check_worker_results(self, result_since: int) -> None:
         """Refuse a worker whose acknowledgement would be refused, which would be too late."""
         if not result_since:
             self._refuse_without_result()
@@ -562,7 +565,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     def _end_done(self, job: Job[T], result: bytes) -> bool:
         """Remove a finished job, and run ``on_done``. Return False if that has failed, so that the job is dead."""
-        if (handler := self._handler("on_done")) is None:
+        if (handler := self._active_handler("on_done")) is None:
             self._store(job, None)
             return True
 
@@ -574,19 +577,19 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             else:
                 handler.run(current_frame("a queue"), given)
 
-        if error := self._run_handler(handler, job, end):
+        if error := self._run_job_handler(handler, job, end):
             self._change(job, "dead", failed_handler="on_done", error=error, taker="")
             self._unhandled_results[job.id] = result
         return not error
 
     def _end_dead(self, job: Job[T], **changes: Any) -> bool:
         """Move a job to the dead-letter list, and run ``on_dead``. Return False if that has failed."""
-        if (handler := self._handler("on_dead")) is None:
+        if (handler := self._active_handler("on_dead")) is None:
             self._change(job, "dead", **changes)
             return True
         dead = self._change(job, "dead", **changes | {"taker": "", "is_handled": True})
         frame = current_frame("a queue")
-        if error := self._run_handler(handler, dead, lambda: handler.run(frame, self._for_handler(dead, "dead"))):
+        if error := self._run_job_handler(handler, dead, lambda: handler.run(frame, self._for_handler(dead, "dead"))):
             self._change(dead, "dead", failed_handler="on_dead", error=error, is_handled=False)
         return not error
 
@@ -595,7 +598,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         copy = _decoded(self._jobs._decode_row(self._stored(job.id)))
         return attrs.evolve(copy, state=state, error=_own_error(job), failed_handler="")
 
-    def _run_handler(self, handler: Handler, job: Job[T], call: Callable[[], None]) -> str:
+    def _run_job_handler(self, handler: Handler, job: Job[T], call: Callable[[], None]) -> str:
         """Run ``call`` in a savepoint. Return "" or, if it has failed, the job's new error."""
         error = run_isolated(call, self._replog_path + handler.event, id=job.id)
         if error is None:
@@ -615,16 +618,16 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     def _start_batches(self, action: Literal["requeue", "discard"]) -> _Tally:
         dead = self._counts.get("dead", 0)
-        done, skipped = self._run_batch(action, 0, _time_ms())
+        done, skipped = self._run_dead_batch(action, 0, _time_ms())
         return {"done": done, "skipped": skipped, "pending": max(0, dead - done - skipped)}
 
     @command(internal=True)
     @added_in(CLUSTER_VERSION_12)
     @retried
     def _continue_batches(self, action: Literal["requeue", "discard"], after: int, until_ms: int) -> None:
-        self._run_batch(action, after, until_ms)
+        self._run_dead_batch(action, after, until_ms)
 
-    def _run_batch(self, action: Literal["requeue", "discard"], after: int, until_ms: int) -> tuple[int, int]:
+    def _run_dead_batch(self, action: Literal["requeue", "discard"], after: int, until_ms: int) -> tuple[int, int]:
         """Go through the next dead jobs above the id ``after``, and return how many were done and how many skipped.
 
         A job that has died after the log time ``until_ms`` is left alone, because nobody has seen it yet.
@@ -645,7 +648,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     def _replog_gauges(self) -> tuple[dict[JobState, int], int]:
         """Return the number of jobs in each state, and since which log time a job has been ready, or 0."""
-        return Queue.counts(self), next(iter(self._ready_by_time), (0, 0))[0]
+        return Queue.counts(self), int(next(iter(self._ready_by_time), "0").partition("/")[0])
 
     # --- leases ---
 
@@ -810,13 +813,13 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             del self._moved_back[old._place]
         if new is not None and new._place is not None:
             self._moved_back[new._place] = job.id
-        before, after = (None if one is None else one.state for one in (old, new))
+        before, after = None if old is None else old.state, None if new is None else new.state
         if before != after:
             self._recount(before, after)
             if old is not None and before == "ready" and old._since_ms:
-                del self._ready_by_time[old._since_ms, job.id]
+                del self._ready_by_time[_time_key(old)]
             if new is not None and after == "ready" and new._since_ms:
-                self._ready_by_time[new._since_ms, job.id] = None
+                self._ready_by_time[_time_key(new)] = None
         if new is None and job.failed_handler == "on_done":
             del self._unhandled_results[job.id]
         if job.key is not None and (before in (None, "dead")) != (after in (None, "dead")):
@@ -849,6 +852,11 @@ def _decoded(job: Job[T]) -> Job[T]:
 def _own_error(job: Job[Any]) -> str:
     """Return why the last attempt at a job has failed, without the line about its failed handler."""
     return job.error.partition("\n")[2] if job.failed_handler else job.error
+
+
+def _time_key(job: Job[Any]) -> str:
+    """Return the time at which a job became ready, and its id. A string is a much cheaper key than a tuple."""
+    return f"{job._since_ms:015}/{job.id}"
 
 
 def _time_ms() -> int:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from operator import attrgetter, itemgetter
 from types import CodeType
 from typing import Any, Final
@@ -166,7 +167,7 @@ def methods_at(layout: Layout, version: int) -> dict[str, Facts]:
         forms = [form for form in newest.forms() if form.since <= version]
         for form in forms[:1] + [form for form in forms[1:] if form.until]:
             key = f"{name}{UNTIL}{form.until}" if 0 < form.until <= version else name
-            methods[key] = dict(_method_facts(form, version))
+            methods[key] = dict(_cached_method_facts(form, version))
     return methods
 
 
@@ -188,6 +189,12 @@ def serves(new: Facts | None, old: Facts) -> bool:
         return False
     is_accepted = accepts(type_at(new, "arguments"), type_at(old, "arguments"), may_gain_defaults=True)
     return is_accepted and not any(path.startswith(("kind", "result")) for path, _ in differences(old, new))
+
+
+@lru_cache(maxsize=1024)
+def _cached_method_facts(method: Method, version: int) -> tuple[tuple[str, Fact], ...]:
+    """Describe a method once. Every start of a node, sandbox or simulated host needs this several times."""
+    return tuple(_method_facts(method, version))
 
 
 def _method_facts(method: Method, version: int) -> Iterator[tuple[str, Fact]]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import ClassVar, Final
 
@@ -50,6 +50,7 @@ class LeaseClients:
 
     Attributes:
         count: The faults and outcomes, by kind.
+        are_callers_idle: Returns whether the other simulated clients have no call pending, which could push a job.
     """
 
     _checker_class: ClassVar[type[LeaseChecker]] = LeaseChecker
@@ -72,6 +73,7 @@ class LeaseClients:
         self._mean_gap_s = random.choice((0.3, 1.0, 5.0))
         self._fault_in_flight_rate = random.choice((0.0, 0.05, 0.2))
         self._is_healed = False
+        self.are_callers_idle: Callable[[], bool] = lambda: True
         # Below cluster version 11 no reply has the lease's length, so a worker must not assume a longer one.
         self._is_unfinalized = next(iter(hosts.values())).options.founding_version == CLUSTER_VERSION_10
         self._queues = [Leased._jobs, OldKinds._jobs, *([] if self._is_unfinalized else [LongLease._jobs])]
@@ -142,12 +144,15 @@ class LeaseClients:
         self._stop_workers_when_drained()
 
     def _stop_workers_when_drained(self) -> None:
-        if self._checker.unfinished_jobs() == []:
+        if self._is_drained():
             for workers, _ in self._running.values():
                 for worker in workers:
                     worker.stop_worker()
         else:
             self._scheduler.after(_DRAIN_CHECK_S, self._stop_workers_when_drained)
+
+    def _is_drained(self) -> bool:
+        return self._checker.unfinished_jobs() == []
 
     def is_done(self) -> bool:
         """Return whether every task of the live processes has ended."""

@@ -5,11 +5,13 @@ from __future__ import annotations
 import math
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final
 
 from replog.recipes import DoNotRetry, Job, RetryAfter
 from replog.recipes.clients.lease_machine import LeaseMachine, Outcome, Steps
-from replog.recipes.clients.lease_requests import JobRequests
+from replog.recipes.clients.lease_requests import JobRequests, Worker
+from replog.recipes.job import Grant
 from replog.sim.checkers.violations import violation
 from replog.sim.leases.checker import Attempt, LeaseChecker, rows_of
 from replog.sim.leases.clients import LeaseClients
@@ -35,6 +37,9 @@ class _Checker(LeaseChecker):
         for id, payment in rows_of(leader, Payments.payments):
             if problem := self.provider.problem_with(id, payment):
                 raise violation("paid or refunded once", f"payment {id} {problem}")
+        for job in self.unfinished_jobs() or ():
+            if job.state == "taken" and job.taker in self._given_back:
+                raise violation("nothing left behind", f"{job.taker} has ended, but has left job {job.id} taken")
 
     def unfinished_jobs(self) -> list[Job] | None:
         if (leader := self._current_leader()) is None:
@@ -42,10 +47,13 @@ class _Checker(LeaseChecker):
         return [job for step in STEPS for _, job in rows_of(leader, queue_of(step)._jobs) if job.state != "dead"]
 
     def outcomes(self) -> list[str]:
-        """Return how each payment has ended."""
-        leader = self._current_leader()
-        states = [] if leader is None else [payment.state for _, payment in rows_of(leader, Payments.payments)]
-        return ["needs_operator" if state in STEPS else state for state in states]
+        """Return how each payment has ended. A call that its client gave up can start one after the workers stopped."""
+        leader, late = self._current_leader(), {job.value for job in self.unfinished_jobs() or ()}
+        payments = () if leader is None else rows_of(leader, Payments.payments)
+        return [
+            "started_late" if id in late else "needs_operator" if payment.state in STEPS else payment.state
+            for id, payment in payments
+        ]
 
 
 class _Worker(Program):
@@ -54,6 +62,32 @@ class _Worker(Program):
     def __init__(self, process: Process, checker: _Checker, step: Step) -> None:
         super().__init__(process, checker)
         self._provider, self._step = checker.provider, step
+
+    def _work(self, queue: Any) -> Steps[None]:
+        """Work as ``Deliveries`` does, with or without ``ahead``."""
+        worker, count = Worker(f"process {self._process.number}"), self._random.choice((0, 1, 2))
+        taken: dict[str, Grant | None] = {}
+        sent_s, exchange = 0.0, Attempt("", lambda _: True)
+        while taken or not self.is_stopped:
+            taker = next(iter(taken), None) or self._new_id("worker")
+            requests = JobRequests(queue, worker, taker, self._log)
+            machine, attempt = self._new_lease(taker, requests, has_result=True)
+            if taker in taken:
+                self._process.count["job_taken_ahead"] += 1
+                attempt.sent_s, attempt.slot = exchange.sent_s, exchange.slot
+                machine.on_asked(sent_s, partial(requests.read_grant, taken.pop(taker)))
+            outcome: Outcome | Exception = Outcome.UNUSED
+            self._is_idle = True
+            is_granted = not self.is_stopped and (yield from self._acquire(machine, math.inf))
+            self._is_idle = False
+            if is_granted and not machine.is_lost:
+                outcome = yield from self._run_job(machine, attempt, requests)
+            if is_taking := not taken and worker.can_take_ahead and not worker.is_cluster_old:
+                requests.take_ahead([self._new_id("worker") for _ in range(count)])
+                sent_s, exchange = self._process.now_s(), attempt
+            yield from self._give_back(machine, attempt, outcome)
+            if is_taking:
+                taken = dict(requests.end_taking_ahead())
 
     def _run_job(self, machine: LeaseMachine, attempt: Attempt, requests: JobRequests) -> Steps[Outcome | Exception]:
         random, key = self._random, requests.grant.id
@@ -96,6 +130,9 @@ class PaymentClients(LeaseClients):
         for worker, step in zip(workers, STEPS, strict=True):
             worker.work(queue_of(step))
         return workers, []
+
+    def _is_drained(self) -> bool:
+        return self.are_callers_idle() and super()._is_drained()
 
     def check_final_state(self) -> None:
         super().check_final_state()

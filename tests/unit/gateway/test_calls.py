@@ -276,6 +276,14 @@ def test_the_schema_of_a_time_zone_lists_no_names() -> None:
     assert "GMT" not in json.dumps(description.schemas)
 
 
+def test_the_result_of_a_queue_without_one_is_just_null() -> None:
+    class Mailer(replog.Service):
+        mails = Queue[str]()
+
+    description = asyncio.run(Cluster(Mailer())._calls._connection.describe())
+    assert [one.result for one in description.methods if one.name == "mails.result_of"] == [{"type": "null"}]
+
+
 def test_enum_values_that_would_share_a_name_in_a_generated_client_are_named() -> None:
     class Sorter(replog.Service):
         @replog.query

@@ -76,7 +76,7 @@ class Billing(replog.Service):
         jobs = list(self.charges._jobs.values())
         if list(self.charges._unhandled_results) != [job.id for job in jobs if job.failed_handler == "on_done"]:
             yield "a result is lost or left behind"
-        if sorted(id for _, id in self.charges._ready_by_time) != [job.id for job in jobs if job.state == "ready"]:
+        if set(self.charges._ready_by_time) != {queue_module._time_key(job) for job in jobs if job.state == "ready"}:
             yield "the ready jobs are not listed by time"
 
 

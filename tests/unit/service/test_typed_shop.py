@@ -80,10 +80,14 @@ def test_a_charge_whose_replies_are_all_lost_is_voided_by_its_key(shop: Sandbox)
     order_id = shop.call(Shop.place_order, "ann", {"tea": 1})
     shop.call(Shop.pay, order_id)
     bank = Mute()
-    for hours, state in ((6, "paying"), (1, "refunding")):
-        with shop.until_idle(timedelta(hours=hours)):
-            trio.run(worker.charge, shop.async_client(), bank)
-        assert (shop.call(Shop.order, order_id).state, bank.balance_cents) == (state, 250)
+    with shop.until_idle():
+        trio.run(worker.charge, shop.async_client(), bank)
+    started = shop.now
+    while job := shop.call(Shop.charges.get, 1):
+        shop.advance(job.until - shop.now)
+        shop.call(Shop.charges.fail, 1, shop.call(Shop.charges.take, has_result=True).attempt)
+    assert shop.now - started > timedelta(hours=6)
+    assert (shop.call(Shop.order, order_id).state, bank.balance_cents) == ("refunding", 250)
     run_workers(shop, bank)
     assert (shop.call(Shop.order, order_id).state, bank.balance_cents) == ("refunded", 0)
 

@@ -5,11 +5,16 @@ from __future__ import annotations
 from .mutation import Change, Mutant
 
 QUEUE, IDLE, LOCKS = "recipes/parts/queue.py", "recipes/parts/idle_workers.py", "recipes/parts/locks.py"
+ISOLATION = "recipes/parts/isolation.py"
 TESTS = ("tests/unit/recipes/test_queue.py", "tests/unit/recipes/test_parts.py")
 
 
 def _mutant(name: str, path: str, old: str, new: str) -> Mutant:
     return Mutant(name, 0, (Change(path, old, new),), tests=TESTS[1:] if path == LOCKS else TESTS)
+
+
+def _handler_mutant(name: str, path: str, old: str, new: str) -> Mutant:
+    return Mutant(name, 0, (Change(path, old, new),), tests=("tests/unit/recipes/test_handlers.py",))
 
 
 MUTANTS = (
@@ -79,4 +84,20 @@ MUTANTS = (
     _mutant(
         "a fence accepts any token of a held lock", LOCKS, "holder is None or holder.token != token", "holder is None"
     ),
+    _handler_mutant(
+        "withdraw revives a job after on_dead", QUEUE, '{"taker": "", "is_handled": True}', '{"is_handled": True}'
+    ),
+    _handler_mutant("requeue revives a job after on_dead", QUEUE, "if job.is_handled:", "if False:"),
+    _handler_mutant(
+        "requeue repeats a job whose handler failed", QUEUE, "is not None and job.failed_handler:", "is None and job:"
+    ),
+    _handler_mutant("a batch reaches a job that died later", QUEUE, "job._since_ms <= until_ms and ", ""),
+    _handler_mutant("a failed handler keeps its writes", ISOLATION, "with savepoint():", "if True:"),
+    _handler_mutant(
+        "a handler's change in place fails the whole command",
+        ISOLATION,
+        "check_loans(frame)",
+        "outer_loans |= frame.loans",
+    ),
+    _handler_mutant("a row stores a computed error message", ISOLATION, "if is_own and any(", "if is_own or any("),
 )

@@ -256,6 +256,8 @@ class Optional(Form):
         return None if data is None else read_part(self._inner, data, None)
 
     def schema(self, schema_of: SchemaOf) -> Schema:
+        if isinstance(self._inner, value_codecs.Union) and not self._inner.parts:  # ``T | None``, where ``T`` is None
+            return {"type": "null"}
         return any_of([schema_of(self._inner), {"type": "null"}])
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
+
 import replog
 from replog.client.admin.status_poll import poll_cluster
 from replog.node.monitoring.status_provider import metrics
@@ -19,6 +21,9 @@ class App(replog.Service):
 
 async def test_the_metrics_and_the_status_show_dead_and_waiting_jobs(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, machine=lambda _: App()) as cluster, cluster.client() as client:
+        with pytest.raises(replog.CommandFailed, match="finalize"):  # each new worker tries this during an upgrade
+            await client.call(App.mail._next, "taker", "worker")
+        assert not any(member.node.log.counts.get("apply_failed") for member in cluster.members)
         await client.finalize_upgrade()
         for value in "abc":
             await client.call(App.mail.push, value)

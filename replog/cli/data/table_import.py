@@ -79,8 +79,8 @@ def import_rows(
         ignore: CSV: do not import this column. Can be repeated.
         null: CSV: the cell that stands for None, in place of an empty one.
         decimal_mark: CSV: the decimal mark of numbers.
-        unescape: CSV: remove the apostrophe that an export puts before a formula. This is needed only if another
-            program has saved the export again.
+        unescape: CSV: undo the escapes of an export, such as the apostrophe before a formula. This is needed only if
+            another program has saved the export again.
         verbatim: CSV: accept text that looks escaped, or damaged by a spreadsheet, as it is written.
         timeout: Seconds for which no leader may be reachable. The import itself may take any time.
     """

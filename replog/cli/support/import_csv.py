@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 import attrs
 
+from replog.cli_kit.printing import note
 from replog.client.data.table_import import Findings
 from replog.errors import ConfigError
 from replog.service.tools.json.csv_cells import QUOTED_EMPTY, CellStyle
@@ -119,9 +120,8 @@ class CsvFile:
         self._separator = declared[1] if declared else max(_SEPARATORS, key=lambda one: self._fit(line, one))
         self._header_line = number
         first = _split(number, line, lines, self._separator, is_padded=False)
-        self._is_padded = any(
-            cell.startswith(" ") for at, cell in enumerate(first.cells) if at and at not in first.quoted
-        )
+        named = [(at, cell) for at, cell in enumerate(first.cells) if at and cell]
+        self._is_padded = bool(named) and all(cell[0] == " " and at not in first.quoted for at, cell in named)
         self._first = _split(number, line, lines, self._separator, is_padded=True) if self._is_padded else first
         self.header = [cell.strip() for cell in self._first.cells]
         self._is_export = is_export_header(first.cells, first.quoted)
@@ -190,12 +190,13 @@ class CsvFile:
                     f"Pass --column {mapped} or --ignore {ignored}."
                 )
         style = CellStyle(
-            is_export=self._is_export,
+            unescapes=self._is_export or options.unescapes,
+            is_suspect=self._is_suspect,
             is_null_explicit=options.null not in (None, QUOTED_EMPTY),
             decimal_mark=options.decimal_mark,
             quotes_all=self._quotes_all and self._is_suspect and options.null is None,
         )
-        return Columns(key, fields, style, may_lack_zeros=self._is_suspect)
+        return Columns(key, fields, style)
 
     # --- the rows ---
 
@@ -205,9 +206,11 @@ class CsvFile:
         null = "" if is_any_empty_null else self._options.null or ""
         named_width = max([*used, *self._ignored]) + 1  # some programs end only the header with a separator
         for number, line in self._lines:
-            record = cells, quoted, _ = _split(number, line, self._lines, self._separator, is_padded=self._is_padded)
+            record = cells, quoted, end = _split(number, line, self._lines, self._separator, is_padded=self._is_padded)
             if self._is_empty(record):
                 continue
+            if self._is_export and not end:
+                note(f"an export ends with a line end, and line {number} has none; check that the file is complete")
             if not named_width <= len(cells) <= width:
                 advice = "; put quotes around a cell that contains the separator" if len(cells) > width else ""
                 invalid.add(number, f"the row has {len(cells)} cells, and the header has {width}{advice}")
@@ -256,4 +259,4 @@ class CsvFile:
     def _text(self, cell: str) -> str:
         if self._is_export and self._first.end not in ("\n", ""):  # a program has converted every line end
             cell = cell.replace(self._first.end, "\n")
-        return cell[1:] if (self._is_export or self._options.unescapes) and is_escaped(cell) else cell
+        return cell[1:] if self.columns.style.unescapes and is_escaped(cell) else cell

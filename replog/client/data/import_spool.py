@@ -35,6 +35,7 @@ class ImportSpool:
             PRAGMA journal_mode = OFF;
             CREATE TABLE rows (line INTEGER PRIMARY KEY, key BLOB, row BLOB, etag TEXT, cost_s REAL);
             CREATE TABLE claims (line INTEGER, name TEXT, position BLOB, holder BLOB, holder_text TEXT);
+            CREATE TABLE padded (line INTEGER, key BLOB, text TEXT);
             """
         )
 
@@ -44,6 +45,15 @@ class ImportSpool:
         self._database.executemany("INSERT INTO rows VALUES (?, ?, ?, ?, ?)", values)
         claims = ((line, c.index, c.position, c.holder, c.holder_text) for line, one in rows for c in one.claims)
         self._database.executemany("INSERT INTO claims VALUES (?, ?, ?, ?, ?)", claims)
+        padded = ((line, *one.padded) for line, one in rows if one.padded)
+        self._database.executemany("INSERT INTO padded VALUES (?, ?, ?)", padded)
+
+    def lost_zeros(self) -> Iterator[tuple[int, str]]:
+        """Yield each line whose key the table has with leading zeros, with that key.
+
+        A file that has both keys has kept its zeros. The table has only the first of them if an import was interrupted.
+        """
+        return self._database.execute("SELECT line, text FROM padded WHERE key NOT IN (SELECT key FROM rows)")
 
     def repeated_keys(self) -> Iterator[tuple[int, int]]:
         """Yield each line whose key an earlier line has, with the first such line."""

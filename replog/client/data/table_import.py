@@ -18,7 +18,7 @@ import msgspec
 from replog.apply.deploys.versions import CLUSTER_VERSION_12
 from replog.apply.repairs import ABSENT_ETAG, NO_TABLES, RowImport, refused_row
 from replog.client.client import Client
-from replog.errors import CommandFailed, NotAllowed, Overloaded, Refused, StorageFull, Unavailable
+from replog.errors import CommandFailed, CommandTooLarge, NotAllowed, Overloaded, Refused, StorageFull, Unavailable
 from replog.service.tools.queries.import_check import AskImport, CheckedRecords, Columns, Content
 
 from .data_reader import DataReader, TableInfo
@@ -35,7 +35,7 @@ _BATCH_COST_S: Final = 0.025
 _REQUEST_BYTES: Final = 256 * 1024
 _FRAMING_BYTES: Final = 32
 """More than the encoding adds to a row of a batch, with its etag, or to a whole request."""
-_NOT_APPLIED: Final = (CommandFailed, NotAllowed, Overloaded, StorageFull, Unavailable)
+_NOT_APPLIED: Final = (CommandFailed, CommandTooLarge, NotAllowed, Overloaded, StorageFull, Unavailable)
 
 Existing = Literal["refuse", "skip", "overwrite"]
 """What to do with a record whose key has another row in the table."""
@@ -134,7 +134,7 @@ class TableImport:
                 self._keep([line for line, _ in chunk], answer)
                 del chunk[: answer.count]
                 progress(count := count + answer.count)
-        await anyio.to_thread.run_sync(self._find_duplicates)  # sorting must not hold up the session's heartbeats
+        await anyio.to_thread.run_sync(self._compare_lines, columns)  # sorting must not hold up the heartbeats
 
     def _room_beside(self, empty_request: object) -> int:
         return self.command_bytes_max - len(msgspec.msgpack.encode(empty_request)) - _FRAMING_BYTES
@@ -179,13 +179,16 @@ class TableImport:
             kept.append((line, msgspec.structs.replace(one, row=None, claims=[]) if is_skipped else one))
         self.spool.add(kept)
 
-    def _find_duplicates(self) -> None:
+    def _compare_lines(self, columns: Columns | None) -> None:
         report = self.report
         for line, first in self.spool.repeated_keys():
             report.invalid.add(line, f"the key is also on line {first}")
         if not report.invalid.count:  # a line that is in the file twice would be named again
             for line, first, index in self.spool.repeated_claims():
                 report.invalid.add(line, f"the row has the same value in the unique index {index} as line {first}")
+        for line, padded in self.spool.lost_zeros():
+            cause = f"the table has the key {padded}, so a spreadsheet may have dropped this key's zeros"
+            report.invalid.add(line, f"{cause}; restore them, or pass --verbatim", columns.key[0] if columns else None)
         for line, index, holder, later in self.spool.blocked_claims():
             advice = "" if later is None else f" until line {later} changes it; move that line up, or delete that row"
             report.conflicts.add(

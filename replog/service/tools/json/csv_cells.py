@@ -6,6 +6,7 @@ spreadsheets are accepted too, where they have only one meaning. A cell of None 
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from datetime import datetime, time, timedelta
@@ -16,17 +17,17 @@ from typing import Any, Final
 import msgspec
 
 from replog.service.values.record_codecs import Keyed, Record
-from replog.service.values.value_codecs import INT, Choice, Items, Nullable, Shape
+from replog.service.values.value_codecs import INT, Choice, Items, Nullable, Shape, Union
 
 from . import json_form
 from .json_containers import form_of
-from .json_scalars import DIGITS_MAX, JsonError, shown, unfit
+from .json_scalars import DIGITS_MAX, JsonError, json_type, shown, unfit
 
 CellReader = Callable[[str | None], Any]
 """Converts a cell to plain data, or raises ``JsonError``."""
 
 QUOTED_EMPTY: Final = '""'
-_LIKE_JSON: Final = re.compile(r'\s*([{\["]|(-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?|true|false|null)\s*$)')
+_LIKE_JSON: Final = re.compile(r'[-0-9{\["]|true|false|null')
 _INTEGER: Final = re.compile(rf"[+-]?[0-9]{{1,{DIGITS_MAX}}}")
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,17})?")
 _NOT_FINITE: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
@@ -34,11 +35,9 @@ _BOOLEANS: Final = dict.fromkeys(("true", "t", "yes", "1"), True) | dict.fromkey
 _TIME: Final = re.compile(
     r"(?:([0-9]{4}-[0-9]{2}-[0-9]{2})[T ])?([0-9]{1,2})(:[0-9:.]+) ?(?:(Z|UTC)|([+-][0-9]{2})(?::?([0-9:]{2,5}))?)?"
 )
-_BELOW_MICROSECOND: Final = re.compile(r"\.[0-9]{6}0*[1-9]")
 _INTERVAL: Final = re.compile(
     r"(?:([+-]?[0-9]{1,9}) days?,? ?)?(?:([+-]?)([0-9]{1,12}):([0-5][0-9]):([0-5][0-9](?:\.[0-9]{1,6})?))?"
 )
-_BYTEA: Final = re.compile(r"\\x([0-9a-f]{2})*")
 _ARRAY_ITEM: Final = re.compile(r'(?:"((?:[^"\\]|\\.)*+)"|([^",{}\\]+))(?:,(?!\Z)|\Z)', re.DOTALL)
 
 
@@ -46,12 +45,13 @@ class Spelling(msgspec.Struct, frozen=True):
     """What a column needs so that no two of its values have the same cell.
 
     Attributes:
-        is_mixed: It has strings and other values, as ``int | str`` does. A string that looks like JSON gets quotes.
+        json_types: The JSON types of the values that a string could be mistaken for, as in ``int | str``. A string gets
+            its JSON quotes only if it is the JSON text of such a value, or of a string.
         spells_null: An empty cell means something else: the key "", or a missing key of a ``TypedDict``. None is then
-            ``null``, and a string that could be mistaken for that gets quotes.
+            ``null``.
     """
 
-    is_mixed: bool = False
+    json_types: frozenset[str] = frozenset()
     spells_null: bool = False
 
 
@@ -59,12 +59,14 @@ class CellStyle(msgspec.Struct, frozen=True):
     """How a file writes its cells.
 
     Attributes:
-        is_export: ``replog table export`` wrote the file, so no cell has another program's spelling.
+        unescapes: ``replog table export`` wrote the cells, though another program may have saved them again.
+        is_suspect: The file is no export, and the operator has not asked to take ambiguous cells as they are written.
         is_null_explicit: A cell of None stands for a database's NULL, and never for an empty string.
         quotes_all: Every cell has quotes, so an empty string may stand for None.
     """
 
-    is_export: bool = False
+    unescapes: bool = False
+    is_suspect: bool = False
     is_null_explicit: bool = False
     decimal_mark: str = "."
     quotes_all: bool = False
@@ -73,24 +75,37 @@ class CellStyle(msgspec.Struct, frozen=True):
 def spellings(key: Shape, row: Shape) -> list[Spelling]:
     """Return the spelling of each column of a table: the key, and then the fields or the whole row."""
     is_text_key = any(cls in (str, bytes) for cls in _present(key).classes)
-    found = [Spelling(_is_mixed(key), is_text_key and _is_nullable(key))]
+    found = [_spelling(key, is_empty_taken=is_text_key)]
     if not isinstance(row, Record):
-        return [*found, Spelling(_is_mixed(row))]
+        return [*found, _spelling(row)]
     for field in row.fields:
-        may_be_missing = isinstance(row, Keyed) and not field.is_required
-        found.append(Spelling(_is_mixed(field.shape), may_be_missing and _is_nullable(field.shape)))
+        found.append(_spelling(field.shape, is_empty_taken=isinstance(row, Keyed) and not field.is_required))
     return found
+
+
+def _spelling(shape: Shape, *, is_empty_taken: bool = False) -> Spelling:
+    spells_null = is_empty_taken and _is_nullable(shape)
+    json_types = form_of(shape).usual_types if _is_mixed(shape) else {"string", "null"} if spells_null else ()
+    return Spelling(frozenset(json_types), spells_null)
 
 
 def spelled(data: Any, spelling: Spelling) -> Any:
     """Return what a cell must hold in place of JSON data, so that ``cell_reader`` gives the same value back."""
     if data is None and spelling.spells_null:
         return "null"
-    if type(data) is str and (
-        (spelling.is_mixed and _LIKE_JSON.match(data)) or (spelling.spells_null and _is_null_or_quoted(data))
-    ):
-        return json_form.dumps(data)
-    return data
+    return json_form.dumps(data) if type(data) is str and _is_json(data, spelling) else data
+
+
+def _is_json(text: str, spelling: Spelling) -> bool:
+    """Return whether an export means JSON by this text, and not the string itself."""
+    if not (spelling.json_types and _LIKE_JSON.match(text)):
+        return False
+    try:
+        return json_type(json.loads(text, parse_float=Decimal, parse_int=Decimal)) in spelling.json_types
+    except (ValueError, ArithmeticError):
+        return False
+    except RecursionError:  # it may be a value that is nested too deeply, which must not become a string
+        return True
 
 
 def _present(shape: Shape) -> Shape:
@@ -105,18 +120,16 @@ def _is_mixed(shape: Shape) -> bool:
     return form_of(shape).usual_types - {"null"} > {"string"}
 
 
-def _is_null_or_quoted(text: str) -> bool:
-    return text == "null" or text.startswith('"')
-
-
-def cell_reader(shape: Shape, style: CellStyle, *, spells_null: bool = False) -> CellReader:
-    """Return the function that reads the cells of a column."""
+def cell_reader(shape: Shape, style: CellStyle, spelling: Spelling | None = None) -> CellReader:
+    """Return the function that reads the cells of a column. ``spelling`` is given if an export has that column."""
     is_nullable = _is_nullable(shape)
     read_text = _text_reader(shape if _is_mixed(shape) else _present(shape), style)
+    if spelling and spelling.json_types:
+        read_text = partial(_spelled_text, shape, style, spelling, read_text)
 
     def read(cell: str | None) -> Any:
         if cell:
-            return _from_json_text(shape, cell) if spells_null and _is_null_or_quoted(cell) else read_text(cell)
+            return read_text(cell)
         if cell is not None or not (is_nullable or style.is_null_explicit):
             try:
                 empty = read_text("")
@@ -135,6 +148,22 @@ def cell_reader(shape: Shape, style: CellStyle, *, spells_null: bool = False) ->
     return read
 
 
+def _spelled_text(shape: Shape, style: CellStyle, spelling: Spelling, read: Callable[[str], Any], text: str) -> Any:
+    """Read a cell of a column in which an export puts JSON quotes around some strings."""
+    if _is_mixed(shape):
+        is_string = style.unescapes and not _is_json(text, spelling)
+        return json_form.plain_from_json(shape, text) if is_string else read(text)
+    if not _is_json(text, spelling):
+        return read(text)
+    if style.unescapes or _present(shape).classes not in ((str,), (bytes,)):
+        return _from_json_text(shape, text)
+    if style.is_suspect:
+        raise JsonError(
+            f"is {shown(text)}, which an export means as JSON; pass --unescape for that, or else --verbatim"
+        )
+    return read(text)
+
+
 def _from_json_text(shape: Shape, text: str) -> Any:
     return json_form.from_text(shape, text, convert=json_form.plain_from_json)
 
@@ -148,7 +177,7 @@ def _text_reader(shape: Shape, style: CellStyle) -> Callable[[str], Any]:
     if cls is int:
         return _integer
     if cls is bytes:
-        return lambda text: convert(f"0x{text[2:]}" if not style.is_export and _BYTEA.fullmatch(text) else text)
+        return lambda text: convert(f"0x{text[2:]}" if not style.unescapes and text.startswith("\\x") else text)
     if cls in (float, Decimal):
         return lambda text: convert(_number(text.strip(), style.decimal_mark))
     if cls is bool:
@@ -159,6 +188,8 @@ def _text_reader(shape: Shape, style: CellStyle) -> Callable[[str], Any]:
         return lambda text: _duration(shape, text.strip(), style.decimal_mark)
     if isinstance(shape, Items):
         return partial(_items, shape, cell_reader(shape.parts[0], CellStyle(is_null_explicit=True)))
+    if isinstance(_present(shape), Union) and "number" in form.usual_types and style.decimal_mark == ",":
+        return partial(_with_decimal_comma, shape)
     if (form.usual_types | form.rare_types) - {"null"} == {"string"}:
         return convert if isinstance(shape, Choice) else lambda text: convert(text.strip())
     return partial(_from_json_text, shape)
@@ -184,10 +215,15 @@ def _number(text: str, decimal_mark: str) -> Any:
     raise JsonError(f"must be a number such as 1234{decimal_mark}5, not {shown(text)}{advice}")
 
 
+def _with_decimal_comma(shape: Shape, text: str) -> Any:
+    """Read a cell of a union that has a float."""
+    if _NUMBER.fullmatch(text.strip().replace(",", ".")):
+        return json_form.plain_from_json(shape, _number(text.strip(), ","))
+    return _from_json_text(shape, text)
+
+
 def _iso_time(text: str) -> str:
     """Convert a time as SQL writes it, such as ``2030-01-31 09:30:00+01``, to ISO 8601. Other text is unchanged."""
-    if _BELOW_MICROSECOND.search(text):
-        raise JsonError(f"is {shown(text)}, and only microseconds can be stored; round it to six decimals")
     if not (found := _TIME.fullmatch(text)):
         return text
     day, hour, rest, utc, offset_hours, offset_rest = found.groups()

@@ -15,7 +15,7 @@ import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import Context
-from datetime import tzinfo
+from datetime import datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from typing import Any, Final, NoReturn
 
@@ -37,6 +37,8 @@ from .json_schemas import Schemas as Schemas
 DEPTH_MAX: Final = 100
 """How deeply the arrays and objects of an input may be nested."""
 _TOO_DEEP: Final = f"is nested more than {DEPTH_MAX} levels deep"
+_TIMES: Final = frozenset({(datetime,), (time,), (timedelta,)})
+_BELOW_MICROSECOND: Final = re.compile(r"\.[0-9]{6}0*[1-9]")
 
 dumps: Final = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
 """Returns data as one line of ASCII, which has no control character that a terminal would obey."""
@@ -124,13 +126,30 @@ def plain_from_json(shape: Shape, data: Any, subject: str = "the value") -> Any:
     """Convert JSON data to plain data, without checking a constraint. ``loads`` must have limited the data's depth.
 
     Raises:
-        JsonError: The data does not fit the type.
+        JsonError: The data does not fit the type, or has a time that would be rounded to microseconds.
     """
     try:
-        return _read(shape, data, None)
+        return _read_unrounded(shape, data, None)
     except JsonError as error:
         error.subject = subject
         raise
+
+
+def _read_unrounded(shape: Shape, data: Any, step: str | int | None) -> Any:
+    try:
+        plain = form_of(shape).read(data, _read_unrounded)
+        if shape.classes in _TIMES and _is_below_microsecond(data):
+            raise JsonError(f"is {shown(data)}, and only microseconds can be stored; round it to six decimals")
+    except JsonError as error:
+        error.path[:0] = [] if step is None else [step]
+        raise
+    return plain
+
+
+def _is_below_microsecond(data: Any) -> bool:
+    if type(data) is Decimal:
+        return bool(data != round(data, 6))
+    return type(data) is str and _BELOW_MICROSECOND.search(data) is not None
 
 
 def _checked(shape: Shape, plain: Any) -> Any:

@@ -7,7 +7,7 @@ different queries, and submits the rows when the whole file has passed.
 from __future__ import annotations
 
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from time import perf_counter
 from typing import Any, Final
@@ -22,11 +22,11 @@ from replog.service.tables.table import Table
 from replog.service.tools.json import json_form
 from replog.service.tools.json.csv_cells import CellReader, CellStyle, cell_reader, spellings
 from replog.service.tools.json.json_containers import check_names, form_of
-from replog.service.tools.json.json_scalars import JsonError, shown
+from replog.service.tools.json.json_scalars import JsonError
 from replog.service.values import constraints, keys
 from replog.service.values.codec_rules import Mode, in_mode
 from replog.service.values.record_codecs import Keyed, Record
-from replog.service.values.value_codecs import STR, Fixed, Items, Shape, pack
+from replog.service.values.value_codecs import STR, Fixed, Items, Nullable, Pairs, Shape, Union, pack
 from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
 from .key_ranges import RowFilter, key_range
@@ -44,13 +44,11 @@ class Columns(msgspec.Struct, frozen=True):
     Attributes:
         key: The key's column, or one for each item of a tuple.
         fields: The column of each field that the file has. A row type that is not a record has the one field ``row``.
-        may_lack_zeros: Whether a spreadsheet may have turned a key such as 0017 into 17.
     """
 
     key: list[int]
     fields: dict[str, int]
     style: CellStyle
-    may_lack_zeros: bool = False
 
 
 class AskImport(msgspec.Struct, frozen=True, tag=True):
@@ -85,7 +83,8 @@ class CheckedRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
         at: The record's number in the question.
         key, row: As they are stored. ``row`` is None if the table has an equal row.
         etag: The etag of the table's row with this key.
-        cost_s: The time that converting and indexing the row took, from which the client sizes its batches.
+        cost_s: The time that the row and the one it replaces took to check, from which the client sizes its batches.
+        padded: If the key is a new one such as 17 and the table has one such as 0017, that key: stored, and as text.
     """
 
     at: int
@@ -94,6 +93,7 @@ class CheckedRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
     etag: str
     claims: list[Claim]
     cost_s: float
+    padded: tuple[bytes, str] | None = None
 
 
 class Problem(msgspec.Struct, frozen=True):
@@ -177,18 +177,20 @@ class _Cells:
         key, row, style = table._codec.key, table._codec.row, columns.style
         key_spelling, *row_spellings = spellings(key, row)
         self._key_shape, self._key_columns, self._is_record = key, columns.key, isinstance(row, Record)
+        # A spreadsheet has no key in a row of totals, or below a merged cell. That must not become the key "".
+        key_style = msgspec.structs.replace(style, is_null_explicit=style.is_null_explicit or style.is_suspect)
         if len(columns.key) == 1:
-            self._key_readers = [cell_reader(key, style, spells_null=key_spelling.spells_null)]
+            self._key_readers = [cell_reader(key, key_style, key_spelling)]
         else:
-            self._key_readers = [cell_reader(part, style) for part in _key_parts(key, len(columns.key))]
+            self._key_readers = [cell_reader(part, key_style) for part in _key_parts(key, len(columns.key))]
         self._fields: list[tuple[str, int, CellReader, bool]] = []
         if not isinstance(row, Record):
-            self._fields.append(("row", columns.fields["row"], cell_reader(row, style), False))
+            self._fields.append(("row", columns.fields["row"], cell_reader(row, style, row_spellings[0]), False))
             return
         check_names(columns.fields, [field.name for field in row.fields], ())
         for field, spelling in zip(row.fields, row_spellings, strict=True):
             if field.name in columns.fields:
-                read = cell_reader(field.shape, style, spells_null=spelling.spells_null)
+                read = cell_reader(field.shape, style, spelling)
                 may_be_missing = isinstance(row, Keyed) and not field.is_required
                 self._fields.append((field.name, columns.fields[field.name], read, may_be_missing))
             elif field.is_required:
@@ -244,7 +246,7 @@ class _Checker:
             self._build_key, self._build_row = map(_checking_builder, (key, row), _constrained_shapes(table))
         self._zeros_max = 0
         """The most zeros that a stored key starts with."""
-        while columns and columns.may_lack_zeros and key is STR and self._has_prefix("0" * (self._zeros_max + 1)):
+        while columns and columns.style.is_suspect and key is STR and self._has_prefix("0" * (self._zeros_max + 1)):
             self._zeros_max += 1
 
     def _has_prefix(self, text: str) -> bool:
@@ -269,13 +271,12 @@ class _Checker:
             raise
         except Exception as error:  # a constructor, a migration or an index function may raise anything
             raise JsonError(f"cannot be stored or indexed: {error_text(error).decode():.300}", subject) from None
-        cost_s, old = perf_counter() - began_s, self._frame.state.get(stored_key)
-        if old is None:
-            self._check_zeros(key)
-        elif old == data or self._rewritten(stored_key, old) == data:
+        old = self._frame.state.get(stored_key)
+        if old is not None and (old == data or self._rewritten(stored_key, old) == data):
             return CheckedRow(at, stored_key, None, "", [], 0.0)
+        etag, padded = etag_of(old), self._padded(key) if old is None else None
         claims = [self._claim(index, position, stored_key) for index, position in positions]
-        return CheckedRow(at, stored_key, data, etag_of(old), claims, cost_s)
+        return CheckedRow(at, stored_key, data, etag, claims, perf_counter() - began_s, padded)
 
     def _encoded(self, row: Any) -> bytes:
         table, version, shape = self._table, self._frame.version, self._table._codec.row
@@ -308,15 +309,12 @@ class _Checker:
             return self._table._encode_row(self._table._decode_row(old), self._frame.version)
         return None
 
-    def _check_zeros(self, key: Any) -> None:
+    def _padded(self, key: Any) -> tuple[bytes, str] | None:
         if self._zeros_max and key.isdecimal() and key == (key.lstrip("0") or "0"):
             for padded in ("0" * count + key for count in range(1, self._zeros_max + 1)):
                 if padded in self._table:
-                    raise JsonError(
-                        f"is {shown(key)}, and the table has {shown(padded)}, so a spreadsheet may have dropped the "
-                        "zeros; restore them, or pass --verbatim",
-                        "key",
-                    )
+                    return self._table._stored_key(padded), padded
+        return None
 
     def _claim(self, index: Any, position: bytes, stored_key: bytes) -> Claim:
         table = self._table
@@ -343,7 +341,7 @@ def _constrained_shapes(table: Table[Any, Any]) -> list[Shape]:
 def _checking_builder(shape: Shape, constrained: Shape) -> Callable[[Any], Any]:
     """Return a function like ``shape.structure`` that raises ``_Violation``. Validators get copies of the values."""
     needs_check = constraints.needs_check(constrained)
-    converted = [one for one in shape.fields if one.name in shape._checked_fields] if isinstance(shape, Record) else []
+    may_convert = any(isinstance(one, Record) and one._checked_fields for one in shape.walk())
 
     def build(plain: Any) -> Any:
         try:
@@ -352,17 +350,45 @@ def _checking_builder(shape: Shape, constrained: Shape) -> Callable[[Any], Any]:
                 constraints.check(constrained, shape.unstructure(value))
         except Exception as error:
             raise _located(constrained, plain, error) from None
-        for field in (one for one in converted if one.name in plain):
-            given, kept = field.shape.structure(plain[field.name]), getattr(value, field.name)
-            if pack(field.shape.unstructure(given)) != pack(field.shape.unstructure(kept)):
-                violation = _Violation(
-                    f"is {given!r:.60}, which the constructor of {shape.name} changes to {kept!r:.60}"
-                )
-                violation.path.append(field.name)
-                raise violation
+        if may_convert:
+            _check_conversions(shape, plain)
         return value
 
     return build
+
+
+def _check_conversions(shape: Shape, plain: Any) -> None:
+    """Raise ``_Violation`` if the constructor of a record, at any depth, changes a field that ``plain`` has."""
+    for step, part, inner in _parts(shape, plain):
+        try:
+            _check_conversions(part, inner)
+        except _Violation as violation:
+            violation.path[:0] = [] if step is None else [step]
+            raise
+    if isinstance(shape, Record) and shape._checked_fields:
+        value = shape.structure(plain)
+        for field in (one for one in shape.fields if one.name in shape._checked_fields and one.name in plain):
+            given, kept = field.shape.structure(plain[field.name]), getattr(value, field.name)
+            if pack(field.shape.unstructure(given)) != pack(field.shape.unstructure(kept)):
+                changed = _Violation(f"is {given!r:.60}, which the constructor of {shape.name} changes to {kept!r:.60}")
+                changed.path.append(field.name)
+                raise changed
+
+
+def _parts(shape: Shape, plain: Any) -> Iterator[tuple[str | int | None, Shape, Any]]:
+    """Yield the values directly inside plain data, each after its name or position and its shape."""
+    if isinstance(shape, Record):
+        yield from ((field.name, field.shape, plain[field.name]) for field in shape.fields if field.name in plain)
+    elif isinstance(shape, Items):
+        yield from ((at, shape.parts[0], item) for at, item in enumerate(plain))
+    elif isinstance(shape, Fixed):
+        yield from zip(range(len(plain)), shape.parts, plain, strict=True)
+    elif isinstance(shape, Pairs):
+        yield from ((None, part, item) for pair in plain for part, item in zip(shape.parts, pair, strict=True))
+    elif isinstance(shape, Union):
+        yield from ((None, part, plain[1]) for part in shape.parts if part.name == plain[0])
+    elif isinstance(shape, Nullable) and plain is not None:
+        yield None, shape.parts[0], plain
 
 
 def _located(shape: Shape, plain: Any, error: Exception) -> _Violation:

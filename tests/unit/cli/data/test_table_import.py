@@ -157,6 +157,10 @@ def test_awkward_text_comes_back(run_import: Import) -> None:
     pieces = [
         *"'\"=-+@,;\t\r\n\0\ufeff \\{[5é",
         "null",
+        '"a"',
+        "[1]",
+        "1.5",
+        "9" * 20,
         "true",
         "\\N",
         "#N/A",
@@ -183,6 +187,37 @@ def test_an_unfinished_export_is_refused(run_import: Import, kind: str) -> None:
     *lines, last = exported(billed(), "invoices", kind).splitlines(keepends=True)
     target = Sandbox(Billing())
     assert (run_import(target, "invoices", "".join(lines) + last[0]).code, state_of(target)) == (2, {})
+
+
+@pytest.mark.parametrize(
+    ("hint", "same", "quoted"),
+    [
+        (int | str, ["1.5", "true", "null", "[1]", "[draft] a", '"a" b', "9" * 20], ["5", '"a"']),
+        (Any, ["[draft] a", "{name}", "5 kg", "007"], ["1.5", "true", "[1]", "{}"]),
+        (int | Decimal, [Decimal("19.90")], [Decimal(5)]),
+    ],
+)
+def test_an_export_quotes_only_a_string_that_reads_as_another_value(
+    run_import: Import, hint: Any, same: list[Any], quoted: list[Any]
+) -> None:
+    source = service(int, hint, dict(enumerate(same + quoted)))
+    _, *rows = csv.reader(io.StringIO(exported(source, "rows", "csv")))
+    assert [cell for _, cell in rows] == [*map(str, same), *(json.dumps(str(one)) for one in quoted)]
+    csv.writer(saved := io.StringIO(), delimiter=";").writerows([["key", "row"], *rows])
+    assert run_import(target := service(int, hint), "rows", saved.getvalue(), "--unescape").code == 0
+    assert state_of(target) == state_of(source)
+
+
+def test_an_export_whose_line_ends_were_converted_comes_back(run_import: Import) -> None:
+    source, target = service(int, str, {1: "a\nb"}), service(int, str)
+    assert run_import(target, "rows", exported(source, "rows", "csv").replace("\n", "\r\n")).code == 0
+    assert state_of(target) == state_of(source)
+
+
+def test_an_export_that_may_have_been_cut_gets_a_note(run_import: Import) -> None:
+    text = exported(service(int, int, {1: 123}), "rows", "csv")
+    notes = [run_import(service(int, int), "rows", one, "--dry-run").err for one in (text, text[:-2])]
+    assert ["line 2" in one for one in notes] == [False, True]
 
 
 def test_a_prefix_selects_one_tenant(run_import: Import) -> None:
@@ -242,7 +277,10 @@ def test_the_values_of_sqlite_are_kept(run_import: Import) -> None:
         (time, "9:30:00-0330", time(9, 30, tzinfo=timezone(-timedelta(hours=3.5))), ""),
         (timedelta, "-1 days +02:00:00.25", timedelta(-1, 7200.25), ""),
         (timedelta, "-100:00:00", timedelta(hours=-100), ""),
-        (bytes, "\\x00ff", b"\0\xff", ""),
+        (bytes, "\\x00fF", b"\0\xff", ""),
+        (int | float, '"1,5"', 1.5, "--decimal-mark ,"),
+        (float | str, '"1,5"', 1.5, "--decimal-mark ,"),
+        (timedelta, "0.123456000", timedelta(microseconds=123_456), ""),
         (list[str | None], '"{a,""b, \\""c"",NULL,""NULL"",""""}"', ["a", 'b, "c', None, "NULL", ""], ""),
         (tuple[bool, ...], '"{t,f}"', (True, False), ""),
         (str | None, "", None, ""),
@@ -272,6 +310,10 @@ def test_a_cell_has_its_one_meaning(run_import: Import, hint: Any, cell: str, va
         *((Decimal, cell, "") for cell in ("1.23457E+17", '"19,90"', "$5", "5%")),
         *((str, cell, "") for cell in ("1.23457E+17", "#REF!", "\\N", "'=1")),
         (Decimal, "1.234", "--decimal-mark ,"),
+        (int | float, "1.000", "--decimal-mark ,"),
+        (bytes, "\\x0", ""),
+        (timedelta, "0.1234567", ""),
+        (list[time], '"[""09:30:00.1234567""]"', ""),
         (float, "1e999", ""),
         (str, "NULL", "--null NULL"),
         (bool, "2", ""),
@@ -334,6 +376,35 @@ def test_an_empty_cell_is_ambiguous_if_all_cells_have_quotes(run_import: Import)
         assert target.rows(target.table) == {1: row("", city)}
 
 
+def test_a_line_of_json_is_not_rounded_to_microseconds(run_import: Import) -> None:
+    lines = (json.dumps({"key": n, "row": f"2030-01-31T09:30:00.12345600{n}Z"}) for n in (0, 1))
+    done = run_import(service(int, datetime | None), "rows", "\n".join(lines))
+    assert (done.code, "line 1" in done.err, "line 2" in done.err) == (2, False, True)
+
+
+def test_null_is_none_only_in_an_export(run_import: Import) -> None:
+    text = 'key,text,item count\n1,null,\n2,"""a""",\n'
+    done = run_import(service(int, Sparse), "rows", text)
+    assert (done.code, "line 2, column 2" in done.err, "line 3, column 2" in done.err) == (2, True, True)
+    for option, values in (("--unescape", [None, "a"]), ("--verbatim", ["null", '"a"'])):
+        assert run_import(target := service(int, Sparse), "rows", text, option).code == 0
+        assert [row["text"] for row in target.rows(target.table).values()] == values
+
+
+@pytest.mark.parametrize(("key", "options"), [(str, "--key a --ignore b"), (tuple[str, int], "--key a --key b")])
+def test_a_missing_key_is_no_empty_string(run_import: Import, key: Any, options: str) -> None:
+    done = run_import(service(key, int), "rows", "a,b,row\nx,1,5\n,2,5\n", *options.split())
+    assert (done.code, "line 3, column 1" in done.err) == (2, True)
+    assert run_import(service(key, int), "rows", 'a,b,row\n"",2,5\n', *options.split()).code == 0
+    assert run_import(service(key, int), "rows", "a,b,row\n,2,5\n", *options.split(), "--verbatim").code == 0
+
+
+def test_a_space_before_one_name_trims_no_value(run_import: Import) -> None:
+    target = service(int, row := record(a=str, b=str))
+    assert run_import(target, "rows", "key,a, b\n1, x ,y\n").code == 0
+    assert target.rows(target.table) == {1: row(" x ", "y")}
+
+
 def test_options_map_the_columns(run_import: Import) -> None:
     class Key(NamedTuple):
         day: date
@@ -350,7 +421,8 @@ def test_a_key_that_has_lost_its_zeros_is_refused(run_import: Import) -> None:
     target = service(str, int, {"0017": 1})
     done = run_import(target, "rows", "key,row\n18,1\n17,1\n")
     assert (done.code, "line 3" in done.err, "0017" in done.err, "line 2" in done.err) == (2, True, True, False)
-    assert run_import(target, "rows", "key,row\n17,1\n", "--verbatim").code == 0
+    assert run_import(target, "rows", "key,row\n17,1\n", "--verbatim", "--dry-run").code == 0
+    assert run_import(target, "rows", "key,row\n0017,1\n17,1\n").code == 0  # as when an import is repeated
 
 
 # --- constraints ---
@@ -378,11 +450,26 @@ def test_constraints_are_checked_or_skipped_and_change_no_value(run_import: Impo
     assert [(one.name, one.count) for one in target.rows(target.table).values()] == [("ann", 1), ("bob", -1)]
 
 
-def test_a_value_that_the_constructor_would_change_is_refused(run_import: Import) -> None:
-    @attrs.frozen
-    class User:
-        email: str = attrs.field(converter=str.lower)
+@attrs.frozen
+class User:
+    email: str = attrs.field(converter=str.lower)
 
+
+@pytest.mark.parametrize(
+    ("hint", "form"),
+    [
+        (record(user=User | None), '{"user": {"email": "%s"}}'),
+        (dict[str, list[tuple[int, User]]], '{"a": [[1, {"email": "%s"}]]}'),
+        (User | int, '{"$type": "User", "email": "%s"}'),
+    ],
+)
+def test_a_nested_constructor_changes_no_value(run_import: Import, hint: Any, form: str) -> None:
+    text = f'{{"key": 1, "row": {form % "a@b"}}}\n{{"key": 2, "row": {form % "A@b"}}}\n'
+    done = run_import(service(int, hint), "rows", text)
+    assert (done.code, "line 2" in done.err, "line 1" in done.err) == (2, True, False)
+
+
+def test_a_value_that_the_constructor_would_change_is_refused(run_import: Import) -> None:
     done = run_import(service(int, User), "rows", "key,email\n1,a@b\n2,A@b\n")
     assert (done.code, "line 3, column 2" in done.err, "line 2" in done.err) == (2, True, False)
 
@@ -446,6 +533,7 @@ def interrupt(error: BaseException) -> None:
         (lambda target: target.call(Billing.bill, 99, Invoice("x", Decimal(1), number=15)), 4, "line 6: another row"),
         (lambda target: target.call(Billing.bill, 15, Invoice("x", Decimal(1))), 4, "line 6: the table's row"),
         (lambda _: interrupt(replog.StorageFull("full")), 4, "none was written from that line on"),
+        (lambda _: interrupt(replog.CommandTooLarge("large")), 4, "none was written from that line on"),
         (lambda _: interrupt(replog.OutcomeUnknown("no reply")), 6, "lines 5 to 7 may have been written"),
         (lambda _: interrupt(KeyboardInterrupt()), 130, "lines 5 to 7 may have been written"),
     ],
@@ -474,6 +562,22 @@ def test_a_batch_is_limited_by_its_bytes_and_by_the_nodes_time(
     done = run_import(client, "rows", text + f"8,{'x' * 2000}\n")
     assert (done.code, "line 9: the row does not fit" in done.err) == (2, True)
     assert (run_import(client, "rows", text).code, client.batches) == (0, [3, 2, 2])
+
+
+def test_the_time_of_a_batch_includes_the_rows_that_it_replaces(
+    run_import: Import, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    indexed: list[str] = []
+
+    class Notes(replog.Service):
+        notes = replog.Table[int, str]()
+        by_text = notes.index(indexed.append)
+
+    client, text = Client(Sandbox(Notes())), "key,row\n1,slow\n2,slow\n3,slow\n"
+    assert run_import(client, "notes", text).code == 0
+    monkeypatch.setattr(import_check, "perf_counter", lambda: indexed.count("slow") / 10)
+    assert run_import(client, "notes", text.replace("slow", "fast"), "--overwrite").code == 0
+    assert client.batches[-3:] == [1, 1, 1]
 
 
 @pytest.mark.parametrize("limit", ["_ANSWER_BYTES", "_ANSWER_S"])

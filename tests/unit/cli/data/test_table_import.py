@@ -26,12 +26,14 @@ import replog
 from replog import testing
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.apply.repairs import ABSENT_ETAG, RowImport, decode_repair
+from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.cli.app import build_app
 from replog.cli.support.export_formats import header_lines, row_lines
 from replog.cli_kit import run
 from replog.client.data import repair, table_import
 from replog.service.tools.queries import import_check
 from replog.service.values.value_codecs import Mismatch, pack
+from replog.service.versions import migration
 from replog.testing import Sandbox
 from tests.unit.cli.conftest import CommandResult
 from tests.unit.service.billing import Billing, Invoice, SandboxClient, billed, operator
@@ -246,6 +248,13 @@ def test_the_dialect_makes_no_difference(
     target = service(int, row)
     assert run_import(target, "rows", text.getvalue().encode(encoding)).code == 0
     assert target.rows(target.table) == rows
+
+
+def test_the_whole_file_decides_the_encoding(run_import: Import) -> None:
+    for rows in ({1: "é", 2: "x" * 70_000}, {1: "x" * 70_000, 2: "é"}):
+        text = "key,row\n" + "".join(f"{key},{row}\n" for key, row in rows.items())
+        assert run_import(target := service(int, str), "rows", text.encode("cp1252")).code == 0
+        assert target.rows(target.table) == rows
 
 
 def test_the_values_of_sqlite_are_kept(run_import: Import) -> None:
@@ -501,6 +510,7 @@ def test_a_row_is_overwritten_only_when_asked(run_import: Import, options: str, 
     [
         ("9,a,1,102", "--overwrite", 4),
         ("2,a,1,7 9,a,1,102", "--overwrite", 0),
+        ("2,a,1,7 0,a,1,102", "--overwrite", 0),
         ("2,a,1,7 9,a,1,102", "--skip-existing", 4),
         ("9,a,1,102 2,a,1,7", "--overwrite", 4),
         ("2,acme,1,102 9,a,1,102", "--overwrite", 4),
@@ -535,6 +545,7 @@ def interrupt(error: BaseException) -> None:
         (lambda _: interrupt(replog.StorageFull("full")), 4, "none was written from that line on"),
         (lambda _: interrupt(replog.CommandTooLarge("large")), 4, "none was written from that line on"),
         (lambda _: interrupt(replog.OutcomeUnknown("no reply")), 6, "lines 5 to 7 may have been written"),
+        (lambda _: interrupt(replog.SessionExpired("expired")), 6, "lines 5 to 7 may have been written"),
         (lambda _: interrupt(KeyboardInterrupt()), 130, "lines 5 to 7 may have been written"),
     ],
 )
@@ -551,6 +562,12 @@ def test_a_failure_midway_says_which_rows_are_in_and_a_repeat_adds_the_rest(
     target.call(Billing.bill, 99, Invoice("x", Decimal(1)))
     again = run_import(target, "invoices", INVOICES, "--overwrite", "--json").fields
     assert (again["unchanged"], again["written"], len(target.rows(Billing.invoices))) == (3, 4, 8)
+
+
+def test_a_batch_of_an_interrupted_import_may_arrive_after_the_check(run_import: Import) -> None:
+    client = Client(target := Sandbox(Billing()))
+    client.before_submit = lambda _number: target.call(Billing.bill, 11, Invoice("c11", Decimal("11.50"), number=11))
+    assert (run_import(client, "invoices", INVOICES).code, len(target.rows(Billing.invoices))) == (0, 7)
 
 
 def test_a_batch_is_limited_by_its_bytes_and_by_the_nodes_time(
@@ -631,6 +648,37 @@ def test_a_forged_batch_writes_nothing(table: str, key: bytes, row: bytes) -> No
 
 def test_a_recipes_table_is_refused(run_import: Import) -> None:
     assert run_import(billed(), "mail.jobs", "").code == 4
+
+
+def test_an_import_before_any_step_of_an_activation_leaves_the_indexes_right(
+    run_import: Import, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Euros(replog.Service):
+        prices = replog.Table[int, int]()
+
+    class Cents(replog.Service, version=2, previous=Euros):
+        prices = replog.Table[int, int]()
+        prices.migrate(to=2, old=int, up=lambda euros: 100 * euros)
+        by_price = prices.index(lambda cents: cents, unique=True, since=2)
+
+    monkeypatch.setattr(migration, "STEP_KEYS_MAX", 3)
+    expected, seen = Sandbox(Cents()), set()
+    assert run_import(expected, "prices", "key,row\n0,900\n1,800\n2,200\n3,300\n4,700\n").code == 0
+    for count in range(100):
+        target = Sandbox(Euros())
+        assert run_import(target, "prices", "key,row\n1,1\n2,2\n3,3\n4,4\n").code == 0
+        target.restart(Cents())
+        target._apply(ActivateMachine(2, 1))
+        for step in range(count):
+            target._apply(MigrateStep(2, step))
+        if (versions := target._applier.versions).migration is None:
+            break
+        seen.add(versions.machine)
+        text = "key,row\n0,9{0}\n1,8{0}\n2,2{0}\n4,7{0}\n".format("00" if versions.machine == 2 else "")
+        assert run_import(target, "prices", text, "--overwrite", "--json").fields["unchanged"] == 1
+        target.upgrade()
+        assert state_of(target) == state_of(expected), count
+    assert seen == {1, 2}
 
 
 def test_a_row_is_stored_for_the_active_version_and_only_without_loss(run_import: Import) -> None:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import itertools
 import json
 import random
+import subprocess
 import sys
 import tempfile
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
@@ -162,7 +164,8 @@ async def _run_beside(
     async with trio.open_nursery() as nursery:
         for load in loads:
             nursery.start_soon(load)
-        process: Any = await nursery.start(trio.run_process, [*command, "--endpoints", ",".join(cluster.endpoints)])
+        run = partial(trio.run_process, stdout=subprocess.DEVNULL)  # stdout is for the benchmark's own JSON
+        process: Any = await nursery.start(run, [*command, "--endpoints", ",".join(cluster.endpoints)])
         while process.returncode is None:
             fact["command_mib"] = max(fact["command_mib"], _anonymous_mib(process.pid))
             fact["node_mib"] = max(fact["node_mib"], *map(_anonymous_mib, pids))

@@ -41,10 +41,10 @@ def run_bench(*words: str) -> subprocess.CompletedProcess[str]:
     return done
 
 
-def measured(folder: Path, *words: str) -> tuple[list[dict[str, Any]], dict[str, Any]]:
-    """Run a benchmark, and return its JSON lines and its result file."""
+def measured(folder: Path, *words: str, name: str = "") -> tuple[list[dict[str, Any]], dict[str, Any]]:
+    """Run a benchmark, and return its JSON lines and its result file. ``name`` is that file's, if not the command's."""
     done = run_bench(*words, "--json", "--results", str(folder), "--data", str(folder))
-    (path,) = folder.glob(f"*-{words[0]}.json")
+    (path,) = folder.glob(f"*-{name or words[0]}.json")
     return [json.loads(line) for line in done.stdout.splitlines()], json.loads(path.read_text())
 
 
@@ -241,7 +241,7 @@ def test_an_export_is_measured_at_two_sizes(tmp_path: Path) -> None:
 
 @whole_only
 def test_an_import_is_measured_beside_calls(tmp_path: Path) -> None:
-    (line,), result = measured(tmp_path, "export", "--rows", "3000", "--import-as", "csv")
+    (line,), result = measured(tmp_path, "export", "--rows", "3000", "--import-as", "csv", name="import")
     assert_reproducible(result, "import")
     assert (line["rows"], line["wrong_imports"]) == (3000, 0)
 

@@ -61,7 +61,8 @@ class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
         is_voting: Whether the node may promise and accept (P9, P10).
         accepted_through: The highest slot that the node has accepted, at any ballot.
         digest_slot, digest: The state digest at that slot, for comparison. Zero and empty if there is none.
-        is_full: Whether the node is unfit to lead: its disk is full or stalled, or its state machine is stalled.
+        is_full: Whether the node is unfit to lead: its disk is full or stalled, its state machine is stalled, or it
+            is fetching a snapshot.
         is_led: Whether the node heard from the leader of ``promise`` in this round or the previous one.
         time_ms: The node's wall clock in Unix milliseconds; 0 from a release that does not send it (P11).
         is_abstaining: Whether the node distrusts its own disk, and so would not vote even as a voter (P9, M10).

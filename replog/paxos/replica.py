@@ -488,6 +488,7 @@ class Replica:
         is_behind = self._catch_up.is_behind()
         if is_behind:
             self._catch_up.ask(now_s, holds_next=self._acceptor.holds(self._catch_up.next_wanted))
+        self._local_state.is_fetching = self._catch_up.is_fetching
         if not self._local_state.is_voting:
             self._catch_up.listen()
         self._leadership.report_leader_change()

@@ -49,7 +49,7 @@ from .payments.clients import PaymentClients
 from .scheduler import Scheduler, Trace
 from .shrinking import check_service, check_unfinished
 from .swarm import BUFFER_BYTES, FAR_S, NEAR_S, WATCHERS_MAX, draw
-from .workload import TIMER_DELAY_MS_MAX, Findings, UsersWorkload, Workload, joined, load_workload
+from .workload import TIMER_DELAY_MS_MAX, Findings, RegisterWorkload, UsersWorkload, Workload, joined, load_workload
 
 EPOCH_MS = 1_764_547_200_000
 """The Unix time at which a simulation starts. It is late enough for clocks to be years off in either direction."""
@@ -58,9 +58,9 @@ STEPS_DEFAULT = 2_500
 SIMULATED_REPLICAS_MAX = 15
 """The largest supported cluster. Larger clusters take too long to simulate."""
 SNAPSHOT_EXTENSIONS_MAX = 4
-"""How often the time limit for progress may start again during a snapshot transfer."""
+"""How often the time limit for progress may start again while a snapshot arrives."""
 PROGRESS_STEPS_MAX = 200_000
-"""The most events in which the cluster must converge after the faults end. This detects livelock."""
+"""The most events in each half of the time in which the cluster must converge. This detects livelock."""
 PROGRESS_LIMIT_S = 20.0
 """The virtual time in which all operations must finish, after the faults and any wait for a frozen founder end."""
 HASH_SEED_CHECK_EVERY = 8
@@ -275,7 +275,9 @@ class Simulation:
         if self.leases is not None:
             self._finish_leases(self.leases)
         limit_s = PROGRESS_LIMIT_S + self._founder_wait_s()
-        self._run_until(self._is_settled, limit_s)
+        if isinstance(self.workload, RegisterWorkload):  # a user's state machine would only take longer to simulate
+            self.faults.slow_down_snapshots(self._healed, 1.25 * limit_s)
+        self._run_until(self._is_settled, limit_s, lambda: self._is_idle)
         if not self._is_idle:
             waiting = [client.number for client in self.clients if not client.is_idle]
             raise ViolationFound(
@@ -293,21 +295,46 @@ class Simulation:
     def _finish_leases(self, leases: LeaseClients) -> None:
         leases.are_callers_idle = lambda: self._is_idle
         leases.heal(self.checker.members.newest, self._healed.intersection(self._members))
-        self._run_until(leases.is_done, DRAIN_LIMIT_S + self._founder_wait_s())
+        self._run_until(leases.is_done, DRAIN_LIMIT_S + self._founder_wait_s(), leases.is_done)
         leases.check_done()
 
-    def _run_until(self, is_done: Callable[[], bool], limit_s: float) -> None:
+    def _run_until(self, is_done: Callable[[], bool], limit_s: float, is_served: Callable[[], bool]) -> None:
         """Run until ``is_done``, or for ``limit_s``.
 
         A snapshot of 50 KB in chunks of 64 bytes outlasts that limit. It therefore starts again, a few times at most,
-        while a healed node is fetching a snapshot. A transfer that stalls or loops still fails the check.
+        if bytes of a snapshot have moved in its second half. That excuses only the replica that is fetching. The other
+        voters must have a leader, and if they are a quorum, the clients must be done (``is_served``).
         """
+
+        def run_half() -> None:
+            steps_max = self.scheduler.steps + PROGRESS_STEPS_MAX
+            self._run_events(self.scheduler.now_s + limit_s / 2, steps_max, is_done=is_done)
+
         for _ in range(1 + SNAPSHOT_EXTENSIONS_MAX):
-            end_s = self.scheduler.now_s + limit_s
-            self._run_events(end_s, self.scheduler.steps + PROGRESS_STEPS_MAX, is_done=is_done)
-            replicas = (self.hosts[node].replica for node in self._healed)
-            if all(replica is None or replica.fetched_bytes is None for replica in replicas) or is_done():
+            run_half()
+            if is_done():
                 return
+            before, had_leader = self._fetched_bytes(), self._has_leader()
+            run_half()
+            after = self._fetched_bytes()
+            if is_done() or all(before.get(node, 0) == after.get(node, 0) for node in self._healed):
+                return
+            members = self.checker.members.newest
+            others = [self.hosts[node] for node in self._healed - before.keys() - after.keys()]
+            voters = [host for host in others if host.replica is not None and host.replica.local_state.is_voting]
+            may_lead = any(host.driver.replica.local_state.may_lead for host in voters)
+            if may_lead and not (had_leader or self._has_leader()):
+                raise ViolationFound(Violation("progress", "the cluster has no leader while a node fetches a snapshot"))
+            if not is_served() and members.is_quorum({host.node for host in voters if not host.faults.is_state_full}):
+                return
+
+    def _fetched_bytes(self) -> dict[NodeId, int]:
+        """Return how much of its snapshot each healed node has received, if it is fetching one."""
+        replicas = {node: replica for node in self._healed if (replica := self.hosts[node].replica) is not None}
+        return {node: replica.fetched_bytes for node, replica in replicas.items() if replica.fetched_bytes is not None}
+
+    def _has_leader(self) -> bool:
+        return any((replica := self.hosts[node].replica) is not None and replica.is_leading for node in self._healed)
 
     def _founder_wait_s(self) -> float:
         """Return how long a healed node with an empty log may still refuse to vote, as it waits for a frozen peer (P9).

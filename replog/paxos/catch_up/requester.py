@@ -59,6 +59,8 @@ class CatchUpRequester:
         self._goal = local_state.chosen_through
         self._request: _PendingRequest | None = None
         self._transfer: Transfer | None = None
+        self.is_fetching = False
+        """Whether a snapshot transfer is running. ``Replica`` reads this in every iteration."""
         self._abandoned_transfer: Transfer | None = None
         """The last snapshot transfer that timed out. It resumes if the same peer is selected again."""
         self._awaited: _PendingRequest | None = None
@@ -290,6 +292,7 @@ class CatchUpRequester:
         peer = max(ahead, key=Peer.snapshot_source_rank)
         before = self._abandoned_transfer
         self._transfer = Transfer(peer, self._options.resend_interval_s) if before is None else before.go_on(peer)
+        self.is_fetching = True
         chosen_through = self._local_state.chosen_through
         self._outbox.notice(NoticeKind.STATE_TRANSFER_BEGAN, peer=peer.node, chosen_through=chosen_through)
         self._fetch(self._transfer, self._transfer.want_next(now_s), now_s)
@@ -315,6 +318,7 @@ class CatchUpRequester:
             # a witness's timeout is not caused by a slow connection, so its transfer is not resumed
             self._abandoned_transfer = None if self._local_state.is_witness else transfer
             self._transfer = None
+            self.is_fetching = False
         else:
             self._fetch(transfer, transfer.question, now_s)
 
@@ -328,6 +332,7 @@ class CatchUpRequester:
             return
         if not self._is_snapshot_useful(message.applied_through):
             self._transfer = self._abandoned_transfer = None  # the snapshot is older than this node's log
+            self.is_fetching = False
             self._peers.forget_lacking()
             return
         if transfer.snapshot not in (b"", message.snapshot) and (others := self._sources_in_place_of(peer)):
@@ -370,6 +375,7 @@ class CatchUpRequester:
 
     def end_transfer(self) -> None:
         """End the snapshot transfer, installed or not. Slots that are still missing are requested again."""
+        self.is_fetching = False
         self._transfer = self._abandoned_transfer = None
         self._request = None
         self._retry_at_s = 0.0
@@ -382,6 +388,7 @@ class CatchUpRequester:
         """
         assert self._request is None or self._transfer is None, (self._request, self._transfer)
         assert self._request is None or not self._request.peer.is_link_closed, self._request
+        assert self.is_fetching == (self._transfer is not None), self._transfer
         # P7: an applied slot was released, or is part of the snapshot that is being installed.
         applied_through = self._local_state.applied_through
         if applied_through > self._local_state.chosen_through:

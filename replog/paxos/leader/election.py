@@ -136,6 +136,10 @@ class Election:
         if not (first <= message.round <= self.round and is_newest) or peer.is_link_closed:
             return False
         peer.hear(message, self.round, asked_at_s=self._asked_at_s[message.round - self.round - 1])
+        local_state = self._local_state
+        peer.is_far_behind = message.chosen_through < max(
+            local_state.compacted_through, local_state.chosen_through - self._options.accept_ahead_slots_max
+        )
         return True
 
     def count_silence(self) -> None:
@@ -283,6 +287,8 @@ class Election:
         """Return whether this node reaches a quorum of voters and none has a live leader (EuroSys 2023, section 5.2).
 
         A node that is far behind a reachable peer catches up first, since it could not lead until then anyway (P4).
+        So does a node that is fetching a snapshot while a voter is ahead of it. Its ballots would keep that voter from
+        leading for the whole transfer.
         """
         replies = self._fresh_replies()
         if self.is_happy or any(self._is_happy(reply) for reply in replies.values()):
@@ -291,7 +297,12 @@ class Election:
             reply.chosen_through > chosen_through + self._options.accept_ahead_slots_max for reply in replies.values()
         ):
             return False
-        return self._is_quorum([node for node, reply in replies.items() if reply.is_voting])
+        voting = [node for node, reply in replies.items() if reply.is_voting]
+        if self._local_state.is_fetching and any(
+            replies[node].chosen_through > chosen_through and not self._peers[node].is_witness for node in voting
+        ):
+            return False
+        return self._is_quorum(voting)
 
     def consider(self, accepted_through: Slot, chosen_through: Slot, now_s: float, *, is_able: bool = True) -> None:
         """Schedule this node's candidacy if the election timeout has expired. Better candidates go first.
@@ -343,9 +354,14 @@ class Election:
         return node in self._fresh_replies()
 
     def is_able(self, node: NodeId) -> bool:
-        """Return whether ``node`` is able to lead, according to its last heartbeat reply."""
+        """Return whether ``node`` is able to lead, according to its last heartbeat reply.
+
+        A node that is far behind is not, although it may not know that yet: it must catch up before it leads (P4).
+        """
         peer = self._peers[node]
-        return peer.reply is not None and peer.reply.is_voting and not peer.reply.is_full and not peer.is_witness
+        if peer.reply is None or peer.is_witness or peer.is_far_behind:
+            return False
+        return peer.reply.is_voting and not peer.reply.is_full
 
     def _fresh_replies(self) -> dict[NodeId, HeartbeatReply]:
         """Return the replies of this round and the previous one, from peers that are still connected."""

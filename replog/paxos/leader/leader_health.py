@@ -89,7 +89,7 @@ class LeaderHealth:
         """Whether this node could serve clients as the leader."""
         if (self.is_outvoted and self.has_fit_peer) or self._local_state.snapshot_needed_through:
             return False
-        return not (self.is_full or self.is_disk_stalled or self.is_applying_stalled)
+        return not (self.is_full or self.is_disk_stalled or self.is_applying_stalled or self._local_state.is_fetching)
 
     @property
     def waits_for_disk_alone(self) -> bool:

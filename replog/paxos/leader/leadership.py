@@ -325,7 +325,8 @@ class Leadership:
         if not self._election.is_reachable(successor):
             return NoHandOver(f"n{successor} has not answered lately", may_pass=True)
         if not self._election.is_able(successor):
-            return NoHandOver(f"n{successor} can't lead: its disk is full, stalled or not trusted yet", may_pass=True)
+            causes = "it is catching up, or its disk is full, stalled or not trusted yet"
+            return NoHandOver(f"n{successor} can't lead: {causes}", may_pass=True)
         self._outbox.send(successor, TransferLeadership(self._proposer.ballot))
         return None
 

@@ -48,6 +48,8 @@ class LocalState:
         """Whether clients watch this node. Heartbeats and leadership confirmations tell the peers."""
         self.snapshot_needed_through = BEFORE_LOG
         """If not zero, the state is useless until a snapshot that includes this slot replaces it."""
+        self.is_fetching = False
+        """Whether this node is fetching or installing a snapshot. It applies nothing new until that has ended."""
 
     def _follow(self, membership: Membership) -> None:
         self.membership = membership

@@ -38,6 +38,8 @@ class Peer:
     """The peer's latest valid heartbeat reply. Set by Election."""
     heard_round: int = -1
     """This node's heartbeat round in which ``reply`` arrived. Set by Election."""
+    is_far_behind: bool = False
+    """Whether the peer needed a snapshot or a long catch-up when ``reply`` arrived. Set by Election."""
     asked_at_s: float = 0.0
     """When the heartbeat that ``reply`` answers was sent. Set by Election."""
     answered_in_s: float = 0.0

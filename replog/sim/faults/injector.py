@@ -27,6 +27,9 @@ from .process import ProcessFaults
 from .targets import FaultTargets
 from .upgrades import UpgradeOperator
 
+SLOW_CHUNK_S = 2.0
+"""The time to store a chunk of a slow snapshot. It is short enough for the sender to keep its snapshot open."""
+
 
 class FaultInjector:
     """Injects process, disk, clock and network faults at random times until ``end`` is called.
@@ -130,6 +133,18 @@ class FaultInjector:
         if self._upgrades is not None:
             self._upgrades.watch(healed)
         return healed
+
+    def slow_down_snapshots(self, healed: set[NodeId], duration_s: float) -> None:
+        """If a healed voter stays full, let snapshots arrive slowly for ``duration_s``, as those of a large state do.
+
+        The full voter then looks for a successor while another voter may still be fetching. A deploy or an upgrade can
+        rightly wait for that voter, so this does nothing in a simulation that has one.
+        """
+        hosts = [self._hosts[node] for node in sorted(healed)]
+        if self._deploys is None and self._upgrades is None and any(host.faults.is_full for host in hosts):
+            for host in hosts:
+                host.faults.store_chunk_s = SLOW_CHUNK_S
+                self._scheduler.after(duration_s, setattr, host.faults, "store_chunk_s", 0.0)
 
     def _choose_full(self, healed: set[NodeId]) -> NodeId | None:
         """Optionally pick one of several healed voters whose disk stays full. That node must vote but not lead."""

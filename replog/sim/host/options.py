@@ -43,6 +43,8 @@ class DiskFaultParameters:
     """The available space that the state store reports. Below ``STATE_RESERVE_BYTES``, the node counts as full."""
     has_long_reader: bool = False
     """Another process's reader bloats the state file, so the node compacts it."""
+    store_chunk_s: float = 0.0
+    """The additional time to store one chunk of a snapshot."""
     is_state_hanging: bool = False
     """Flushes of the state store never finish, so the node stops applying commands."""
 

@@ -294,6 +294,9 @@ class SimStatePort:
             seconds = options.flush_s
         elif isinstance(job, PrepareInstall):
             seconds = options.install_s
+        elif isinstance(job, StoreChunk) and self._host.faults.store_chunk_s:
+            self._host.count["slow_chunk"] += 1
+            seconds += self._host.faults.store_chunk_s
         self._host.later(seconds, self._end, job)
 
     def _end(self, job: Job) -> None:

@@ -6,13 +6,18 @@ import errno
 import json
 import subprocess
 from collections import Counter
+from types import SimpleNamespace
 from typing import Any
 
+import attrs
 import pytest
 
 from replog.cli.app import build_app
 from replog.cli_kit import run
 from replog.errors import ConfigError, Lacking
+from replog.paxos.ballot import NodeId
+from replog.paxos.shared.local_state import LocalState
+from replog.paxos.shared.peers import Peer
 from replog.sim import SeedResult, replay, run_seed, run_seeds
 from replog.sim.checkers.protocol import ViolationFound
 from replog.sim.runner import Simulation
@@ -30,7 +35,7 @@ FAULTS = {
     "slow_disk", "stalled_disk", "write_stalled", "full_disk", "failing_write", "write_failed", "damaged_record",
     "damage_repaired", "damaged_promise", "damaged_acceptance", "wiped_disk", "incarnation_refused", "state_transfer",
     "full_everywhere", "hanging_state", "full_state", "cut_jobs", "install_crash", "space_awaited",
-    "little_room", "compaction",
+    "little_room", "compaction", "slow_chunk",
     # membership
     "change_members", "members_changed", "member_added", "member_promoted", "member_removed", "witness_added",
     "witness_promoted", "rejoined", "removed_node_ended", "client_read_refused_no_state",
@@ -67,6 +72,8 @@ FAULTS = {
     # strangers
     "stranger_OpenSession", "stranger_Commands", "stranger_CloseSession", "stranger_SessionSettings",
 }  # fmt: skip
+SLOW_SNAPSHOT_SEED = 3
+"""A seed without deploys and upgrades, which would turn off the slow snapshots."""
 
 
 @pytest.mark.long
@@ -178,6 +185,51 @@ def test_the_progress_check_fails_if_no_node_can_vote() -> None:
     with pytest.raises(ViolationFound) as found:
         simulation.run()
     assert found.value.violation.checker == "progress"
+
+
+def run_with_a_slow_snapshot(*, is_third_healed: bool) -> Simulation:
+    """Run a simulation in which n3 misses all writes. It then fetches a snapshot, and n1's disk stays full."""
+    simulation = Simulation(SLOW_SNAPSHOT_SEED, replicas=3, workload=RegisterWorkload(), steps=2_500, trace=None)
+    n1, n2, n3 = map(NodeId, (1, 2, 3))
+    for host in simulation.hosts.values():
+        host.options.node = attrs.evolve(host.options.node, log_tail_slots=0, state_piece_bytes=32)
+    faults = simulation.faults
+    faults.start, faults.revive = (
+        lambda: simulation.scheduler.after(0.3, simulation.hosts[n3].crash, "test"),
+        lambda: None,
+    )
+    faults._choose_healed = lambda: {n1, n2, n3} if is_third_healed else {n1, n3}
+    faults._choose_full = lambda _: n1
+    faults._random = SimpleNamespace(random=lambda: 0.9, choice=lambda _: "dead")  # n1's state keeps its space
+    simulation._founder_wait_s = lambda: 0.0
+    simulation.run()
+    return simulation
+
+
+@pytest.mark.parametrize("is_third_healed", [False, True])
+def test_a_slow_snapshot_extends_the_wait_for_equal_replicas(is_third_healed: bool) -> None:
+    simulation = run_with_a_slow_snapshot(is_third_healed=is_third_healed)
+    assert simulation.hosts[NodeId(3)].count["slow_chunk"] > 10
+
+
+def test_a_slow_snapshot_does_not_excuse_a_cluster_without_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The full leader hands over to the voter that is fetching."""
+    for cls, name in ((LocalState, "is_fetching"), (Peer, "is_far_behind")):
+        monkeypatch.setattr(cls, name, property(lambda _: False, lambda *_: None), raising=False)
+    with pytest.raises(ViolationFound, match=r"no leader|still wait"):
+        run_with_a_slow_snapshot(is_third_healed=False)
+
+
+def test_a_slow_snapshot_does_not_excuse_clients_that_a_quorum_could_serve(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Simulation, "_is_idle", property(lambda self: self.scheduler.now_s > 40))
+    with pytest.raises(ViolationFound, match="still wait"):
+        run_with_a_slow_snapshot(is_third_healed=True)
+
+
+def test_a_snapshot_that_does_not_advance_extends_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replog.sim.faults.injector.SLOW_CHUNK_S", 30.0)
+    with pytest.raises(ViolationFound, match="still differ"):
+        run_with_a_slow_snapshot(is_third_healed=True)
 
 
 def test_a_multi_seed_run_sums_its_results_and_stops_at_violations_max() -> None:

@@ -785,6 +785,16 @@ MUTANTS = (
         ),
     ),
     Mutant(
+        "a leader hands over to a voter that needs a snapshot",
+        0,
+        (Change(ELECTION, " or peer.is_far_behind:", ":"),),
+    ),
+    Mutant(
+        "a voter campaigns while it fetches a snapshot",
+        0,
+        (Change(REPLICA, "is_fetching = self._catch_up.is_fetching", "is_fetching = False"),),
+    ),
+    Mutant(
         "no node may lead when every disk is full",
         0,
         (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
@@ -49,6 +50,17 @@ def test_a_generated_typescript_client_type_checks_and_runs(url: str, tmp_path: 
     run(tmp_path, NODE_MODULES / ".bin" / "openapi-typescript", "openapi.json", "--output", "bank.ts")
     run(tmp_path, NODE_MODULES / ".bin" / "tsc", "--strict", "--module", "nodenext", "--target", "es2022", "caller.ts")
     assert run(tmp_path, "node", "caller.js", url, TOKEN) == "passed\n"
+
+
+@pytest.mark.parametrize("machine", [SHOP])
+def test_a_generated_python_client_runs(url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The generator skips an operation that it does not understand with a warning, so a warning fails the test."""
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)  # the generator runs ruff
+    shutil.copy(Path(__file__).with_name("python_caller.py.txt"), tmp_path / "caller.py")
+    run(tmp_path, "curl", "-fsS", "--noproxy", "*", "--oauth2-bearer", TOKEN, "-O", f"{url}/openapi.json")
+    options = ["--path", "openapi.json", "--meta", "none", "--output-path", "shop_client", "--fail-on-warning"]
+    run(tmp_path, "openapi-python-client", "generate", *options)
+    assert run(tmp_path, sys.executable, "caller.py", url, TOKEN) == "passed\n"
 
 
 @pytest.mark.parametrize("machine", [BANK, SHOP])

@@ -70,9 +70,11 @@ def _events(response: http.client.HTTPResponse) -> Iterator[dict[str, Any]]:
 
 
 @contextmanager
-def gateway_process(endpoints: Sequence[str], *options: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
-    """Run ``replog gateway`` on a free port, and yield the process and its URL."""
-    command = [sys.executable, "-m", "replog", "gateway", "--listen", "127.0.0.1:0", "--json", *options]
+def gateway_process(
+    endpoints: Sequence[str], *options: str, port: int = 0
+) -> Iterator[tuple[subprocess.Popen[str], str]]:
+    """Run ``replog gateway``, by default on a free port, and yield the process and its URL."""
+    command = [sys.executable, "-m", "replog", "gateway", "--listen", f"127.0.0.1:{port}", "--json", *options]
     with subprocess.Popen([*command, "--endpoints", ",".join(endpoints)], stdout=subprocess.PIPE, text=True) as process:
         try:
             yield process, json.loads(process.stdout.readline())["url"]

@@ -439,6 +439,9 @@ def test_tokens_grant_roles_until_they_are_removed(
         ]
         assert {reply.problem for reply in replies} == {(401, "unauthenticated")}
         assert replies[0].headers["www-authenticate"].startswith("Bearer")
+    assert (
+        HttpCaller(url).request("GET", "/watch/x", None, EVENT_SOURCE).headers["www-authenticate"].startswith("Basic")
+    )
     assert [writer.call(name).status for name in ("count", "count", "account")] == [200, 200, 403]
     assert [reader.call(name).status for name in ("count", "account")] == [403, 200]
     assert writer.request("GET", "/watch/counts").problem == (403, "forbidden")

@@ -172,7 +172,12 @@ class Simulation:
         self._timers_due_ms = 0
         """The log time up to which all timers must fire after the faults end."""
         self.faults = FaultInjector(
-            self.scheduler, self.network, self.hosts, self.membership, self._codes if drawn.has_deploys else ()
+            self.scheduler,
+            self.network,
+            self.hosts,
+            self.membership,
+            self._codes if drawn.has_deploys else (),
+            may_have_absent_voter=isinstance(workload, RegisterWorkload),
         )
 
     def _host(self, node: NodeId, options: HostOptions) -> Host:

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+import attrs
+
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
 from replog.sim.code_versions import Code
@@ -29,6 +31,7 @@ from .upgrades import UpgradeOperator
 
 SLOW_CHUNK_S = 2.0
 """The time to store a chunk of a slow snapshot. It is short enough for the sender to keep its snapshot open."""
+ABSENT_VOTER_RATE = 0.1
 
 
 class FaultInjector:
@@ -36,6 +39,8 @@ class FaultInjector:
 
     Args:
         codes: The code that the nodes start with, followed by code to deploy. Empty if there are no deploys.
+        may_have_absent_voter: Whether one voter may be cut off until the faults end. It then needs a snapshot, and is
+            the only voter whose disk is not full.
     """
 
     def __init__(
@@ -45,6 +50,8 @@ class FaultInjector:
         hosts: dict[NodeId, Host],
         membership: Membership,
         codes: Sequence[Code] = (),
+        *,
+        may_have_absent_voter: bool = False,
     ) -> None:
         self._targets = targets = FaultTargets(scheduler, network, hosts, membership)
         self._scheduler = scheduler
@@ -75,6 +82,21 @@ class FaultInjector:
             self._upgrades.start()
         self._mix = mix or ["crash"]
         self._mean_gap_s = random.choice((0.05, 0.1, 0.2, 0.5))
+        self._absent: NodeId | None = None
+        absence = scheduler.stream("absent voter")
+        is_steady = not targets.has_changes and self._deploys is None and self._upgrades is None
+        if may_have_absent_voter and is_steady and len(membership.voters) > 2 and absence.random() < ABSENT_VOTER_RATE:
+            self._absent = absence.choice(membership.voters)
+            for host in hosts.values():
+                host.options.node = attrs.evolve(host.options.node, log_tail_slots=0, state_piece_bytes=16)
+            targets.after(0.3, self._keep_away, self._absent)
+
+    def _keep_away(self, node: NodeId) -> None:
+        """Cut off a node again and again, because the end of another partition can heal its links."""
+        for other in self._hosts.keys() - {node}:
+            self._network.cut(node, other)
+            self._network.cut(other, node)
+        self._targets.after(0.05, self._keep_away, node)
 
     @property
     def count(self) -> Counter[str]:
@@ -116,13 +138,15 @@ class FaultInjector:
         for node, host in self._hosts.items():
             if node not in healed:
                 self._leave_broken(host)
-        full = self._choose_full(healed)
+        full = None if self._absent in healed else self._choose_full(healed)
         is_state_full = (
             full is not None and self._random.random() < 0.5 and self._targets.membership.is_quorum(healed - {full})
         )
         for node in sorted(healed):
             host = self._hosts[node]
             host.faults = DiskFaultParameters(is_full=node == full, is_state_full=node == full and is_state_full)
+            if self._absent in healed:
+                host.faults = DiskFaultParameters(is_full=node != self._absent)
             host.install_crash_rate = host.start_cut_rate = 0.0
             host.options.rollback_rate = 0.0
             host.disk.replace()

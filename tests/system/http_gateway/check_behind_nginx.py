@@ -10,6 +10,7 @@ import socket
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -210,13 +211,13 @@ def test_streams_open_during_an_outage_and_survive_a_leader_kill_and_a_gateway_r
         until(console, "copy.problems > 1")
 
         for name in ("n1", "n2"):
-            portal.call(cluster.start, name)
+            portal.call(partial(cluster.start, name, timeout_s=2 * DEADLINE_S))
         count_to(1)
         console.get_by_role("link", name="tea", exact=True).wait_for()
         console.get_by_text("Live", exact=True).wait_for()
         until(console, "fetch('../readyz').then(response => response.ok)")
 
-        kill(portal.call(lambda: cluster.leader(timeout_s=DEADLINE_S)))
+        kill(portal.call(partial(cluster.leader, timeout_s=DEADLINE_S)))
         count_to(2)
 
         site.gateways[0].kill()

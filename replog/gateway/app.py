@@ -164,11 +164,11 @@ class Gateway:
             await self._connection.close()
 
     async def _call(self, request: Request) -> Response:
-        key, version, body = read_key(request), read_version(request), await read_arguments(request)
+        key, version, (body, arguments) = read_key(request), read_version(request), await read_arguments(request)
         method, sender = request.path_params["method"], request.scope[SENDER_KEY]
         if request.scope.get("query_string"):
             await self._check_url(request, method)
-        result = await self._calls.call(caller_of(request), method, body, key, version, sender.on_applied)
+        result = await self._calls.call(caller_of(request), method, body, key, version, arguments, sender.on_applied)
         return Response(result, media_type="application/json")
 
     async def _check_url(self, request: Request, method: str) -> None:

@@ -2,27 +2,31 @@
 
 The gateway does not have the service's classes, so a node converts between JSON and the service's types. A query takes
 one round trip to the cluster. A command takes two: a node encodes the arguments, and the gateway submits the encoded
-request. If the result is more than a plain scalar, a third round trip converts it to JSON.
+request. If the result is more than a plain scalar, a third round trip converts it to JSON. After a first call, the
+gateway converts plain arguments and their result itself (``plain_command``), so such a command takes one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from contextlib import suppress
+from typing import Any, Final
 
 from replog.client import Receipt
 from replog.client.keyed_submits import FirstResultUnreadable, submit_once
 from replog.errors import CommandFailed, IdempotencyConflict, Refused, ReplogError
-from replog.service.calls.methods import is_rejection
+from replog.service.calls.methods import OUTDATED_REPLY, is_rejection
 from replog.service.tools.json import json_form
 from replog.service.tools.queries.gateway_queries import Answer, Encoded, Refusal, Rejection, Result
 from replog.service.values.value_codecs import unpack
 
 from .callers import Caller, missing_role_error
 from .connection import ClusterConnection
+from .plain_command import PlainCommand
 from .problems import Kind, Problem
 
 _ROLES: Final = {"query": "read", "command": "write"}
+_NULL: Final = Result("null")
 
 
 class Calls:
@@ -32,6 +36,8 @@ class Calls:
         self._connection = connection
         self._commands: set[str] = set()
         """The methods that were commands when they were last called. Any node may encode those, which saves time."""
+        self._plain_commands: dict[tuple[str, int], PlainCommand] = {}
+        """By the method's name and the version that the caller has named."""
 
     async def call(
         self,
@@ -40,32 +46,41 @@ class Calls:
         body: bytes,
         key: str | None = None,
         version: int = 0,
+        arguments: dict[str, Any] | None = None,
         on_applied: Callable[[], None] = lambda: None,
     ) -> str:
         """Run a method with the JSON object ``body`` as its arguments, and return its result as JSON.
 
-        The JSON has the types of ``version`` of the service, or with 0 those of the active version. ``on_applied``
-        is called if the method is a command, and has been applied.
+        The JSON has the types of ``version`` of the service, or with 0 those of the active version. ``arguments``
+        is the parsed body. ``on_applied`` is called if the method is a command, and has been applied.
 
         Raises:
             Problem: The call was refused or rejected, or its result cannot be rendered.
             ReplogError: The client raised it.
         """
-        answer = await self._encode_or_query(caller, method, body, version)
+        answer: Answer | None = None
+        plain = self._plain_commands.get((method, version))
+        if plain is not None and arguments is not None and "write" in caller.roles:
+            answer = plain.encode(arguments, await self._connection.link())
+        if answer is None:
+            plain, answer = None, await self._encode_or_query(caller, method, body, version)
         while isinstance(answer, Encoded):
             try:
                 receipt = await self._submit(caller, answer.request, key)
             except CommandFailed:
                 if version or await self._connection.version() == answer.version:
                     raise
-                # A new version was activated after the request was encoded, which may be why it failed. A failed
-                # command has no effect, so encode it for the new version and submit it again.
-                self._commands.discard(method)
-                answer = await self._encode_or_query(caller, method, body, version)
             else:
-                if not is_rejection(receipt.reply):
-                    on_applied()
-                answer = await self._render(method, answer, receipt)
+                if plain is None or receipt.reply != OUTDATED_REPLY:
+                    if not is_rejection(receipt.reply):
+                        on_applied()
+                    answer = await self._render(method, answer, receipt, plain)
+                    break
+            # A new version was activated after the request was encoded. The request has had no effect, so encode it for
+            # the new version and submit it again.
+            self._commands.discard(method)
+            self._plain_commands.clear()
+            plain, answer = None, await self._encode_or_query(caller, method, body, version)
         match answer:
             case Result():
                 return answer.json
@@ -87,13 +102,23 @@ class Calls:
             # refusal could be out of date, so any other answer is checked with a linearizable query.
             answer = await self._connection.ask(name, {**fields, "kinds": ["command"]}, "stale")
             if isinstance(answer, Encoded):
+                await self._learn(method, version, answer)
                 return answer
         answer = await self._connection.ask(name, {**fields, "kinds": kinds})
         if isinstance(answer, Encoded):
-            self._commands.add(method)
+            await self._learn(method, version, answer)
         elif not isinstance(answer, Refusal):
             self._commands.discard(method)
         return answer
+
+    async def _learn(self, method: str, version: int, encoded: Encoded) -> None:
+        """Remember that a method is a command, and its types if they are plain."""
+        self._commands.add(method)
+        self._plain_commands.pop((method, version), None)
+        if encoded.signature is not None:
+            link = await self._connection.link()
+            with suppress(LookupError):
+                self._plain_commands[method, version] = PlainCommand(encoded, encoded.signature, link)
 
     async def _submit(self, caller: Caller, request: bytes, key: str | None) -> Receipt:
         client = await self._connection.client()
@@ -110,7 +135,7 @@ class Calls:
                 raise Problem(Kind.NOT_SUPPORTED, str(error)) from None
             raise
 
-    async def _render(self, method: str, encoded: Encoded, receipt: Receipt) -> Answer:
+    async def _render(self, method: str, encoded: Encoded, receipt: Receipt, plain: PlainCommand | None) -> Answer:
         """Convert a command's reply to JSON.
 
         The command has already run. So no error from here may have a status that means "not applied", or the caller
@@ -118,9 +143,13 @@ class Calls:
         """
         reply = receipt.reply
         if not is_rejection(reply) and (encoded.is_scalar or len(reply) <= 3):
-            plain = unpack(reply)[1]
-            if plain is None or (encoded.is_scalar and type(plain) in (str, int, bool)):
-                return Result(json_form.dumps(json_form.untyped_to_json(plain)))
+            value = unpack(reply)[1]
+            if value is None:
+                return _NULL
+            if encoded.is_scalar and type(value) in (str, int, bool):
+                return Result(json_form.dumps(json_form.untyped_to_json(value)))
+        if plain is not None and (result := plain.render(reply)) is not None:
+            return result
         try:
             fields = {"method": method, "version": encoded.version, "reply": reply}
             return await self._connection.convert("render", fields, receipt.slot)

@@ -72,6 +72,10 @@ class ClusterConnection:
             self._closing.set()
             await asyncio.shield(holder)
 
+    async def link(self) -> object:
+        """Return an object that stands for the client's present connection to a node, or None if it has none."""
+        return (await self.client())._io_loop.link
+
     async def is_ready(self) -> bool:
         """Return whether the service answers a linearizable query in time.
 

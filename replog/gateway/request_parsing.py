@@ -28,8 +28,8 @@ A bare key has no comma, because a proxy joins two headers of one name with a co
 _KEY: Final = re.compile(KEY_PATTERN)
 
 
-async def read_arguments(request: Request) -> bytes:
-    """Return the body of a call, once it is known to be a JSON object within the limits. No body means ``{}``."""
+async def read_arguments(request: Request) -> tuple[bytes, dict[str, Any]]:
+    """Return the body of a call as text and parsed, if it is a JSON object within the limits. No body means ``{}``."""
     media_type, _, parameters = request.headers.get("content-type", "").lower().partition(";")
     charset = re.search(r'charset="?([\w-]*)', parameters)
     if media_type.strip() != "application/json" or (charset and charset[1] not in ("utf-8", "utf8")):
@@ -47,7 +47,7 @@ async def read_arguments(request: Request) -> bytes:
         raise Problem(Kind.MALFORMED_REQUEST, 'the body must be a JSON object of the arguments by name, like {"id": 1}')
     if len(body) > BODY_VALUES_MAX and _count_values(data) > BODY_VALUES_MAX:
         raise Problem(Kind.TOO_LARGE, f"the body must have at most {BODY_VALUES_MAX:,} JSON values; split the call")
-    return body
+    return body, data
 
 
 async def _read_body(request: Request) -> bytes:

@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from time import time_ns
 from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self, cast
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.apply.execution.method_counters import BUILT_IN_QUERY, REPAIR_METHOD, UNKNOWN_METHOD
 from replog.apply.execution.state_access import Reader, StagedState
 from replog.apply.machine_hooks import DEFAULT_HOOKS, HookedMachine, MachineHooks, ScrubCursor
@@ -19,7 +19,7 @@ from replog.errors import Rejected, SchemaChanged
 from replog.state_machine import Command, Migration, StateView, version_range
 
 from . import idempotency
-from .calls.methods import KeyedRequest, Method, Request, decode_request, encode_rejection
+from .calls.methods import OUTDATED_REPLY, KeyedRequest, Method, Request, decode_request, encode_rejection
 from .class_members import Attachable, Layout, scope_of, unlisted_command
 from .context import Frame, current_frame, entered, running
 from .handlers import handlers_of
@@ -336,6 +336,8 @@ def _dispatch(
     """Run a command or query, and return its result or rejection as a reply. ``time_ms`` is None for a query."""
     state.method = UNKNOWN_METHOD
     request, layout, upcoming = decode_request(data), service._replog_layout, None
+    if type(request.only_in) is int and request.only_in != version and state.versions.cluster >= CLUSTER_VERSION_12:
+        return OUTDATED_REPLY  # before the idempotency record, which would keep this reply
     if type(request) is KeyedRequest and time_ms is not None:
         if request.method in layout.methods:  # a repeat is counted without running it
             state.method = request.method

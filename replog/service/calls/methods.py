@@ -1,8 +1,8 @@
 """Commands, queries and invariants: their decorators, and the encoding of a call and its reply.
 
-A request is the MessagePack array ``[method name, {parameter: value}, version, compatible since, fields]``. Further
-items are ignored, and the last three are optional. It holds only the arguments that the caller passed, so adding a
-parameter with a default changes no request. A reply is ``[0, result]``, or ``[1, rejection]``.
+A request is the MessagePack array ``[method name, {parameter: value}, version, compatible since, fields, only in]``.
+Further items are ignored, and the last four are optional. It holds only the arguments that the caller passed, so adding
+a parameter with a default changes no request. A reply is ``[0, result]``, or ``[1, rejection]``.
 
 A call with an idempotency key is the envelope ``[[scope, key], request as bytes]``. A release without idempotency keys
 cannot decode that, whereas it would ignore a further item and run a repeat.
@@ -58,6 +58,8 @@ _SEQUENCES: Final = (list, tuple)
 _RESULT: Final = 0
 _REJECTION: Final = 1
 _NO_RESULT: Final = pack((_RESULT, None))
+OUTDATED_REPLY: Final = pack((_REJECTION, ("replog.OtherVersionActive", ("tuple", ()), ("dict", ()), 0)))
+"""The reply to a request with ``only_in`` that did not run. It has the form of a rejection, so tools can show it."""
 _ARRAY_OF_THREE: Final = b"\x93"
 MARKER_ATTRIBUTE: Final = "_replog_marker"
 ADDED_ATTRIBUTE: Final = "_replog_is_added"
@@ -160,6 +162,8 @@ class Request(msgspec.Struct, array_like=True, gc=False):
         compatible_since: The oldest version in which the method's types are compatible with the caller's.
         fields: The optional fields that the caller's record classes have (``optional_fields``). Anything but bytes
             means that they are unknown.
+        only_in: If it is an integer, the call runs only while this version is active. The gateway sends it with the
+            requests that it encodes itself. It is ignored below cluster version 12.
     """
 
     method: str
@@ -167,6 +171,7 @@ class Request(msgspec.Struct, array_like=True, gc=False):
     version: int = 0
     compatible_since: int = 0
     fields: Any = None
+    only_in: Any = None
 
 
 class KeyedRequest(Request):

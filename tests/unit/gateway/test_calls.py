@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
+import random
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from datetime import datetime, time
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any, Literal
+from types import SimpleNamespace
+from typing import Annotated, Any, Literal
+from uuid import UUID
 
 import attrs
 import msgspec
@@ -29,6 +32,7 @@ from replog.service.tools.queries import gateway_queries
 from replog.service.tools.schema_report.report import compare
 from replog.service.tools.schema_report.schema_file import Deployed
 from replog.testing import Sandbox
+from tests.unit.service.cluster_versions import finalize, unfinalized
 
 from .bank import Bank, RiskyBank
 
@@ -47,6 +51,8 @@ class Cluster:
         self.sandbox = Sandbox(machine)
         self.steps: list[str] = []
         self.before: dict[str, Callable[[], object]] = {}
+        self.requests: list[bytes] = []
+        self._io_loop = SimpleNamespace(link=object())
         self._calls = Calls(ClusterConnection(lambda: nullcontext(self)))
 
     def _step(self, name: str, suffix: str = "") -> None:
@@ -59,20 +65,25 @@ class Cluster:
 
     async def submit(self, request: bytes, timeout: None = None) -> replog.Receipt:  # noqa: ASYNC109
         self._step("submit")
+        self.requests.append(request)
         return self.sandbox.submit(request)
 
     def call(
         self, method: str, key: str | None = None, caller: str = "ann", version: int = 0, /, **arguments: Any
     ) -> Any:
         """Return the result, or the problem."""
+        body = json.dumps(arguments).encode()
         try:
-            return json.loads(
-                asyncio.run(self._calls.call(Caller(caller), method, json.dumps(arguments).encode(), key, version))
-            )
+            return json.loads(asyncio.run(self._calls.call(Caller(caller), method, body, key, version, arguments)))
         except Problem as problem:
             return problem
         except replog.ReplogError as error:
             return problem_of(error)
+
+
+@pytest.fixture(autouse=True)
+def signatures_do_not_expire(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replog.gateway.plain_command.SIGNATURE_LIFETIME_S", float("inf"))
 
 
 def raising(error: Exception) -> Callable[[], None]:
@@ -86,7 +97,7 @@ def raising(error: Exception) -> Callable[[], None]:
     ("method", "arguments", "steps"),
     [
         ("account", {}, ["call"]),
-        ("close", {}, ["call (stale)", "submit"]),
+        ("close", {}, ["submit"]),
         ("count", {}, ["call (stale)", "submit"]),
         ("open", {"account": {"owner": "Ann"}}, ["call (stale)", "submit", "render (stale)"]),
     ],
@@ -164,12 +175,12 @@ def test_a_plain_state_machine_is_not_supported() -> None:
     assert "submit" not in cluster.steps
 
 
-@pytest.mark.parametrize(("role", "method"), [("read", "count"), ("write", "account")])
+@pytest.mark.parametrize(("role", "method"), [("read", "count"), ("read", "close"), ("write", "account")])
 def test_a_method_needs_its_role(role: str, method: str) -> None:
     cluster = Cluster(Bank())
     cluster.call(method)
     with pytest.raises(Problem) as caught:
-        asyncio.run(cluster._calls.call(Caller("ann", [role]), method, b"{}"))
+        asyncio.run(cluster._calls.call(Caller("ann", [role]), method, b"{}", arguments={}))
     assert caught.value.status == 403
 
 
@@ -177,6 +188,99 @@ def test_keys_belong_to_their_caller() -> None:
     cluster = Cluster(Bank())
     assert [cluster.call("count", "k", caller) for caller in ("ann", "ann", "bob", "ann")] == [1, 1, 2, 1]
     assert cluster.call("count", "k", name="other").status == 422
+
+
+# --- plain commands ---
+
+VALUES: list[Any] = [
+    *(None, True, False, 0, -1, 2**53 - 1, 2**53, 2.0, 0.1, 1e300, "", "a", "é", "\ud800", "NaN", "-0", "0x00ff"),
+    *(str(2**70), "2030-01-31", "2030-01-31T09:30:00Z", "2030-01-31T09:30:00.1234567+01:00", "09:30"),
+    *("1.50", str(UUID(int=5))),
+]  # fmt: skip
+VALUES += [[], {}, *([one, one] for one in VALUES), *({"b": one, "1": one} for one in VALUES), {"2": "a", "10": "a"}]
+PLAIN_TYPES = [
+    *(str, int, bool, float, bytes, Decimal, UUID, date, datetime, time, timedelta, str | None, float | None),
+    *(list[int], Sequence[str], tuple[float, ...], dict[str, Decimal | None], dict[int, str], list[datetime] | None),
+]
+Short = Annotated[str, msgspec.Meta(max_length=0)]
+OTHER_TYPES = [Short, Short | None, list[Short], Annotated[list[int], msgspec.Meta(max_length=1)], set[int], int | str]
+
+
+@pytest.mark.parametrize("hint", [*PLAIN_TYPES, *OTHER_TYPES], ids=str)
+def test_the_gateway_converts_plain_types_exactly_as_a_node_does(hint: Any) -> None:
+    def echo(_self: object, value: Any, again: int = 0, flag: bool = False) -> Any:
+        return value
+
+    echo.__annotations__ = {"value": hint, "again": int, "flag": bool, "return": hint}
+    service = type("Echo", (replog.Service,), {"echo": replog.command(echo), "__module__": __name__})
+    cluster, reference, chance, counts = Cluster(service()), Cluster(service()), random.Random(str(hint)), []
+    reference._io_loop.link = None
+
+    def is_accepted(**arguments: Any) -> bool:
+        cluster.steps.clear()
+        found, expected = cluster.call("echo", **arguments), reference.call("echo", **arguments)
+        if isinstance(expected, Problem):
+            assert found.document() == expected.document()
+            return False
+        assert json.dumps(found) == json.dumps(expected)
+        assert msgspec.msgpack.encode(msgspec.msgpack.decode(cluster.requests[-1])[:4]) == reference.requests[-1]
+        counts.append(len(cluster.steps))
+        return True
+
+    valid = next(value for value in VALUES if is_accepted(value=value))
+    for value in VALUES if hint in PLAIN_TYPES else VALUES[::4]:
+        is_accepted(value=value)
+    assert is_accepted(value=valid, flag=True, again=1)
+    assert not is_accepted(value=valid, unknown=1)
+    assert not is_accepted(flag=True)
+    is_accepted(value=valid, again=chance.choice(VALUES))
+    assert set(counts[1:]) == {1} if hint in PLAIN_TYPES else min(counts) > 1
+
+
+@pytest.mark.parametrize("is_noticed", [True, False])
+def test_a_constraint_that_a_deploy_adds_is_enforced(is_noticed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    class Lenient(replog.Service):
+        @replog.command
+        def name(self, text: str) -> None:
+            pass
+
+    class Strict(replog.Service):
+        @replog.command
+        def name(self, text: Short) -> None:
+            pass
+
+    if not is_noticed:
+        monkeypatch.setattr("replog.gateway.plain_command.SIGNATURE_LIFETIME_S", 0)
+    cluster = Cluster(Lenient())
+    assert cluster.call("name", text="a") is None
+    cluster.sandbox.restart(Strict())
+    if is_noticed:
+        cluster._io_loop.link = object()
+    assert cluster.call("name", text="a").status == 400
+
+
+def test_nodes_encode_every_call_until_cluster_version_12() -> None:
+    """A node of release 0.3 ignores ``only_in``, so all nodes must."""
+    cluster = Cluster(Bank())
+    cluster.sandbox = unfinalized(Bank(), 11)
+    assert cluster.sandbox.submit(msgspec.msgpack.encode(("count", {}, 1, 1, None, 7))).reply == b"\x92\x00\x01"
+    for _ in range(2):
+        cluster.call("close")
+    finalize(cluster.sandbox, 12)
+    for _ in range(2):
+        cluster.call("close")
+    assert cluster.steps == ["call", "submit", "call (stale)", "submit", "call (stale)", "submit", "submit"]
+
+
+def test_a_service_that_starts_at_a_later_version_takes_one_round_trip() -> None:
+    class Late(replog.Service, version=3, min_version=3):
+        @replog.command
+        def ping(self) -> None:
+            pass
+
+    cluster = Cluster(Late())
+    assert [cluster.call("ping") for _ in range(2)] == [None, None]
+    assert cluster.steps == ["call", "submit", "submit"]
 
 
 # --- activations ---
@@ -371,6 +475,21 @@ def test_a_caller_that_names_its_version_keeps_its_types_across_an_activation(st
     assert cluster.call("get") == cluster.call("get", None, "ann", 2) == 2.5
     assert cluster.call("names", None, "ann", 1) == ["tea"]
     assert cluster.call("get", None, "ann", 1).kind is Kind.INVALID_ARGUMENTS  # it has no old form
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+@pytest.mark.parametrize(("version", "result", "euros"), [(0, {"euros": 250.0}, 250.0), (1, {"cents": 250}, 2.5)])
+def test_a_plain_command_has_the_types_of_a_version_that_was_just_activated(
+    key: str | None, version: int, result: object, euros: float
+) -> None:
+    """The old form would accept the outdated request, so only ``only_in`` stops it."""
+    cluster = Cluster(Cents())
+    cluster.call("set", None, "ann", version, price=1)
+    cluster.before["submit"] = lambda: cluster.sandbox.upgrade(Euros())
+    assert [cluster.call("set", key, "ann", version, price=250) for _ in range(2)] == [result, result]
+    assert [step.partition(" ")[0] for step in cluster.steps[-2:]] == ["submit", "render"]
+    assert cluster.steps.count("submit") == 4
+    assert cluster.call("get") == euros
 
 
 def test_a_caller_of_a_later_version_can_call_only_unchanged_methods() -> None:

@@ -28,6 +28,10 @@ MUTANTS = (
     _mutant("a method with an underscore is reachable", QUERIES, "method if method.is_public else None", "method"),
     _mutant("a part's table with an underscore is reachable", QUERIES, '"._" not in f".{name}"', 'name[0] != "_"'),
     _mutant("a caller runs a method without its role", CALLS, " if role in caller.roles]", "]"),
+    _mutant(
+        "an outdated request of the gateway runs", "gateway/plain_command.py", "None, self._active))", "None, None))"
+    ),
+    _mutant("the gateway keeps types across a deploy", "gateway/plain_command.py", " or link is not self._link", ""),
     _mutant("the console needs no role", "gateway/console/pages.py", 'caller_of(request, "read")', "pass", "console"),
     _mutant("the console shows text as markup", "gateway/console/rendering.py", "autoescape=True,", "", "console"),
 )

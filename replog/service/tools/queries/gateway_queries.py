@@ -27,7 +27,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from replog.apply.deploys.versions import describe_range
+from replog.apply.deploys.versions import CLUSTER_VERSION_12, describe_range
 from replog.errors import ConfigError, Rejected
 from replog.service.calls.methods import Method, Request, decode_request, is_rejection
 from replog.service.calls.rejections import attributes_of
@@ -36,6 +36,7 @@ from replog.service.context import ITEMS_PER_CHECKPOINT, running, with_checkpoin
 from replog.service.tables.table import Table
 from replog.service.tools.json import json_form
 from replog.service.tools.json.json_scalars import closest, text_schema
+from replog.service.tools.json.plain_types import describe_plain
 from replog.service.values.time_zones import ZONE
 from replog.service.values.value_codecs import ANY, INT, SCALARS, STR, Items, Nullable, Pairs, Shape, pack, unpack
 from replog.service.versions.caller_version_check import check_caller, compatible_since
@@ -96,17 +97,33 @@ class Description(_Answer, frozen=True):
     schemas: dict[str, Any]
 
 
+class PlainSignature(msgspec.Struct, frozen=True):
+    """The types of a command whose parameters are all plain, as ``plain_types`` describes them.
+
+    Attributes:
+        result: It is None if the result's type is not plain.
+        active: The version that is active. The types may change with it.
+    """
+
+    parameters: dict[str, Any]
+    required: list[str]
+    result: Any
+    active: int
+
+
 class Encoded(_Answer, frozen=True):
     """A command that is ready to submit.
 
     Attributes:
         version: The version whose types the arguments have. A version with other types refuses the request.
         is_scalar: Whether the result is a plain ``str``, ``int`` or ``bool``, which needs no node to render it.
+        signature: What a gateway needs to encode further calls itself, if it can.
     """
 
     request: bytes
     version: int
     is_scalar: bool
+    signature: PlainSignature | None = None
 
 
 class Result(_Answer, frozen=True):
@@ -285,7 +302,17 @@ def _call(context: QueryContext, name: str, body: bytes, kinds: Sequence[str], c
     if not method.is_command:
         return _render(method, context.run_query(request if caller else pack((method.name, arguments))))
     result = method.result.parts[0] if isinstance(method.result, Nullable) else method.result
-    return Encoded(request, version, is_scalar=result in (STR, INT, SCALARS[bool]))
+    return Encoded(request, version, result in (STR, INT, SCALARS[bool]), _plain_signature(context, method))
+
+
+def _plain_signature(context: QueryContext, method: Method) -> PlainSignature | None:
+    """Return the types of a command with plain parameters. Below cluster version 12, nodes ignore ``only_in``."""
+    if method.validator is not None or context.frame.state.versions.cluster < CLUSTER_VERSION_12:
+        return None
+    parameters = {name: describe_plain(shape) for name, shape in method.parameters.items()}
+    if None in parameters.values():
+        return None
+    return PlainSignature(parameters, sorted(method.required), describe_plain(method.result), context.frame.version)
 
 
 def _version_problem(layout: Layout, name: str, caller: int, active: int) -> str:

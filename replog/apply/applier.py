@@ -27,7 +27,7 @@ from replog.process.logger import Logger
 from replog.state_machine import Command, StateMachine
 from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
 
-from . import inspection
+from . import erasure_mark, inspection
 from .change_feed import ChangeFeed
 from .deploys.command_history import CommandHistory
 from .deploys.revealed_record import RevealedRecord
@@ -38,6 +38,7 @@ from .deploys.versions import (
     BASE_CLUSTER_VERSION,
     CLUSTER_VERSION_10,
     CLUSTER_VERSION_11,
+    CLUSTER_VERSION_12,
     LocalVersions,
     Versions,
     unsupported_machine,
@@ -78,6 +79,7 @@ from .submission_format import (
     Commands,
     Control,
     ControlEntry,
+    Erase,
     MalformedSubmission,
     Repairs,
     SessionSettings,
@@ -86,6 +88,7 @@ from .submission_format import (
     VersionEntry,
     decode_submission,
 )
+from .timers.failed_timers import erase_failures
 from .timers.timer_runner import TimerRunner
 from .timers.timer_table import TimerTable
 
@@ -426,7 +429,7 @@ class Applier:
             self._check_versions(Slot(slot + 1))
 
     def _apply_control(self, entry: Control, run: SlotRun, time_ms: int, *, is_first: bool) -> Iterator[bool]:
-        """Apply a log entry that is not a client's: a version change, a digest verification entry or a timer tick.
+        """Apply a log entry that is not a client's: a version change, a verification entry, a tick or an erasure.
 
         This generator yields False when a migration step needs a fresh interpreter context. ``is_first`` marks the
         first batch of the log.
@@ -439,6 +442,13 @@ class Applier:
                 self._verified.entries.append(entry)
             case Tick():
                 pass  # the timers have fired at the start of the batch
+            case Erase() if self.versions.cluster < CLUSTER_VERSION_12:
+                self.submissions_malformed += 1  # as release 0.3 does
+            case Erase() if self.versions.migration is None:  # a migration's cursor and error can name a deleted row
+                keys = self._loop.idempotency
+                yield from erasure_mark.expire_keys(keys, time_ms, self._time_slice)
+                erase_failures(self._store)
+                erasure_mark.write_mark(self._store, run.slot, time_ms, keys, self._sessions, self._timers.count)
             case _ if isinstance(entry, VersionEntry):
                 members = self.membership.version if self.membership else 1
                 yield from self._gate.apply(entry, run, time_ms, membership_version=members, is_first=is_first)

@@ -120,11 +120,19 @@ class ChangeFeed:
         self._slots[slot] = digest, bytes(encoded)
         self.history_bytes += len(encoded) + _SLOT_OVERHEAD_BYTES
         while self.history_bytes > self._bytes_max:
-            del self._slots[self._first]
-            self._first = Slot(self._first + 1)
-            digest, dropped = self._slots[self._first]
-            self._slots[self._first] = digest, b""
-            self.history_bytes -= len(dropped) + _SLOT_OVERHEAD_BYTES
+            self._drop_oldest()
+
+    def forget_through(self, slot: Slot) -> None:
+        """Drop the writes of the slots up to ``slot``. A watch that resumes before that slot gets a snapshot."""
+        while self._first < slot and len(self._slots) > 1:
+            self._drop_oldest()
+
+    def _drop_oldest(self) -> None:
+        del self._slots[self._first]
+        self._first = Slot(self._first + 1)
+        digest, dropped = self._slots[self._first]
+        self._slots[self._first] = digest, b""
+        self.history_bytes -= len(dropped) + _SLOT_OVERHEAD_BYTES
 
     def _restart(self, slot: Slot) -> None:
         self._slots, self._first, self.history_bytes = {slot: (self._digest.value[:DIGEST_BYTES], b"")}, slot, 0

@@ -152,6 +152,13 @@ class IdempotencyTable:
             deleted_bytes += record.counted_bytes
             self._count(record, -1)
 
+    def expiry_range_ms(self) -> tuple[int, int]:
+        """Return the log times at which the oldest and the newest record expire, or zeros if there is no record."""
+        first, count = self.totals.first, self.totals.count
+        if not count:
+            return 0, 0
+        return _read(self._store, first).expires_ms, _read(self._store, first + count - 1).expires_ms
+
     def _count(self, record: KeyRecord, change: int) -> None:
         """Update the totals for a new record (``change`` is 1), or for the deletion of the oldest (-1)."""
         totals = self.totals

@@ -247,6 +247,10 @@ class Tick(ControlEntry, frozen=True, tag=20):
     """Does nothing. An idle leader proposes it so that a batch advances log time and the due timers fire."""
 
 
+class Erase(ControlEntry, frozen=True, tag=24):
+    """Marks the slot of an erasure (``erasure_mark``), except during a migration. It needs cluster version 12."""
+
+
 VerificationEntry = Guard | CodeInForce | Certificate
 VersionEntry = (
     FoundCluster
@@ -260,7 +264,7 @@ VersionEntry = (
     | RestartableStep
     | ListCommands
 )
-Control = VersionEntry | VerificationEntry | Tick
+Control = VersionEntry | VerificationEntry | Tick | Erase
 """Every kind of ``ControlEntry``."""
 
 ClientSubmission = Commands | Repairs | OpenSession | CloseSession

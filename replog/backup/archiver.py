@@ -25,6 +25,7 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
+from replog.apply.erasure_mark import holds_erase_entry
 from replog.backup.segment_file import Segment as Segment
 from replog.backup.segment_file import SegmentWriter, end_of, read_segment_header, scrub_archive
 from replog.backup.segment_file import chains as chains
@@ -329,7 +330,8 @@ class Archiver:
         self._open.append((entry.slot, entry.value))
         self._open_bytes += len(entry.value)
         self._through = entry.slot
-        if self._open_bytes >= self._options.segment_bytes:
+        # An erasure waits for its slot to be archived. The earlier segments can then be deleted as a whole.
+        if self._open_bytes >= self._options.segment_bytes or holds_erase_entry(entry.value):
             await self._close()
 
     async def _close_in_time(self, client: Client) -> None:

@@ -25,6 +25,7 @@ from replog.paxos.ballot import Count, NodeId, Slot
 from replog.paxos.membership import Member
 from replog.paxos.messages import Name
 
+from .erasure_messages import EraseRequest
 from .upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest
 from .watch_messages import WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
 
@@ -111,7 +112,7 @@ class Follow(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=22):
     credit: int
 
 
-STATUS_PARTS = ("history", "debug", "memory")
+STATUS_PARTS = ("history", "debug", "memory", "erasure")
 """The additional reports that ``StatusRequest.part`` can select, besides ``wire.status.NodeStatus``."""
 
 
@@ -121,7 +122,8 @@ class StatusRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     Attributes:
         part: Selects the report. Empty selects ``NodeStatus``. ``history`` and ``debug`` add details that are too large
             for frequent polling. ``memory`` returns only the node's records of its peers, for a peer that suspects a
-            rollback of its own disk (P9). Older releases always return ``NodeStatus``.
+            rollback of its own disk (P9). ``erasure`` returns an ``ErasureReport``. Older releases always return
+            ``NodeStatus``.
     """
 
     request: int
@@ -212,6 +214,7 @@ ClientMessage = (
     | CompactRequest
     | ProceedRequest
     | QueryCancel
+    | EraseRequest
 )
 
 # --- node to client ---------------------------------------------------------------------------------------

@@ -26,7 +26,7 @@ import msgspec
 from attrs.validators import ge
 from msgspec.structs import astuple
 
-from replog.apply.limits import ALL_REPLIES_KEPT_BYTES_MAX, OFFSET_BITS, REPLIES_KEPT_BYTES_MAX
+from replog.apply.limits import ALL_REPLIES_KEPT_BYTES_MAX, NUMBER_MAX, OFFSET_BITS, REPLIES_KEPT_BYTES_MAX
 from replog.apply.outcomes import Replies
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.option_validation import with_type_checks
@@ -303,6 +303,11 @@ class SessionTable:
                 return
             self.close(oldest.number)
             self.expired += 1
+
+    def reply_expiries_ms(self) -> list[int]:
+        """Return, for each session with cached replies, the log time after which it expires if it stays idle."""
+        idle_max_s = self.options.session_idle_max_s
+        return [min(one.last_time_ms + 1000 * idle_max_s, NUMBER_MAX) for one in self._open.values() if one.kept]
 
     def resume(self, time_ms: int) -> None:
         """Reset all idle timers to ``time_ms`` after a restore, since clients could not connect during the outage."""

@@ -22,6 +22,8 @@ FAILED_TIMERS_QUERY: Final = b"\xc1replog?failed_timers"
 is a query and not part of the status. Neither UTF-8 nor MessagePack uses the first byte.
 """
 
+ERASED_ERROR: Final = "(the arguments and the error were erased)"
+
 _RING: Final = b"timer/failed/"
 _COUNT_KEY: Final = b"timer/failures"
 
@@ -56,6 +58,14 @@ def record_failure(store: StateStore, failed: FailedTimer) -> None:
     count = _count(store)
     store.put_record(_key(count), msgspec.msgpack.encode(failed))
     store.put_record(_COUNT_KEY, (count + 1).to_bytes(8))
+
+
+def erase_failures(store: StateStore) -> None:
+    """Remove the name, payload and error of each failure. Its time and method stay."""
+    for key, stored in list(store.scan_records(_RING)):
+        failed = msgspec.msgpack.decode(stored, type=FailedTimer)
+        erased = msgspec.structs.replace(failed, name=b"", payload=b"", error=ERASED_ERROR)
+        store.put_record(key, msgspec.msgpack.encode(erased))
 
 
 def answer_query(store: StateStore) -> bytes:

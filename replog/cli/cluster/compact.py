@@ -1,4 +1,4 @@
-"""``replog compact``: return the free space inside the nodes' files to the disk."""
+"""``replog compact``: return the free space inside the nodes' files to the disk, and erase deleted data."""
 
 from __future__ import annotations
 
@@ -26,6 +26,8 @@ def compact(
     /,
     *,
     node: Annotated[tuple[str, ...], Parameter(negative="", metavar="NODE")] = (),
+    erase: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
+    abandon_archive: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = 60.0,
     json: AsJson = False,
@@ -41,6 +43,10 @@ def compact(
     Args:
         directory: Compact the data directory of a stopped node instead.
         node: Compact only this node. May be repeated.
+        erase: Make deletions final: leave nothing that was deleted or overwritten so far, and no earlier call, in any
+            member's files. It needs every member, and reports the records that must stay. `history` and `bisect` then
+            need a backup for the earlier slots.
+        abandon_archive: With --erase, do not wait for an archiver that has stopped. Its archive cannot be continued.
     """
     import attrs
     import trio
@@ -48,6 +54,12 @@ def compact(
     from replog.cli.support.progress import bytes_progress
 
     report = (lambda _result: None) if json else _print_result
+    if abandon_archive and not erase:
+        raise ConfigError("--abandon-archive is an option of --erase.")
+    if erase and (node or directory is not None):
+        raise ConfigError("--erase works on all members of a running cluster, so it takes no --node and no directory.")
+    if erase:
+        return trio.run(partial(_erase, endpoints, timeout, report, needs_archive=not abandon_archive, json=json))
     if directory is None:
         results = trio.run(partial(_compact_cluster, endpoints, node, timeout, report))
     elif node:
@@ -67,8 +79,7 @@ async def _compact_cluster(
     endpoints: tuple[str, ...], wanted: tuple[str, ...], timeout_s: float, report: Callable[[CompactionResult], None]
 ) -> list[CompactionResult]:
     """Compact the members in turn, the leader last."""
-    from replog.cli.support.progress import bytes_progress
-    from replog.client.admin.file_compaction import CompactionResult, compact_node
+    from replog.client.admin.file_compaction import CompactionResult
     from replog.client.admin.requests import ask_cluster
 
     statuses = await ask_cluster(endpoints, timeout=min(timeout_s, 5.0))
@@ -80,14 +91,49 @@ async def _compact_cluster(
     results: list[CompactionResult] = []
     for name in sorted(dict.fromkeys(wanted or members), key=lambda name: name in leaders):
         if name in answering:
-            with bytes_progress(f"compacting {name}") as progress:
-                on_progress = partial(_show_progress, progress)
-                results.append(await compact_node(*answering[name], timeout_s=timeout_s, on_progress=on_progress))
+            results.append(await _compact_node(*answering[name], timeout_s))
         else:
             problem = "it does not answer; start it and compact again, or run `replog compact DIRECTORY` on its host."
             results.append(CompactionResult(node=name, problems=[problem]))
         report(results[-1])
     return results
+
+
+async def _erase(
+    endpoints: tuple[str, ...],
+    timeout_s: float,
+    report: Callable[[CompactionResult], None],
+    *,
+    needs_archive: bool,
+    json: bool,
+) -> int:
+    from replog.cli.support.erasure_view import count_jobs, erasure_fields, print_erasure, warn_of_history
+    from replog.client.admin.erasure import erase_cluster
+
+    async def erase_node(address: str, status: NodeStatus, through: int) -> CompactionResult:
+        report(result := await _compact_node(address, status, timeout_s, through))
+        return result
+
+    erasure = await erase_cluster(endpoints, erase_node, timeout_s=timeout_s, needs_archive=needs_archive)
+    jobs = await count_jobs(endpoints, timeout_s) if erasure.is_complete else None
+    if json:
+        print_json(erasure_fields(erasure, jobs))
+    else:
+        print_erasure(erasure, jobs)
+    if erasure.is_complete:
+        warn_of_history(erasure)
+    return ExitCode.OK if erasure.is_complete else ExitCode.REFUSED
+
+
+async def _compact_node(address: str, status: NodeStatus, timeout_s: float, erase_through: int = 0) -> CompactionResult:
+    from replog.cli.support.progress import bytes_progress
+    from replog.client.admin.file_compaction import compact_node
+
+    with bytes_progress(f"compacting {status.node}") as progress:
+        shown_progress = partial(_show_progress, progress)
+        return await compact_node(
+            address, status, timeout_s=timeout_s, on_progress=shown_progress, erase_through=erase_through
+        )
 
 
 def _show_progress(progress: Callable[[int, int], None], status: NodeStatus) -> None:

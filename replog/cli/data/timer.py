@@ -124,6 +124,8 @@ def _stored_arguments(timer: FailedTimer) -> dict[str, Any] | None:
     from replog.service.calls.methods import decode_request
     from replog.service.tools.json.json_form import untyped_to_json
 
+    if not (timer.name or timer.payload):  # it was erased
+        return {}
     try:
         return {name: untyped_to_json(value) for name, value in decode_request(timer.payload).arguments.items()}
     except ValueError:

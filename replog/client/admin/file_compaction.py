@@ -7,17 +7,20 @@ from typing import Final, Literal
 
 import anyio
 import attrs
+import msgspec
 
-from replog.errors import NotAllowed, OutcomeUnknown, Unavailable
+from replog.errors import OutcomeUnknown, Unavailable
 from replog.net.rpc import ask
 from replog.net.tls.credentials import TlsChoice
-from replog.wire.client_messages import NOT_ALLOWED, CompactRequest, Pong
+from replog.wire.client_messages import CompactRequest, Pong, Status, StatusRequest
+from replog.wire.erasure_messages import EraseRequest, ErasureReport
 from replog.wire.status import CompactionStatus, NodeStatus
-from replog.wire.version_negotiation import WIRE_VERSION_3
+from replog.wire.version_negotiation import WIRE_VERSION_3, WIRE_VERSION_5
 
-from .requests import ask_status
+from .requests import ask_status, reply_of
 
 _POLL_INTERVAL_S: Final = 0.2
+_WAITS_FOR_READERS: Final = "its copy waits for a snapshot transfer, a backup, an export or a watch's snapshot to end."
 Store = Literal["log", "state"]
 
 
@@ -44,22 +47,27 @@ async def compact_node(
     timeout_s: float,
     on_progress: Callable[[NodeStatus], None] = lambda _status: None,
     tls: TlsChoice = None,
+    erase_through: int = 0,
 ) -> CompactionResult:
     """Compact one node's log and then its state, and wait for both. A node that restarts meanwhile is asked again.
 
     Args:
         before: The node's current status.
         timeout_s: How long the node may make no progress or not answer.
+        erase_through: If not 0, a store is done only when the node reports that it has erased it up to this slot.
 
     Raises:
         NotAllowed: The client lacks the admin role.
-        OutcomeUnknown: The node made no progress for ``timeout_s``. It may still finish by itself.
+        OutcomeUnknown: The node made no progress for ``timeout_s``. It may still finish by itself. An erasure
+            reports that as a problem instead.
     """
     if before.compaction is None:
         problem = f"it runs replog {before.version}, which cannot compact its files; upgrade it first."
         return _result(before, before, [problem])
-    node = _Compactor(address, before, timeout_s, on_progress, tls)
+    node = _Compactor(address, before, before, timeout_s, on_progress, tls, erase_through)
     log_problem = await node.compact("log")  # first, because its copy is small and it frees space for the state's copy
+    if node.is_stalled:
+        return _result(before, node.status, [log_problem])
     state_problem = await node.compact("state")
     if log_problem and not state_problem:
         log_problem = await node.compact("log")
@@ -82,10 +90,13 @@ class _Compactor:
     """Requests compactions from one node, and polls its status."""
 
     address: str
+    first_status: NodeStatus
     status: NodeStatus
     timeout_s: float
     on_progress: Callable[[NodeStatus], None]
     tls: TlsChoice
+    erase_through: int
+    is_stalled: bool = False
 
     async def compact(self, store: Store) -> str:
         """Compact one store. Return why that failed, or "" if it did not."""
@@ -96,36 +107,60 @@ class _Compactor:
             try:
                 is_asked = is_asked or await self._request(store)
                 self.status = await ask_status(self.address, timeout=self.timeout_s, tls=self.tls)
+                now, earlier = self.status.compaction or CompactionStatus(), last.compaction or CompactionStatus()
+                if store not in now.running:
+                    if now.ended.get(store) and (store in now.problems or await self._is_erased(store)):
+                        return now.problems.get(store, "")
+                    is_asked = False  # the node has restarted, or has finished a compaction that began too early
             except Unavailable as error:
                 problem = str(error)
             else:
-                now, earlier = self.status.compaction or CompactionStatus(), last.compaction or CompactionStatus()
-                if store not in now.running:
-                    if now.ended.get(store):
-                        return now.problems.get(store, "")
-                    is_asked = False  # the node has restarted
-                if now.copied_bytes != earlier.copied_bytes:
+                is_deleting = store == "log" and last.compacted_through < self.status.compacted_through
+                if is_deleting or now.copied_bytes != earlier.copied_bytes:
                     deadline_s = anyio.current_time() + self.timeout_s
-                problem = "its copy waits for a snapshot transfer to end." if now.is_waiting else "it is still working."
+                problem = _WAITS_FOR_READERS if now.is_waiting else "it is still working."
                 self.on_progress(self.status)
             await anyio.sleep(_POLL_INTERVAL_S)
+        if self.erase_through:
+            self.is_stalled = True
+            return f"it made no progress with erasing its {store} for {self.timeout_s:g} s: {problem}"
         raise OutcomeUnknown.of_request(
             f"{self.status.node} made no progress with compacting its {store} for {self.timeout_s:g} s: {problem} A "
             "running node continues by itself. Repeating the command is safe."
         )
 
     async def _request(self, store: Store) -> bool:
-        answer = await ask(
-            self.address,
-            CompactRequest(1, is_log=store == "log"),
-            Pong,
-            timeout_s=self.timeout_s,
-            tls=self.tls,
-            cluster=bytes.fromhex(self.status.cluster_id),
-            wire_version=WIRE_VERSION_3,
+        request = (
+            EraseRequest(1, store, self.erase_through) if self.erase_through else CompactRequest(1, store == "log")
         )
-        if answer.code == NOT_ALLOWED:
-            raise NotAllowed(f"{self.address} refused the request: {answer.problem}")
-        if answer.reply is None:
-            raise Unavailable(f"request to {self.address} failed: {answer.problem}.")
+        await request_compaction(self.address, self.first_status, request, timeout_s=self.timeout_s, tls=self.tls)
         return True
+
+    async def _is_erased(self, store: Store) -> bool:
+        if not self.erase_through:
+            return True
+        report = await ask_erasure_report(self.address, self.first_status, timeout_s=self.timeout_s, tls=self.tls)
+        return report.erased_through[store] >= self.erase_through
+
+
+async def request_compaction(
+    address: str, node: NodeStatus, request: CompactRequest | EraseRequest, *, timeout_s: float, tls: TlsChoice = None
+) -> None:
+    """Ask a node to begin a compaction or a step of an erasure. Raises ``NotAllowed`` or ``Unavailable``."""
+    cluster = bytes.fromhex(node.cluster_id)
+    version = WIRE_VERSION_5 if isinstance(request, EraseRequest) else WIRE_VERSION_3
+    reply_of(await ask(address, request, Pong, timeout_s=timeout_s, tls=tls, cluster=cluster, wire_version=version))
+
+
+async def ask_erasure_report(
+    address: str, node: NodeStatus, *, timeout_s: float, tls: TlsChoice = None
+) -> ErasureReport:
+    """Return how far the data directory of ``node`` is erased. Raises ``NotAllowed`` or ``Unavailable``."""
+    answer = await ask(address, StatusRequest(1, "erasure"), Status, timeout_s=timeout_s, tls=tls)
+    try:
+        report = msgspec.json.decode(reply_of(answer).report, type=ErasureReport)
+    except msgspec.DecodeError:
+        raise Unavailable(f"{node.node} runs a release that cannot erase; upgrade it.") from None
+    if report.incarnation != node.incarnation:
+        raise Unavailable(f"another node than {node.node} answers at {address} now.")
+    return report

@@ -51,7 +51,7 @@ async def ask_status(address: str, *, timeout: float = TIMEOUT_S, tls: TlsChoice
 async def _status_of(address: str, timeout_s: float, tls: TlsChoice | Credentials) -> NodeStatus:
     answer = await ask(address, StatusRequest(1), Status, timeout_s=timeout_s, tls=tls)
     try:
-        return decode_status(_reply(answer).report)
+        return decode_status(reply_of(answer).report)
     except FrameError as error:
         raise Unavailable(f"cannot read the status of {address}: {error}") from error
 
@@ -145,7 +145,7 @@ async def ask_compatibility(address: str, *, tls: TlsChoice = None) -> dict[str,
         Unavailable: The node did not answer.
     """
     answer = await ask(address, Ping(1), Pong, timeout_s=TIMEOUT_S, tls=tls)
-    _reply(answer)
+    reply_of(answer)
     assert answer.welcome is not None, answer
     return dict(answer.welcome.terms)
 
@@ -203,7 +203,7 @@ async def ask_query(
         ValueError: ``address`` or ``timeout`` is invalid.
     """
     question = Query(1, True, [payload_checked(request, "request")])
-    reply = _reply(
+    reply = reply_of(
         await ask(
             address_checked(address, "address"), question, QueryAnswers, timeout_s=timeout_checked(timeout), tls=tls
         )
@@ -289,7 +289,7 @@ async def ask_transfer(
     )
     if answer.reply is None and answer.welcome is not None and not (answer.welcome.refusal or answer.code):
         raise OutcomeUnknown.of_request(f"{address} did not confirm the leadership transfer: {answer.problem}.")
-    match _reply(answer):
+    match reply_of(answer):
         case NotLeader(leader=leader):
             hint = f"; the leader is n{leader}" if leader else ""
             raise Refused(f"cannot transfer leadership: {address} is not the leader{hint}.")
@@ -297,7 +297,8 @@ async def ask_transfer(
             raise Refused(f"the leader refused to transfer leadership: {reason}")
 
 
-def _reply(answer: RpcResult[Reply]) -> Reply:
+def reply_of(answer: RpcResult[Reply]) -> Reply:
+    """Return the reply to a request. Raises ``NotAllowed``, ``CommandTooLarge`` or ``Unavailable`` if there is none."""
     if answer.code == NOT_ALLOWED:
         raise NotAllowed(f"{answer.address} refused the request: {answer.problem}")
     if answer.code == TOO_LARGE:

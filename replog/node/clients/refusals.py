@@ -25,6 +25,7 @@ from replog.wire.client_messages import (
     Submit,
     TransferRequest,
 )
+from replog.wire.erasure_messages import EraseRequest
 from replog.wire.upgrade_messages import ProceedRequest, UpgradeRequest
 from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 
@@ -51,6 +52,7 @@ def refusal_of(message: ClientMessage, code: str, reason: str) -> NodeMessage:
             | NoteSafe()
             | UpgradeRequest()
             | CompactRequest()
+            | EraseRequest()
             | ProceedRequest()
         ):
             return RequestRefused(message.request, code, reason)

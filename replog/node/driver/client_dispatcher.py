@@ -57,9 +57,11 @@ from replog.wire.client_messages import (
     TransferRequest,
     admit,
 )
+from replog.wire.erasure_messages import NOT_READY, EraseRequest
 from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest, UpgradeState
 from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 
+from .file_compaction import FileCompaction
 from .peer_handler import PeerHandler
 
 HAND_OVER_INTERVAL_S = 1.0
@@ -75,7 +77,6 @@ class ClientDispatcher:
     Args:
         status: Returns the requested part of the node's status report, as JSON.
         quota: Tracks the memory that each client's queued requests use.
-        shrink_log: Starts returning the log's free space to the disk.
         proceed: Handles an operator's request to go on without absent members.
     """
 
@@ -94,10 +95,10 @@ class ClientDispatcher:
         log: EventLog,
         quota: MemoryQuota,
         upgrades: Upgrades,
-        shrink_log: Callable[[], None],
+        compaction: FileCompaction,
         proceed: Callable[[ProceedRequest], UpgradeAnswer],
     ) -> None:
-        self._shrink_log, self._on_proceed = shrink_log, proceed
+        self._compaction, self._on_proceed = compaction, proceed
         self._replica = replica
         self._peer_handler = peer_handler
         self._clients = clients
@@ -232,7 +233,9 @@ class ClientDispatcher:
             case ProceedRequest():
                 self._proceed(caller, message)
             case CompactRequest():
-                self._compact(caller, message)
+                self._compact(caller, message, now_s)
+            case EraseRequest():
+                self._erase(caller, message, now_s)
             case FetchState() if not self._jobs.has_state:
                 clients.enqueue(link, refusal_of(message, NO_STATE, REASON))
             case FetchState():
@@ -442,12 +445,19 @@ class ClientDispatcher:
             self._audit.on_asked(caller, "proceed_with_deploy", answer.reason, without=without)
         self._clients.enqueue(caller.link, answer)
 
-    def _compact(self, caller: ConnectedClient, message: CompactRequest) -> None:
+    def _compact(self, caller: ConnectedClient, message: CompactRequest, now_s: float) -> None:
         if message.is_log:
-            self._shrink_log()
+            self._compaction.shrink_log(now_s)
         else:
             self._jobs.compact_state()
         self._audit.on_asked(caller, "compact", "", store="log" if message.is_log else "state")
+        self._clients.enqueue(caller.link, Pong(message.request))
+
+    def _erase(self, caller: ConnectedClient, message: EraseRequest, now_s: float) -> None:
+        if obstacle := self._compaction.erase(message, now_s):
+            self._clients.enqueue(caller.link, refusal_of(message, NOT_READY, obstacle))
+            return
+        self._audit.on_asked(caller, "erase", "", step=message.step, slot=message.through)
         self._clients.enqueue(caller.link, Pong(message.request))
 
     def _hand_over(self, target: NodeId | None, now_s: float) -> NoHandOver | None:

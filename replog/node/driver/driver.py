@@ -75,6 +75,7 @@ from replog.wire.client_messages import MembersChanged
 
 from .apply_queue import ApplyQueue
 from .client_dispatcher import ClientDispatcher
+from .file_compaction import FileCompaction
 from .part import DriverPart, TimedPart
 from .peer_handler import PeerHandler, SilentLinks
 from .peer_sender import PeerSender
@@ -204,6 +205,9 @@ class Driver:
         )
         self.upgrades = Upgrades(replica, self.position, log, self.jobs.flush_soon, lambda: self.verifier.is_paused)
         self.index_scrubber = IndexScrubber(self.position, log, now_s)
+        compaction = FileCompaction(
+            replica, self.position, self.jobs, ports.log, self._compactable_through, lambda: self.verifier.is_paused
+        )
         self.dispatcher = ClientDispatcher(
             replica,
             self.peer_handler,
@@ -216,7 +220,7 @@ class Driver:
             log,
             quota,
             self.upgrades,
-            self._shrink_log,
+            compaction,
             lambda request: self.verifier.on_proceed(request),
         )
         self.times: StageLatency = StageLatency(replica, self.clients, stopwatch)
@@ -546,11 +550,6 @@ class Driver:
         """Return the last slot that the durable state includes and that no other member depends on."""
         through = min(self.position.applier.durable_through, self.replica.spared_through)
         return Slot(through)
-
-    def _shrink_log(self) -> None:
-        """Return the log's space to the disk, but retain the slots that the state, peers or the archive still need."""
-        through = self.jobs.unneeded_through(self._compactable_through(), self.now_s)
-        self._log_port.shrink(self.position.applier.archived_limit(through, self.replica.compacted_through))
 
     def _on_swapped(self, applied_through: Slot) -> None:
         """Switch to a snapshot received from a peer, and start dropping the log entries that the snapshot replaces.

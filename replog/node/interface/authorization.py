@@ -29,6 +29,7 @@ from replog.wire.client_messages import (
     Submit,
     TransferRequest,
 )
+from replog.wire.erasure_messages import EraseRequest
 from replog.wire.principal import Principal
 from replog.wire.upgrade_messages import ProceedRequest, UpgradeRequest
 from replog.wire.version_negotiation import BASE_WIRE_VERSION
@@ -70,6 +71,7 @@ ROLE_OF: Final[Mapping[type, Role]] = {
     UpgradeRequest: Role.ADMIN,
     ProceedRequest: Role.ADMIN,
     CompactRequest: Role.ADMIN,
+    EraseRequest: Role.ADMIN,
     Ping: Role.ANYBODY,
     **dict.fromkeys(get_args(Message), Role.PEER),
 }

@@ -42,8 +42,11 @@ class LogPort(Protocol):
     def compact(self, through: Slot) -> None:
         """Start compacting the log: remove the slots up to ``through``. A ``Compacted`` event reports completion."""
 
-    def shrink(self, through: Slot) -> None:
-        """Start deleting the slots up to ``through`` except for a short tail, then shrink the log's file."""
+    def shrink(self, through: Slot, erase_through: Slot) -> None:
+        """Start deleting the slots up to ``through`` except for a short tail, then shrink the log's file.
+
+        The tail begins after ``erase_through``, and no file keeps a byte of the slots up to that one.
+        """
 
     def is_short(self) -> bool:
         """Return whether the log is so short of space that slots retained for lagging peers should be compacted too."""

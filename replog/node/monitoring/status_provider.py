@@ -10,8 +10,12 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any
 
 import attrs
+import msgspec
 
+from replog.apply.erasure_mark import read_mark
 from replog.paxos.ballot import node_name
+from replog.storage.datadir.other_files import other_files
+from replog.wire.erasure_messages import ErasureReport
 from replog.wire.status import encode_status
 
 from .health import Check, live_checks, ready_checks
@@ -34,7 +38,19 @@ def encode_status_part(node: NodeView, part: str) -> bytes:
         case "memory":
             who = {"node": node_name(node.node), "cluster_id": node.identity.cluster.hex()}
             return _json({**who, "uptime_s": node.uptime_s, **heard(node.replica.status())})
+        case "erasure":
+            return msgspec.json.encode(_erasure(node))
     return encode_status(node.status())
+
+
+def _erasure(node: NodeView) -> ErasureReport:
+    return ErasureReport(
+        incarnation=node.identity.incarnation.hex(),
+        accepted_through=max(node.log_store.last_slot, node.replica.watermark.log_through),  # or queued for the disk
+        mark=read_mark(node.state_store),
+        erased_through={"log": node.log_port.erased_through, "state": node.driver.jobs.compaction.erased_through},
+        other_files=[bytes(path).decode(errors="replace") for path in other_files(node.config.data_dir)],
+    )
 
 
 def _debug(node: NodeView) -> dict[str, Any]:

@@ -95,8 +95,9 @@ class _Log:
     def compact(self, through: Slot) -> None:
         self.tape.call(f"compacts through {through}", None, lambda: self.inner.compact(through))
 
-    def shrink(self, through: Slot) -> None:
-        self.tape.call(f"shrinks the log through {through}", None, lambda: self.inner.shrink(through))
+    def shrink(self, through: Slot, erase_through: Slot) -> None:
+        line = f"shrinks the log through {through}" + (f" and erases through {erase_through}" if erase_through else "")
+        self.tape.call(line, None, lambda: self.inner.shrink(through, erase_through))
 
     def is_short(self) -> bool:
         return self.tape.call("asks whether the log is low on space", bool, lambda: self.inner.is_short())

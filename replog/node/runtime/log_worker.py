@@ -160,9 +160,14 @@ class LogWorker:
         """Ask the writer thread to compact the log up to ``through``."""
         self._writer.request_compaction(through)
 
-    def shrink(self, through: Slot) -> None:
-        """Ask the writer thread to delete most slots up to ``through``, and then to shrink the log's file."""
-        self._writer.request_shrink(through)
+    def shrink(self, through: Slot, erase_through: Slot = BEFORE_LOG) -> None:
+        """Ask the writer thread to delete most slots up to ``through``, and then to shrink or erase the log's files."""
+        self._writer.request_shrink(through, erase_through)
+
+    @property
+    def erased_through(self) -> Slot:
+        """The slot up to which this process has erased the log's files."""
+        return self._writer.erased_through
 
     @property
     def shrinking(self) -> tuple[bool, int, str]:

@@ -7,6 +7,7 @@ from typing import Final
 
 from replog.errors import Refused, StorageFull
 from replog.node.event_log import EventLog
+from replog.paxos.ballot import BEFORE_LOG
 from replog.storage.state.interface import CompactionProgress
 
 STEP_PAUSE_S: Final = 0.005
@@ -27,6 +28,8 @@ class CompactionSchedule:
         """The number of compactions that have finished or failed."""
         self.problem = ""
         """Why the last compaction failed; empty if it did not."""
+        self.erased_through = BEFORE_LOG
+        """``CompactionProgress.erased_through`` of the last compaction that finished."""
 
     @property
     def is_running(self) -> bool:
@@ -67,6 +70,6 @@ class CompactionSchedule:
         self.progress = progress
         if progress.is_done:
             self._log.info("compaction_finished", copied_bytes=progress.copied_bytes)
-            self.due_s, self.ended = math.inf, self.ended + 1
+            self.due_s, self.ended, self.erased_through = math.inf, self.ended + 1, progress.erased_through
         elif self.is_running:
             self.due_s = now_s + (READER_PAUSE_S if progress.is_waiting else STEP_PAUSE_S)

@@ -123,8 +123,8 @@ class SimLogPort:
         self._group_commit.request_compaction(through)
         self._advance()
 
-    def shrink(self, through: Slot) -> None:
-        self._group_commit.request_shrink(through)
+    def shrink(self, through: Slot, erase_through: Slot) -> None:
+        self._group_commit.request_shrink(through, erase_through)
         self._advance()
 
     def is_short(self) -> bool:

@@ -37,6 +37,7 @@ def other_files(path: Path) -> list[Path]:
     return [
         Path(folder, name)
         for folder, own in _OWN_ENTRIES.items()
+        if (path / folder).is_dir()
         for name in entries_of(path / folder)
         if name not in own and name not in _PARTIAL_FILES
     ]

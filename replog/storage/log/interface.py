@@ -135,6 +135,10 @@ class LogStore(DurableLog, Protocol):
     """A warning for the operator if the store runs without its journal; otherwise empty. Set by ``recover``."""
 
     @property
+    def last_slot(self) -> Slot:
+        """The highest slot that has had a record, whether chosen or not, and even if the record is corrupt."""
+
+    @property
     def checkpoint_at_s(self) -> float:
         """The ``time.perf_counter`` time at which ``checkpoint`` is due; infinity if none is needed."""
 

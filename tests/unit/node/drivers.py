@@ -165,8 +165,8 @@ class DrivenNode:
         if self.is_compacting:
             self.driver.put(LogTrimmed(self.log.compact(through, slots_max=through)))
 
-    def shrink(self, through: Slot) -> None:
-        self.shrunk_through = through
+    def shrink(self, through: Slot, erase_through: Slot) -> None:
+        self.shrunk_through = max(through, erase_through)
 
     def is_short(self) -> bool:
         return self.is_log_short

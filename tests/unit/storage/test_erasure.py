@@ -44,14 +44,14 @@ def markers_in(data: bytes) -> set[int]:
 
 
 def markers_under(folder: Path) -> dict[str, set[int]]:
-    """Return the markers in each file that has any. A journal is also searched without the stamps that split them."""
+    """Return the markers in each file that has any. A journal is searched without the stamps that split them."""
     found = {}
     for path in filter(Path.is_file, folder.rglob("*")):
         if path.name == "lock.mdb":  # closing it would release this process's locks on it
             continue
         data = path.read_bytes()
         if path.name == "journal":
-            data += b"".join(data[at + STAMP.size : at + SECTOR_BYTES] for at in range(0, len(data), SECTOR_BYTES))
+            data = b"".join([data[at + STAMP.size : at + SECTOR_BYTES] for at in range(0, len(data), SECTOR_BYTES)])
         found[str(path.relative_to(folder))] = markers_in(data)
     return {name: numbers for name, numbers in found.items() if numbers}
 

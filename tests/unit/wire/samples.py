@@ -65,6 +65,7 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from replog.wire.codec import Hello, Kind, Welcome, encode_frame
+from replog.wire.erasure_messages import EraseRequest
 from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest, UpgradeState
 from replog.wire.version_negotiation import Profile
 from replog.wire.watch_messages import WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
@@ -146,6 +147,7 @@ CLIENT_MESSAGES: list[ClientMessage] = [
     QueryCancel([7, 9]),
     CompactRequest(7, is_log=True),
     ProceedRequest(7, (NodeId(3),)),
+    EraseRequest(7, "log", 70_000),
 ]
 
 NODE_MESSAGES: list[NodeMessage] = [

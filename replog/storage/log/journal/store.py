@@ -248,6 +248,11 @@ class JournaledLogStore:
 
     # --- reading ---
 
+    @property
+    def last_slot(self) -> Slot:
+        """The highest slot that has had a record. The overlay is read first, as a checkpoint may empty it (J18)."""
+        return max(self._overlay.last_slot, self.log.position.last_slot)
+
     def read(self, from_slot: Slot, through: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:
         """Read a range of slots. A journaled record takes precedence over the one in LMDB (J18)."""
         overlay = self._overlay

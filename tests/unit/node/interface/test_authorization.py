@@ -45,6 +45,7 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from replog.wire.codec import Hello
+from replog.wire.erasure_messages import EraseRequest
 from replog.wire.principal import ANONYMOUS, Principal
 from replog.wire.upgrade_messages import ProceedRequest, UpgradeRequest
 from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
@@ -78,6 +79,7 @@ def test_every_message_type_has_a_required_role() -> None:
         UpgradeRequest: ADMIN,
         ProceedRequest: ADMIN,
         CompactRequest: ADMIN,
+        EraseRequest: ADMIN,
         Ping: Role.ANYBODY,
     }
     assert expected.keys() == set(get_args(ClientMessage))

@@ -1,0 +1,100 @@
+"""Show the outcome of ``replog compact --erase``: its slot, and the data that can outlive a deleted row."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+import attrs
+
+from replog.cli_kit.console import shown
+from replog.cli_kit.printing import note, print_line
+from replog.client import connect
+from replog.client.admin.erasure import ErasureResult
+from replog.client.data.data_reader import DataReader, time_text
+from replog.errors import ReplogError
+from replog.wire.status import format_moment
+
+_JOBS_TABLE: Final = ".jobs"
+_COUNTING_TIMEOUT_S: Final = 10.0
+
+
+async def count_jobs(endpoints: Sequence[str], timeout_s: float) -> dict[str, int] | None:
+    """Return the number of jobs in each queue, including the dead ones, or None if the cluster does not tell."""
+    try:
+        async with connect(endpoints, name="replog compact") as client:
+            reader = DataReader(client, timeout_s=min(timeout_s, _COUNTING_TIMEOUT_S))
+            tables = [table.name for table in await reader.tables(count_max=0) if table.internal]
+            queues = [name.removesuffix(_JOBS_TABLE) for name in tables if name.endswith(_JOBS_TABLE)]
+            return {queue: sum([row.row for row in (await reader.scan(f"{queue}.counts")).rows]) for queue in queues}
+    except ReplogError:  # the erasure is complete anyway
+        return None
+
+
+def erasure_fields(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> dict[str, Any]:
+    """Return an erasure's fields for ``--json``. An incomplete erasure has no slot and no remaining records."""
+    mark = erasure.mark
+    left = {
+        "idempotency_keys": mark.idempotency_keys,
+        "idempotency_keys_expire": time_text(mark.keys_expire_ms) if mark.idempotency_keys else None,
+        "sessions": mark.sessions,
+        "sessions_expire": time_text(mark.sessions_expire_ms) if mark.sessions else None,
+        "timers": mark.timers,
+        "jobs": jobs,
+        "other_files": erasure.other_files,
+        "removed_members": erasure.removed,
+    }
+    return {
+        "nodes": [attrs.asdict(node) for node in erasure.nodes],
+        "erased_through": mark.slot if erasure.is_complete else None,
+        "left": left if erasure.is_complete else None,
+    }
+
+
+def print_erasure(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> None:
+    """Print whether an erasure is complete, and what it has left."""
+    if not erasure.is_complete:
+        failed = ", ".join(node.node for node in erasure.nodes if node.problems)
+        note(("error:", "bold red"), f" the erasure is incomplete on {failed}. Nothing is lost; run the command again.")
+        return
+    print_line(
+        f"Erased on every member: all calls up to slot {erasure.mark.slot:,}, and what they deleted or overwrote."
+    )
+    if lines := list(_left(erasure, jobs)):
+        print_line("These can still hold such data. Erase again once they are gone:")
+    for line in lines:
+        print_line(f"  {line}")
+
+
+def warn_of_history(erasure: ErasureResult) -> None:
+    """Print what an erasure means for replays, and where it does not reach."""
+    note(
+        ("warning:", "bold yellow"),
+        f" `replog history` and `replog bisect` now need an older backup and the archive for the slots up to "
+        f"{erasure.mark.slot:,}, and a newer backup for later ones; take one now. Older backups, the archive and text "
+        'logs still hold the data. See "Erase personal data" in the manual.',
+    )
+
+
+def _left(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> Iterator[str]:
+    mark = erasure.mark
+    if mark.idempotency_keys:
+        expiry = format_moment(mark.keys_expire_ms)
+        yield f"results for idempotency keys: {mark.idempotency_keys:,}; the last expires at {expiry}"
+    if mark.sessions:
+        yield (
+            f"sessions with unacknowledged replies: {mark.sessions:,}; a client's next command or its close removes "
+            f"them, and the last expires at {format_moment(mark.sessions_expire_ms)}"
+        )
+    if mark.timers:
+        yield f"pending timers: {mark.timers:,}; see `replog timer list`, and remove one with `replog timer cancel`"
+    if jobs is None:
+        yield "jobs in queues, which could not be counted; see `replog table list`"
+    for queue, count in (jobs or {}).items():
+        if count:
+            name = shown(queue)
+            yield f"jobs in {name}: {count:,}; a worker finishes them, or remove one with `replog call {name}.discard`"
+    for node, files in erasure.other_files.items():
+        yield f"files in the data directory of {node} that replog did not write: {', '.join(map(shown, files))}"
+    if erasure.removed:
+        yield f"the data directories of removed members, unless you have destroyed them: {', '.join(erasure.removed)}"

@@ -1,0 +1,248 @@
+"""Make deletions final: remove from every member's files what was deleted or overwritten up to one slot.
+
+1. Wait until every member answers and only one leads, and find the highest slot in any log. A former leader's log can
+   hold proposals that were never chosen, and they contain arguments too.
+2. Have the leader log ``Erase`` entries until one lies above that slot. The erasure covers the log up to that entry.
+3. Wait until the state on every member's disk, and the archive, include it. From then on no member needs the earlier
+   slots, and no member can open a snapshot that lacks a deletion.
+4. Have each member delete those slots and copy its two stores into new files. A step counts only when the member
+   reports it as done for that slot.
+5. Confirm the membership with the leader, and repeat from step 3 for members that have joined meanwhile.
+
+The nodes keep no plan. An interrupted erasure has harmed nothing, and another one starts from the beginning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import anyio
+import attrs
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.erasure_mark import ErasureMark
+from replog.errors import Refused, Unavailable
+from replog.wire.erasure_messages import EraseRequest
+from replog.wire.status import NodeStatus
+
+from .file_compaction import CompactionResult, ask_erasure_report, request_compaction
+from .requests import ask_acknowledged, ask_cluster, ask_statuses
+
+_POLL_INTERVAL_S: Final = 0.1
+_REQUEST_TIMEOUT_S: Final = 5.0
+_NO_LEADER: Final = "the cluster has no leader that all members follow; see `replog status`"
+
+EraseNode = Callable[[str, NodeStatus, int], Awaitable[CompactionResult]]
+"""Erases the node with this address and status up to a slot, as ``compact_node`` does."""
+
+
+@attrs.frozen(kw_only=True)
+class ErasureResult:
+    """The outcome of an erasure.
+
+    Attributes:
+        mark: The slot of the erasure, and the records that outlived it.
+        other_files: For each member that has any, the entries of its data directory that replog did not write.
+        removed: The most recent former members. Their directories are not erased.
+    """
+
+    mark: ErasureMark
+    nodes: list[CompactionResult]
+    other_files: dict[str, list[str]]
+    removed: list[str]
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every member has reported every step as done."""
+        return not any(node.problems for node in self.nodes)
+
+
+class _Wait(NamedTuple):
+    """What a step waits for. The step is done if there is no reason. ``progress`` rises while the wait gets shorter."""
+
+    reasons: list[str]
+    progress: int = 0
+
+
+async def erase_cluster(
+    endpoints: Sequence[str], erase_node: EraseNode, *, timeout_s: float, needs_archive: bool = True
+) -> ErasureResult:
+    """Erase what was deleted or overwritten before this call from the files of all members.
+
+    Args:
+        timeout_s: How long a step may make no progress.
+        needs_archive: Whether to wait for the archiver, if the cluster has one.
+
+    Raises:
+        Refused: A member, the archiver, an upgrade or a migration holds the erasure up. The message names it.
+        Unavailable: No endpoint answers.
+        NotAllowed: The client lacks the admin role.
+    """
+    statuses = await ask_cluster(endpoints, timeout=min(timeout_s, _REQUEST_TIMEOUT_S))
+    return await _Erasure(statuses, timeout_s, needs_archive).run(erase_node)
+
+
+class _Erasure:
+    """One run of the steps, and what it knows about the members."""
+
+    def __init__(self, statuses: Mapping[str, NodeStatus], timeout_s: float, needs_archive: bool) -> None:
+        self._timeout_s, self._needs_archive = timeout_s, needs_archive
+        self._request_timeout_s = min(timeout_s, _REQUEST_TIMEOUT_S)
+        self._newest = max(statuses.values(), key=lambda status: status.membership_version)
+        """The status with the newest membership so far."""
+        self._addresses = set(statuses)
+        self._answering: dict[str, tuple[str, NodeStatus]] = {}
+        """The address and status of each member that answered the last poll."""
+        self._accepted_through = 0
+        self._mark: ErasureMark | None = None
+        self._erased: dict[str, str] = {}
+        """The id of the data directory that was erased, for each member that is done."""
+        self._other_files: dict[str, list[str]] = {}
+
+    async def run(self, erase_node: EraseNode) -> ErasureResult:
+        await self._wait(self._find_highest_slot)
+        await self._wait(self._log_mark)
+        mark = self._mark
+        assert mark is not None
+        results: list[CompactionResult] = []
+        while self._pending:
+            await self._wait(self._pass_mark)
+            pending = [self._answering[name] for name in self._pending]
+            for address, status in sorted(pending, key=lambda one: one[1].role == "leader"):
+                results.append(await erase_node(address, status, mark.slot))
+                self._erased[status.node] = status.incarnation
+            if any(result.problems for result in results):
+                break
+            await self._wait(self._confirm_members)
+        other_files = {name: files for name, files in self._other_files.items() if files}
+        return ErasureResult(mark=mark, nodes=results, other_files=other_files, removed=self._newest.removed)
+
+    async def _wait(self, step: Callable[[], Awaitable[_Wait]]) -> None:
+        """Poll the members and try ``step`` until it is done. Raise ``Refused`` if it makes no progress in time."""
+        progress, deadline_s = 0, anyio.current_time() + self._timeout_s
+        while True:
+            await self._poll()
+            try:
+                wait = await step()
+            except Unavailable as error:
+                wait = _Wait([str(error).removesuffix(".")])
+            if not wait.reasons:
+                return
+            if wait.progress > progress:
+                progress, deadline_s = wait.progress, anyio.current_time() + self._timeout_s
+            elif anyio.current_time() >= deadline_s:
+                raise Refused(
+                    f"the erasure is incomplete, because it made no progress for {self._timeout_s:g} s: "
+                    f"{'. '.join(wait.reasons)}. Nothing is lost; run the command again afterwards."
+                )
+            await anyio.sleep(_POLL_INTERVAL_S)
+
+    # --- the members ---
+
+    async def _poll(self) -> None:
+        found = await ask_statuses(self._addresses, timeout=self._request_timeout_s)
+        own = {address: status for address, status in found.items() if status.cluster_id == self._newest.cluster_id}
+        self._addresses.update(own)
+        self._newest = max([*own.values(), self._newest], key=lambda status: status.membership_version)
+        self._answering = {one.node: (address, one) for address, one in own.items() if one.node in self._members}
+
+    @property
+    def _members(self) -> list[str]:
+        return [*self._newest.voters, *self._newest.learners]
+
+    @property
+    def _statuses(self) -> list[NodeStatus]:
+        return [status for _address, status in self._answering.values()]
+
+    @property
+    def _pending(self) -> list[str]:
+        """The members that are not erased, or that have another data directory by now."""
+        directories = self._erased | {status.node: status.incarnation for status in self._statuses}
+        return [name for name in self._members if name not in self._erased or self._erased[name] != directories[name]]
+
+    def _absent(self, names: list[str]) -> list[str]:
+        advice = "start it, or remove it with `replog member remove` and destroy its data directory"
+        return [f"{name} does not answer; {advice}" for name in names if name not in self._answering]
+
+    def _leader(self) -> tuple[str, NodeStatus] | None:
+        """Return the leader's address and status, if exactly one member claims to lead and it has applied a slot."""
+        leaders = [one for one in self._answering.values() if one[1].role == "leader"]
+        return leaders[0] if len(leaders) == 1 and leaders[0][1].applied_through else None
+
+    # --- the steps ---
+
+    async def _find_highest_slot(self) -> _Wait:
+        old = [status for status in self._statuses if status.versions.cluster_max < CLUSTER_VERSION_12]
+        if old:
+            names = ", ".join(sorted(f"{status.node} (replog {status.version})" for status in old))
+            raise Refused(
+                f"nothing was erased, because these members run a release that cannot erase: {names}. Upgrade them, "
+                "then run `replog upgrade finalize`."
+            )
+        if reasons := self._absent(self._members) or ([] if self._leader() else [_NO_LEADER]):
+            return _Wait(reasons)
+        for address, status in self._answering.values():
+            report = await ask_erasure_report(address, status, timeout_s=self._request_timeout_s)
+            self._accepted_through = max(self._accepted_through, report.accepted_through)
+            self._other_files[status.node] = report.other_files
+        return _Wait([])
+
+    async def _log_mark(self) -> _Wait:
+        if (leader := self._leader()) is None:
+            return _Wait([_NO_LEADER])
+        address, status = leader
+        mark = (await ask_erasure_report(address, status, timeout_s=self._request_timeout_s)).mark
+        if mark is not None and mark.slot > self._accepted_through and not mark.has_expired_keys:
+            self._mark = mark
+            return _Wait([])
+        _refuse_unfinished_upgrade(status)
+        await request_compaction(address, status, EraseRequest(1, "mark"), timeout_s=self._request_timeout_s)
+        reason = f"the leader {status.node} has not committed the erasure's log entry; see `replog status`"
+        return _Wait([reason], mark.slot if mark else 0)
+
+    async def _pass_mark(self) -> _Wait:
+        assert self._mark is not None
+        slot, pending = self._mark.slot, self._pending
+        behind = [status for status in self._statuses if status.node in pending and status.durable_through < slot]
+        reasons = self._absent(pending) + [
+            f"the state on the disk of {status.node} is at slot {status.durable_through:,}, and must reach slot "
+            f"{slot:,}; see `replog status`"
+            for status in behind
+        ]
+        archived_through = _archive_position(self._statuses) if self._needs_archive else 0
+        if 0 < archived_through < slot:
+            reasons.append(
+                f"the archive ends at slot {archived_through:,}, and must reach slot {slot:,}; check `replog archive`, "
+                "or pass --abandon-archive if it is no longer in use"
+            )
+        positions = [min(slot, one.applied_through) + min(slot, one.durable_through) for one in self._statuses]
+        return _Wait(reasons, sum(positions) + sum(one.fetched_bytes for one in behind) + archived_through)
+
+    async def _confirm_members(self) -> _Wait:
+        """Learn every membership that was chosen so far. A node's own status may be out of date."""
+        acknowledged = await ask_acknowledged(self._addresses, self._newest.cluster_id)
+        await self._poll()
+        is_current = acknowledged is not None and any(one.applied_through >= acknowledged for one in self._statuses)
+        return _Wait([] if is_current else [_NO_LEADER])
+
+
+def _refuse_unfinished_upgrade(leader: NodeStatus) -> None:
+    """Raise ``Refused`` if an ``Erase`` entry would have no effect."""
+    if leader.versions.cluster_version < CLUSTER_VERSION_12:
+        raise Refused(
+            f"nothing was erased, because erasure needs cluster version {CLUSTER_VERSION_12}, and the cluster has "
+            f"version {leader.versions.cluster_version}. Run `replog upgrade finalize` first."
+        )
+    if leader.versions.migrating_from is not None:
+        raise Refused(
+            "nothing was erased, because a migration, a dry run or a reindex is unfinished, and it can still hold keys "
+            "of deleted rows. Finish or abort it first; see `replog upgrade status`."
+        )
+
+
+def _archive_position(statuses: list[NodeStatus]) -> int:
+    """Return the last archived slot, or 0 if there is no archive that a member's log can still continue."""
+    archived_through = max((status.archived_through for status in statuses), default=0)
+    can_continue = any(status.chosen_through and status.compacted_through <= archived_through for status in statuses)
+    return archived_through if can_continue else 0

@@ -1,0 +1,81 @@
+"""What a node does for each step of an erasure, and when it refuses one."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.erasure_mark import read_mark
+from replog.apply.outcomes import Replies
+from replog.wire.client_messages import Pong, RequestRefused
+from replog.wire.erasure_messages import NOT_READY, EraseRequest
+from replog.wire.watch_messages import WatchChanges, WatchStart
+from tests.unit.node.blobs import Blobs
+from tests.unit.node.drivers import DrivenNode, Drivers
+
+
+def started(version: int = CLUSTER_VERSION_12) -> tuple[Drivers, DrivenNode]:
+    cluster = Drivers(3, lambda _clock: Blobs(), founding_version=version, flush_interval_s=0.05)
+    return cluster, cluster.leader()
+
+
+def is_begun(cluster: Drivers, node: DrivenNode, request: EraseRequest) -> bool:
+    node.link.received.clear()
+    node.request(request)
+    cluster.settle()
+    assert [refusal.code for refusal in node.received(RequestRefused)] == ([] if node.received(Pong) else [NOT_READY])
+    return bool(node.received(Pong))
+
+
+def marked(cluster: Drivers, leader: DrivenNode) -> int:
+    assert is_begun(cluster, leader, EraseRequest(1, "mark"))
+    cluster.until(lambda: all(read_mark(node.store) for node in cluster.nodes))
+    (mark,) = {read_mark(node.store) for node in cluster.nodes}
+    return mark.slot
+
+
+def test_only_the_leader_of_a_finalized_cluster_logs_a_mark() -> None:
+    assert not is_begun(*started(CLUSTER_VERSION_11), EraseRequest(1, "mark"))
+    cluster, leader = started()
+    assert not is_begun(cluster, next(node for node in cluster.nodes if node is not leader), EraseRequest(1, "mark"))
+    assert marked(cluster, leader) == leader.driver.applied_through
+
+
+@pytest.mark.parametrize("step", ["log", "state"])
+def test_a_store_is_erased_only_after_the_state_on_disk_has_the_slot(step: str) -> None:
+    cluster, leader = started()
+    leader.is_state_full = True
+    slot = marked(cluster, leader)
+    assert not is_begun(cluster, leader, EraseRequest(1, step, slot))
+    leader.is_state_full = False
+    cluster.until(lambda: leader.store.durable_through >= slot)
+    assert (leader.shrunk_through, leader.driver.jobs.compaction.ended) == (None, 0)
+    assert not is_begun(cluster, leader, EraseRequest(1, step, slot + 100))
+    assert is_begun(cluster, leader, EraseRequest(1, step, slot))
+    cluster.until(lambda: slot <= (leader.shrunk_through or leader.driver.jobs.compaction.erased_through))
+
+
+def test_a_watch_that_resumes_before_the_slot_gets_a_snapshot_and_a_later_one_does_not() -> None:
+    cluster, leader = started()
+
+    def first_batch(watch: int, after: WatchChanges | None = None) -> WatchChanges:
+        leader.link.received.clear()
+        leader.request(WatchStart(watch, b"", after.slot if after else 0, after.digest if after else b""))
+        cluster.until(lambda: leader.received(WatchChanges))
+        return leader.received(WatchChanges)[0]
+
+    def run(*payloads: bytes) -> None:
+        leader.link.received.clear()
+        leader.submit(*payloads)
+        cluster.until(lambda: leader.received(Replies))
+
+    before = first_batch(1)
+    run(b"put secret 1", b"del secret")
+    assert b"secret" in dict(first_batch(2, before).changes)
+    slot = marked(cluster, leader)
+    at_mark = first_batch(3)
+    run(b"put later 1")
+    cluster.until(lambda: leader.store.durable_through >= slot)
+    assert is_begun(cluster, leader, EraseRequest(1, "log", slot))
+    batches = first_batch(4, before), first_batch(5, at_mark)
+    assert [(list(dict(one.changes)), one.is_reset) for one in batches] == [([b"later"], True), ([b"later"], False)]

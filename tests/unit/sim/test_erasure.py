@@ -1,0 +1,46 @@
+"""Erasures among the simulator's faults lose nothing, even if nobody waits for the members that lag."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from replog.node.driver.file_compaction import FileCompaction
+from replog.sim import run_seed
+from replog.sim.faults.disk import DiskFaults, _Operator
+from replog.wire.erasure_messages import EraseRequest
+
+SEEDS = range(int(os.environ.get("REPLOG_ERASURE_SEEDS", "20")))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_erasures_violate_no_invariant(monkeypatch: pytest.MonkeyPatch) -> None:
+    begun: set[str] = set()
+    erase, init = FileCompaction.erase, DiskFaults.__init__
+
+    def counted(compaction: FileCompaction, request: EraseRequest, now_s: float) -> str:
+        obstacle = erase(compaction, request, now_s)
+        begun.update(() if obstacle else (request.step,))
+        return obstacle
+
+    def with_erasures(faults: DiskFaults, targets: Any) -> None:
+        def erasing(inject: Callable[[], bool]) -> bool:
+            for host in targets.hosts.values():
+                if host.is_up and not host.release.is_previous:
+                    through = host.driver.applier.durable_through
+                    steps = [EraseRequest(1, step, through) for step in ("mark", "log", "state")]
+                    host.open_client(_Operator()).receive(steps)
+            return inject()
+
+        init(faults, targets)
+        for kinds in (faults.kinds, faults.lasting, faults.space):
+            kinds.update({name: lambda inject=inject: erasing(inject) for name, inject in kinds.items()})
+
+    monkeypatch.setattr(FileCompaction, "erase", counted)
+    monkeypatch.setattr(DiskFaults, "__init__", with_erasures)
+    assert [(seed, result.violation) for seed in SEEDS if (result := run_seed(seed)).violation] == []
+    assert begun == {"mark", "log", "state"}

@@ -17,6 +17,8 @@ def takes_key(function: Callable[..., Any]) -> bool:
 
     A decorated function counts with the parameters of its wrapper, which may supply an argument itself.
     """
+    if isinstance(function, staticmethod):  # as the body of its class sees it
+        function = function.__func__
     try:
         parameters = signature_of(function, follow_wrapped=False).parameters.values()
     except (TypeError, ValueError):  # some built-in functions have no signature

@@ -25,7 +25,7 @@ from replog.service.context import has_cluster_version
 from .ordered_sets import OrderedSet
 from .pydantic_models import ModelRecord
 from .record_codecs import Field, Record, may_hold_sets
-from .record_kinds import declared_fields, slot_setter
+from .record_kinds import declared_fields, fields_with_record_factory, has_foreign_constructor, slot_setter
 from .value_codecs import Choice, Converted, Exact, Fixed, Float, Integer, Items, Nullable, Pairs, Shape
 
 _Convert = Callable[[Iterable[Any]], Iterable[Any]]
@@ -124,9 +124,10 @@ class _Planner:
     def _record_plan(self, record: Record, build: _Build) -> Plan:
         plans = list(map(self.plan, record.parts))
         defaults = {field.name: field.default for field in declared_fields(record.classes[0])}
-        declarations, converters = [], []
+        declarations, converters, with_factory = [], [], fields_with_record_factory(record.classes[0])
         for number, (field, plan) in enumerate(zip(record.fields, plans, strict=True)):
-            default, convert = _default_and_converter(record, field, plan, defaults[field.name])
+            is_own = field.is_default_mutable or field.name in with_factory
+            default, convert = _default_and_converter(record, field, plan, defaults[field.name], is_own=is_own)
             declarations.append((f"field{number}", plan.hint, msgspec.field(name=field.name, default=default)))
             converters.append((attrgetter(f"field{number}"), convert))
 
@@ -170,16 +171,21 @@ def _around(gap: object, filler: object, convert: _Convert, column: Iterable[Any
     return [filler if item is gap else next(converted) for item in items]
 
 
-def _default_and_converter(record: Record, field: Field, plan: Plan, default: Any) -> tuple[Any, _Convert | None]:
-    """Return the default of a field's counterpart in the struct, and the conversion of its column."""
+def _default_and_converter(
+    record: Record, field: Field, plan: Plan, default: Any, *, is_own: bool
+) -> tuple[Any, _Convert | None]:
+    """Return the default of a field's counterpart in the struct, and the conversion of its column.
+
+    With ``is_own``, each record gets its own copy of the default.
+    """
     if field.is_required:
         return msgspec.NODEFAULT, plan.convert
     with_shared_default = partial(_around, _OMITTED, default, plan.convert or iter)
-    if field.is_default_mutable or may_hold_sets(field.shape):
+    if is_own or may_hold_sets(field.shape):
         decode, packed = msgspec.msgpack.Decoder(plan.hint).decode, field.default or b""
 
         def with_own_default(column: Iterable[Any]) -> Iterable[Any]:
-            if field.is_default_mutable or has_cluster_version(CLUSTER_VERSION_11):  # as in ``Record.structure``
+            if is_own or has_cluster_version(CLUSTER_VERSION_11):  # as in ``Record.structure``
                 return plan.values([decode(packed) if one is _OMITTED else one for one in column])
             return with_shared_default(column)
 
@@ -201,7 +207,7 @@ def _builder(record: Record) -> _Build | None:
         return partial(_models, record) if record.is_filled else None
     if record.is_filled:
         return partial(_filled, cls, [(field.name, slot_setter(cls, field.name)) for field in record.fields])
-    if record.construct is not cls:
+    if record.construct is not cls or has_foreign_constructor(cls):
         return None
     aliases = [field.alias for field in record.fields]
     return lambda _, columns: [

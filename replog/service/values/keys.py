@@ -31,8 +31,10 @@ _EPOCHS: Final = {_NAIVE: datetime(1970, 1, 1), _AWARE: datetime(1970, 1, 1, tzi
 _HEADS: Final = {count: _POSITIVE + (count - 1 + _EXPONENT_BIAS).to_bytes(2) for count in range(1, 21)}
 """The tag and exponent of a positive integer, by its number of digits."""
 _DIGIT_COUNTS: Final = {head: count for count, head in _HEADS.items()}
+_WHOLE: Final = b"|".join(rb"\x%02x[0-9]{1,%d}\x00" % (exponent, exponent + 1) for exponent in range(19))
+"""Matches the exponent and digits of a number without a fraction. A table may once have had another type of key."""
 _PATTERNS: Final = {
-    INT: rb"(?:\x13\x80([\x00-\x12])([0-9]{1,19})\x00|\x12)",
+    INT: rb"(?:\x13\x80(?=%b)(.)([0-9]+)\x00|\x12)" % _WHOLE,
     STR: rb"\x03([^\x00]*)\x00\x00",
     SCALARS[UUID]: rb"\x05(.{16})",
 }

@@ -222,6 +222,32 @@ def has_written_constructor(cls: type) -> bool:
     return any(inspect.isfunction(one) and not one.__code__.co_filename.startswith(_GENERATED) for one in methods)
 
 
+def has_foreign_constructor(cls: Any) -> bool:
+    """Return whether an attrs class or dataclass has an ``__init__`` that was not generated from its present fields.
+
+    This is stricter than ``has_written_constructor``, whose answer decides what commands refuse and so cannot change.
+    It also finds a constructor that is inherited past ``init=False``, or written in code that ``exec`` has run.
+    """
+    if not (attrs.has(cls) or dataclasses.is_dataclass(cls)):
+        return False
+    owner = vars(next(base for base in cls.__mro__ if "__init__" in vars(base)))
+    if not inspect.isfunction(constructor := owner["__init__"]):
+        return True
+    if attrs.has(cls):
+        fields, is_generated = "__attrs_attrs__", constructor.__code__.co_filename.startswith("<attrs generated")
+    else:
+        fields, is_generated = "__dataclass_fields__", constructor.__code__.co_qualname.startswith("__create_fn__.")
+    return not is_generated or owner.get(fields) is not getattr(cls, fields)
+
+
+def fields_with_record_factory(cls: type) -> set[str]:
+    """Return the fields whose default is a new record for each instance. It may have state outside its fields."""
+    if is_model(cls):  # decoding does not call its factories
+        return set()
+    twice = zip(declared_fields(cls), declared_fields(cls), strict=True)
+    return {one.name for one, again in twice if one.default is not again.default and is_record(type(one.default))}
+
+
 def only_assigns(cls: Any, *, is_frozen: bool) -> bool:
     """Return whether the constructor of an attrs class or dataclass does nothing but store its arguments."""
     if attrs.has(cls):
@@ -231,6 +257,8 @@ def only_assigns(cls: Any, *, is_frozen: bool) -> bool:
     else:
         is_plain = dataclasses.is_dataclass(cls) and all(field.init for field in dataclasses.fields(cls))
     if not is_plain or checked_fields(cls) or cls.__new__ is not object.__new__:
+        return False
+    if has_foreign_constructor(cls) or fields_with_record_factory(cls):
         return False
     members = [inspect.getattr_static(cls, field.name, None) for field in declared_fields(cls)]
     has_setter = any(hasattr(type(one), "__set__") and type(one) is not types.MemberDescriptorType for one in members)

@@ -3,6 +3,7 @@
 import dataclasses
 import os
 from datetime import UTC, date, datetime
+from decimal import Decimal
 from random import Random
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -174,7 +175,51 @@ class Noting:
         vars(self).update({name: value, "is_changed": True})
 
 
-@pytest.mark.parametrize("cls", [Described, Mixed, Noting, Hashed, Derived])
+@attrs.frozen(slots=False)
+class Prepared:
+    name: str
+
+    def __attrs_pre_init__(self):
+        vars(self)["is_prepared"] = True
+
+
+@dataclasses.dataclass(frozen=True)
+class Base:
+    name: str
+    count: int = 1
+
+
+@dataclasses.dataclass(frozen=True, init=False)
+class InheritsConstructor(Base):
+    count: int = 2
+
+
+@attrs.frozen
+class AttrsBase:
+    name: str = attrs.field(converter=str.upper)
+
+
+@attrs.frozen(init=False)
+class InheritsConverter(AttrsBase):
+    name: str
+
+
+def with_executed_constructor(decorate):
+    """Return a class as ``python -c`` or ``exec`` defines it. Its code has the file name of generated code."""
+    scope = {"__name__": __name__}
+    exec("def __init__(self, name, count=3): vars(self).update(name=name.upper(), count=count)", scope)
+    members = {"__annotations__": {"name": str, "count": int}, "count": 1, "__init__": scope["__init__"]}
+    return decorate(type("Executed", (), members))
+
+
+@pytest.mark.parametrize(
+    "cls",
+    [
+        *(Described, Mixed, Noting, Hashed, Derived, Prepared, InheritsConstructor, InheritsConverter),
+        with_executed_constructor(dataclasses.dataclass(frozen=True)),
+        with_executed_constructor(attrs.frozen(slots=False)),
+    ],
+)
 def test_a_decoded_record_is_what_its_constructor_makes(cls):
     shape, made = shape_of(cls), state(cls(name="a"))
     assert state(shape.structure({"name": "a"})) == state(in_batch(shape, [{"name": "a"}])[0]) == made
@@ -189,6 +234,41 @@ def test_records_share_no_mutable_default():
     first, second = in_batch(shape_of(Post), [{"at": AT.isoformat()}] * 2)
     assert first.tags is not second.tags
     assert first.model_fields_set is not second.model_fields_set
+
+
+@attrs.frozen
+class Memo:
+    seen: list[str] = attrs.field(init=False, eq=False, factory=list)
+
+
+MEMO = Memo()
+
+
+@attrs.frozen
+class AttrsMemos:
+    own: Memo = attrs.Factory(Memo)
+    shared: Memo = MEMO
+
+
+@dataclasses.dataclass(frozen=True)
+class DataclassMemos:
+    own: Memo = dataclasses.field(default_factory=Memo)
+    shared: Memo = MEMO
+
+
+@pytest.mark.parametrize("cls", [AttrsMemos, DataclassMemos])
+def test_a_default_factory_makes_a_record_for_each_row(cls):
+    shape = shape_of(cls)
+    for first, second in ([shape.structure({}), shape.structure({})], in_batch(shape, [{}, {}])):
+        assert first == second == cls()
+        assert first.own.seen is not second.own.seen
+        assert first.shared is second.shared is MEMO
+
+
+def test_a_stored_fraction_is_not_read_as_another_int():
+    shape, key = shape_of(tuple[str, int]), ("a", Decimal("1.5"))
+    assert keys.decoder(shape, b"", "the key")(keys.encode(key)) == key
+    assert keys.plain_decoder(shape, b"")([keys.encode(key)]) is None
 
 
 def test_an_int_that_no_float_equals_is_not_rounded():

@@ -242,6 +242,7 @@ def with_setting(function):
         (lambda row: row.name or (row, 1), False, 0),
         (lambda *rows: rows, False, 0),
         (with_setting(lambda setting, row: (setting, row)), False, 0),
+        (staticmethod(lambda key, row: key), True, 0),
         (functools.partial(divmod, 7), False, 0),
         (attrgetter("a", "b"), False, 2),
         (attrgetter("a"), False, 0),

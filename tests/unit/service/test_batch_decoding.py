@@ -225,6 +225,11 @@ def test_a_decoded_record_is_what_its_constructor_makes(cls):
     assert state(shape.structure({"name": "a"})) == state(in_batch(shape, [{"name": "a"}])[0]) == made
 
 
+@pytest.mark.parametrize("cls", [Base, Mixed, Post])
+def test_a_plain_record_is_decoded_without_its_constructor(cls):
+    assert shape_of(cls).is_filled
+
+
 def test_a_validator_still_runs():
     with pytest.raises(ValueError, match="name"):
         Resolver({}, is_strict=True).shape(Checked, "value").structure({"name": "a"})

@@ -189,6 +189,54 @@ def test_a_page_has_the_rows_that_the_nodes_class_decodes(row, name):
     assert rows == [["0001-01-01", ["Model", {"name": name}] if is_union else {"name": name}]]
 
 
+@pytest.mark.parametrize(
+    ("row", "around"),
+    [
+        (list[Line | Model] | None, lambda plain: [plain]),
+        (tuple[int, Line | Model], lambda plain: [1, plain]),
+        (dict[int, Line | Model], lambda plain: [[1, plain]]),
+    ],
+)
+def test_a_dropped_field_of_a_union_member_stays_in_the_node_at_any_depth(row, around):
+    class People(replog.Service):
+        rows = replog.Table[int, row]()
+
+        @replog.query
+        def page(self) -> replog.Page[int, row]:
+            return self.rows.page(9)
+
+    sandbox = Sandbox(People())
+    store(sandbox, People.rows, 1, around(["Line", {"password": "secret", "sku": "a"}]))
+    rows = unpack(sandbox.query(method_of(People.page).encode_call((), {})))[1]["rows"]
+    assert rows == [[1, around(["Line", {"sku": "a"}])]]
+
+
+@pytest.mark.parametrize("version", [2, 300])
+def test_a_page_migrates_old_rows_whose_bytes_also_fit_the_new_type(version):
+    class Prices(replog.Service, version=version):
+        cents = replog.Table[int, int]()
+        cents.migrate(to=version, old=int, up=lambda euros: 100 * euros, down=lambda cents: cents // 100)
+
+        @replog.command
+        def fill(self) -> None:
+            self.cents.update(dict.fromkeys(range(40), 700))
+
+        @replog.query
+        def page(self) -> replog.Page[int, int]:
+            return self.cents.page(40)
+
+        @replog.query
+        def rows(self) -> list[tuple[int, int]]:
+            return self.page().rows
+
+    sandbox, expected = Sandbox(Prices()), [(key, 700) for key in range(40)]
+    sandbox.call(Prices.fill)
+    assert sandbox.call(Prices.page).rows == sandbox.call(Prices.rows) == expected
+    for key in range(40):
+        store(sandbox, Prices.cents, key, 7)
+    assert sandbox.call(Prices.page).rows == sandbox.call(Prices.rows) == expected
+
+
 def test_a_caller_of_an_older_version_gets_its_own_row_type():
     class Before(replog.Service):
         rows = replog.Table[int, Line]()

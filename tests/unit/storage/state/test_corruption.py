@@ -138,6 +138,14 @@ def test_a_count_goes_on_after_a_window_of_large_rows(tmp_path: Path) -> None:
         assert len(store.key_window(b"row/", b"row0", 32, False)[0]) < 12 == Reader(store).count(b"row/")
 
 
+def test_get_all_prefers_a_write_to_one_that_is_being_flushed(tmp_path: Path) -> None:
+    with closing(LmdbStateStore.open(tmp_path)) as store:
+        store.write({b"changed": b"old", b"deleted": b"old", b"kept": b"old"})
+        store.begin_flush(1)
+        store.write({b"changed": b"new", b"deleted": None})
+        assert store.get_all([b"changed", b"deleted", b"kept", b"absent"]) == [b"new", None, b"old", None]
+
+
 def test_reading_a_corrupt_row_raises_an_error_with_advice(store: LmdbStateStore, path: Path) -> None:
     """``get``, scans and snapshots raise the same error.
 

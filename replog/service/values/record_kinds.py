@@ -228,7 +228,7 @@ def has_foreign_constructor(cls: Any) -> bool:
     This is stricter than ``has_written_constructor``, whose answer decides what commands refuse and so cannot change.
     It also finds a constructor that is inherited past ``init=False``, or written in code that ``exec`` has run.
     """
-    if not (attrs.has(cls) or dataclasses.is_dataclass(cls)):
+    if not (hasattr(cls, "__attrs_attrs__") or hasattr(cls, "__dataclass_fields__")):
         return False
     owner = vars(next(base for base in cls.__mro__ if "__init__" in vars(base)))
     if not inspect.isfunction(constructor := owner["__init__"]):

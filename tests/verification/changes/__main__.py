@@ -2,7 +2,6 @@
 
 import sys
 from collections import defaultdict
-from itertools import chain
 from random import Random
 
 from .deployment import Deployment, Violation, small_steps
@@ -11,11 +10,10 @@ from .pairs import Pair
 
 def main(seeds: str = "0:500") -> int:
     outcomes: dict[str, list[int]] = defaultdict(list)
-    by_pair: dict[Pair, list[int]] = defaultdict(list)
-    for seed in range(*map(int, seeds.split(":"))):
-        by_pair[Pair.draw(Random(seed))].append(seed)
+    numbers = range(*map(int, seeds.split(":")))
+    print(f"{len(numbers):,} seeds, {len({Pair.draw(Random(seed)) for seed in numbers}):,} distinct pairs", flush=True)
     with small_steps():
-        for seed in chain.from_iterable(by_pair.values()):
+        for seed in numbers:
             try:
                 outcomes[Deployment(seed).run()].append(seed)
             except Exception as violation:

@@ -21,7 +21,7 @@ from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.service import migration  # this path also exists in release 0.3, so the same seeds can run against it
 from replog.testing import Sandbox
 
-from .pairs import TIMER_CHANGES, Fields, Pair, classes_of, fields_of, row_of
+from .pairs import TIMER_CHANGES, Classes, Fields, Pair, fields_of, results_of, row_of
 
 ROWS = 24
 """More than a starting node samples."""
@@ -69,7 +69,7 @@ class Deployment:
     def __init__(self, seed: int) -> None:
         self._random = random = Random(seed)
         self.pair = Pair.draw(random)
-        self._classes, self._model = classes_of(self.pair), Model(self.pair)
+        self._classes, self._model = Classes(self.pair), Model(self.pair)
         self._sandbox = Sandbox(self._classes.old())
         self._awkward_rate = random.choice((0.0, 0.1, 0.4))
         self._is_deployed = self._is_active = False
@@ -143,7 +143,7 @@ class Deployment:
                     model.rows[key] = model.rows[key] | {"amount": model.rows[key]["amount"] + 1}
                 case "move" if self._call(client.move, key, other):
                     model.rows[other] = model.rows.pop(key)
-                case "remove" if len(model.rows) > 1 and self._call(client.remove, key):
+                case "remove" if len(model.rows) > 1 and self._call(getattr(client, "discard", client.remove), key):
                     del model.rows[key]
                 case "setting" if not self._is_active:
                     text = random.choice(("large", "07")) if random.random() < self._awkward_rate else "7"
@@ -239,7 +239,8 @@ class Deployment:
         for name, order in orders.items() if self.pair.style != "down" or self._is_active or not is_new else ():
             require(sandbox.call(cls.indexed, name) == order, f"an index is wrong {when}", name)
         sandbox.advance(timedelta(days=2))
-        require(sandbox.rows(cls.fired) == model.timers, f"a timer is lost or wrong {when}", sandbox.timer_failures)
+        results = sandbox.rows(results_of(cls))
+        require(results == model.timers, f"a timer is lost or wrong {when}", sandbox.timer_failures)
 
 
 @contextmanager

@@ -16,8 +16,6 @@ import replog
 from replog.recipes import KV
 
 Fields = dict[str, Any]
-Kind = enum.Enum("Kind", ["PLAIN", "GOLD", "RARE"])
-FewerKinds = enum.Enum("Kind", ["PLAIN", "GOLD"])
 Right = enum.Flag("Right", {"READ": 1, "WRITE": 2})
 SwappedRight = enum.Flag("Right", {"READ": 2, "WRITE": 1})
 Point = dataclasses.make_dataclass("Point", [("x", int)], frozen=True)
@@ -44,6 +42,19 @@ TIMER_CHANGES = {
 MIGRATED = ("rename_note", "remove_note", "code_to_number", "fewer_kinds", "setting_to_number")
 VERSIONED = (*MIGRATED, "unique_code")
 CHANGES = (*VERSIONED, "add_field", "index_function", "timer")
+COMPATIBLE = (
+    "add_command",
+    "add_kind",
+    "add_optional_field",
+    "add_parameter",
+    "add_part",
+    "add_query",
+    "add_table",
+    "rename_class",
+    "rename_table",
+    "reverse_fields",
+)
+"""The changes that need no declaration and change no row. A pair has any number of them besides its ``CHANGES``."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -60,10 +71,11 @@ class Pair:
 
     @classmethod
     def draw(cls, random: Random) -> "Pair":
-        changes = frozenset(random.sample(CHANGES, random.choice((1, 1, 2, 3))))
+        changes = frozenset(random.sample(CHANGES, random.choice((1, 1, 2, 2, 3, 4))))
         styles = ("previous", "down") if changes.intersection(VERSIONED) else ("previous", "undeclared", "undeclared")
         timer = random.choice(list(TIMER_CHANGES)[1:]) if "timer" in changes else "none"
-        return cls(changes, random.choice(styles), timer)
+        compatible = {change for change in COMPATIBLE if random.random() < 0.5}
+        return cls(changes | compatible, random.choice(styles), timer)
 
     def is_large(self, row: Fields, *, is_new: bool) -> bool:
         return bool(row["amount"] >= (500 if is_new and "index_function" in self.changes else 1000))
@@ -90,20 +102,28 @@ class Pair:
 
 
 def fields_of(row: Any) -> Fields:
-    """Return a row as a dict. The added field keeps its default, so it is left out."""
-    return {name: value for name, value in vars(row).items() if name != "added"} | {"kind": row.kind.name}
+    """Return a row as a dict. The added fields keep their defaults, so they are left out."""
+    return {name: one for name, one in vars(row).items() if name not in ("added", "tags")} | {"kind": row.kind.name}
 
 
 def row_of(cls: type, fields: Fields) -> Any:
     return cls(**fields | {"kind": cls.__annotations__["kind"][fields["kind"]]})
 
 
+def results_of(service: Any) -> Any:
+    """Return the table that the timers write, under either of its attribute names."""
+    return service.results if hasattr(service, "results") else service.fired
+
+
 def _row_class(changes: frozenset[str]) -> type:
-    fields: list[Any] = [("code", int if "code_to_number" in changes else str), ("amount", int)]
-    fields.append(("kind", FewerKinds if "fewer_kinds" in changes else Kind))
+    kinds = ["PLAIN", "GOLD"] + ["RARE"] * ("fewer_kinds" not in changes) + ["NEW"] * ("add_kind" in changes)
+    fields: list[Any] = [("code", int if "code_to_number" in changes else str)]
+    fields += [("amount", int), ("kind", enum.Enum("Kind", kinds))]
     fields += [] if "remove_note" in changes else [("memo" if "rename_note" in changes else "note", str)]
     fields += [("added", int, 0)] if "add_field" in changes else []
-    return dataclasses.make_dataclass("Row", fields, frozen=True)
+    fields += [("tags", tuple[str, ...] | None, None)] if "add_optional_field" in changes else []
+    name, step = "Entry" if "rename_class" in changes else "Row", -1 if "reverse_fields" in changes else 1
+    return dataclasses.make_dataclass(name, fields[::step], frozen=True, kw_only=True)
 
 
 class Classes:
@@ -145,7 +165,10 @@ class Classes:
         class Generated(replog.Service, **keywords):
             rows = replog.Table[int, row_class](row_version=2 if is_cleaned_up and is_migrated else 1)
             settings = KV[setting](row_version=2 if is_cleaned_up and setting is int else 1)
-            fired = replog.Table[int, str]()
+            if "rename_table" in changes:
+                results = replog.Table[int, str](name="fired")
+            else:
+                fired = replog.Table[int, str]()
             by_size = rows.index(lambda row: pair.is_large(vars(row), is_new=is_new))
             if is_migrated and not is_cleaned_up:
                 rows.migrate(to=2, old=old_row, up=up, down=down if has_down else None)
@@ -156,14 +179,41 @@ class Classes:
             if has_spare_table:
                 spare = replog.Table[int, str]()
                 by_text = spare.index(str.lower, since=2)
+            if "add_table" in changes:
+                notes = replog.Table[int, str]()
+            if "add_part" in changes:
+                flags = KV[bool]()
 
             @replog.command
             def put(self, rows: dict[int, row_class]) -> None:
                 self.rows.update(rows)
 
-            @replog.command
-            def add(self, key: int, amount: int) -> None:
+            def _add(self, key: int, amount: int) -> None:
                 self.rows[key] = dataclasses.replace(self.rows[key], amount=self.rows[key].amount + amount)
+
+            if "add_parameter" in changes:
+
+                @replog.command
+                def add(self, key: int, amount: int, times: int = 1) -> None:
+                    self._add(key, amount * times)
+
+            else:
+
+                @replog.command
+                def add(self, key: int, amount: int) -> None:
+                    self._add(key, amount)
+
+            if "add_command" in changes:
+
+                @replog.command
+                def discard(self, key: int) -> None:
+                    self.rows.pop(key, None)
+
+            if "add_query" in changes:
+
+                @replog.query
+                def size(self) -> int:
+                    return len(self.rows)
 
             @replog.command
             def move(self, key: int, to: int) -> None:
@@ -179,14 +229,10 @@ class Classes:
 
             @replog.command
             def _fire(self, key: int, value: argument) -> None:
-                self.fired[key] = repr(timer.meaning(value))
+                results_of(self)[key] = repr(timer.meaning(value))
 
             @replog.query
             def indexed(self, name: str) -> list[int]:
                 return [key for key, _ in getattr(self, name).scan()]
 
         return Generated
-
-
-classes_of = functools.lru_cache(maxsize=1)(Classes)
-"""Building the classes takes longer than a deployment, so seeds with the same pair run one after another."""

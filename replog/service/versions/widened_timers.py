@@ -22,8 +22,11 @@ from replog.service.values.value_codecs import INT, Float, Shape, pack, unpack
 COMBINED_PLACES_MAX: Final = 4
 """With whole numbers in more places, only each place alone and all together are tried. Each try is one lookup."""
 
-_Place = tuple[str | int, ...]
-"""A parameter, and the fields or positions that lead to a value in it. All items of a collection have one place."""
+_Place = tuple[str | int | Record, ...]
+"""A parameter, and the records, fields or positions that lead to a value in it.
+
+All items of a collection have one place, and so have all levels of a recursive record.
+"""
 
 
 def names_with_ints(method: Method, name: bytes) -> Iterator[bytes]:
@@ -60,6 +63,7 @@ def _spelled(shape: Shape, plain: Any, place: _Place, was_int: Callable[[_Place]
         case Float():
             return INT.unstructure(int(plain)) if plain.is_integer() and was_int(place) else plain
         case Record():
+            place = (*place[: place.index(shape)], shape) if shape in place else (*place, shape)
             fields = {field.name: field.shape for field in shape.fields}
             return {key: inner(fields[key], value, key) if key in fields else value for key, value in plain.items()}
         case value_codecs.Nullable():

@@ -1,6 +1,6 @@
 """A timer keeps its identity when an argument changes from ``int`` to ``float``."""
 
-from dataclasses import make_dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import timedelta
 from typing import Any
 
@@ -31,7 +31,18 @@ def record(number):
     return make_dataclass("Price", [("amount", number), ("rate", float)], frozen=True)
 
 
+def tree(number):
+    @dataclass(frozen=True)
+    class Node:
+        amount: number
+        rate: float
+        children: "tuple[Node, ...]" = ()
+
+    return Node, Node(1, 1.0, (Node(2, 2.0, (Node(3, 3.0),)),))
+
+
 CASES = {
+    "recursive record": tree,
     "plain": lambda number: (number, 3),
     "large": lambda number: (number, 2**60),
     "optional": lambda number: (number | None, 0),

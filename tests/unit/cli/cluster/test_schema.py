@@ -16,6 +16,7 @@ import pytest
 
 from replog import Rejected, SchemaChanged
 from replog.apply.deploys import schema_query
+from replog.apply.submission_format import ListCommands
 from replog.testing import Sandbox
 from tests.unit.cli.conftest import CommandResult, Replog
 
@@ -326,6 +327,26 @@ def test_a_new_command_needs_a_version_until_the_upgrade_is_finalized(
     project.cluster = Sandbox(project.old.Shop())
     project.edit(SAFE["command"])
     assert "@replog.command(since=2)\n    def clear(" in project.check().out
+
+
+@pytest.mark.parametrize("keeper", ["old form", "previous class", "list"])
+def test_a_command_that_comes_back_needs_a_version_while_the_cluster_lists_its_name(
+    project: Project, keeper: str
+) -> None:
+    project.write(DEPLOYED.replace(END, NEW_COMMAND), "store_v1")
+    project.write(DEPLOYED)
+    edits = {"Shop(replog.Service)": "Shop(replog.Service, version=2)"}
+    if keeper == "old form":
+        edits[END] = NEW_COMMAND.replace("command", "command(name='clear', until=2)").replace("clear(self", "old(self")
+    elif keeper == "previous class":
+        edits |= {"version=2": "version=2, previous=store_v1.Shop", "import replog\n": "import replog, store_v1\n"}
+    project.cluster = Sandbox(project.edit(edits).Shop())
+    assert project.replog("schema", "dump", project.file, "--state-machine", "store:Shop").code == 0
+    project.edit({END: NEW_COMMAND})
+    if keeper == "list":
+        assert project.check().code == 0
+        project.cluster._apply(ListCommands(("clear",), 1, is_from_all=True))
+    assert "since=3)\n    def clear(" in project.check(*[project.file] * (keeper != "list")).out
 
 
 def test_an_ordinary_change_takes_three_steps(project: Project) -> None:

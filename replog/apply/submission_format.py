@@ -205,10 +205,11 @@ class ListCommands(ControlEntry, frozen=True, tag=16):
     """Names the commands of a service that every connected member has. It needs cluster version 12.
 
     Attributes:
+        names: None if a plain state machine has replaced the service. It may still pass its commands to a service.
         is_from_all: Whether all members of that membership were connected. Only then does the entry add a command.
     """
 
-    names: tuple[str, ...]
+    names: tuple[str, ...] | None
     membership_version: Number
     is_from_all: bool
 

@@ -151,9 +151,13 @@ class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
     commands: tuple[str, ...] | None = None
 
 
-def commands_after(entry: ListCommands, listed: frozenset[str] | None, membership_version: int) -> frozenset[str]:
+def commands_after(
+    entry: ListCommands, listed: frozenset[str] | None, membership_version: int
+) -> frozenset[str] | None:
     """Return the commands that may run after ``entry``. Unless the leader has heard all members, it adds none."""
     is_from_all = entry.is_from_all and entry.membership_version == membership_version
+    if entry.names is None:
+        return None if is_from_all else listed
     return frozenset(entry.names) if listed is None or is_from_all else listed.intersection(entry.names)
 
 

@@ -56,8 +56,9 @@ class CommandList:
     def follow(self) -> None:
         """Make ``step`` due if the list differs from this node's commands. Call this when the versions change."""
         versions, is_witness = self._position.applier.versions, self._position.applier.is_stateless
-        has_list = self._names is not None and versions.cluster >= CLUSTER_VERSION_12 and not is_witness
-        self.due_s = -math.inf if has_list and versions.commands != frozenset(self._names or ()) else math.inf
+        has_list = versions.cluster >= CLUSTER_VERSION_12 and not is_witness
+        own = None if self._names is None else frozenset(self._names)
+        self.due_s = -math.inf if has_list and versions.commands != own else math.inf
         if self.due_s == math.inf:
             self._proposed = None
 
@@ -69,7 +70,7 @@ class CommandList:
         """
         replica, applier, membership = self._replica, self._position.applier, self._replica.membership
         listed, names = applier.versions.commands, self._names
-        if replica.role is Role.FOLLOWING or names is None:
+        if replica.role is Role.FOLLOWING:
             return False
         if listed is None and not replica.submissions_waiting:
             return False  # without a list every command runs, so the first one can wait for a batch to join

@@ -12,7 +12,9 @@ import replog
 from replog.apply.deploys.versions import CLUSTER_VERSION_11, NEWEST_CLUSTER_VERSION, commands_after
 from replog.apply.outcomes import Replies
 from replog.apply.submission_format import ListCommands, decode_submission
+from replog.node.interface.events import PeerClosed, PeerOpened
 from replog.paxos.ballot import Slot
+from replog.paxos.membership import Member, Membership
 from replog.paxos.values import Batch, decode_value
 from replog.wire.upgrade_messages import UpgradeState
 from tests.unit.node.drivers import DrivenNode, Drivers
@@ -138,6 +140,19 @@ def test_an_absent_member_holds_a_command_back_and_the_first_call_after_its_retu
     assert has_run(cluster, leader, "added")  # the connection and the call reach the leader in one turn
 
 
+@pytest.mark.parametrize("is_witness", [False, True])
+def test_a_learner_holds_a_command_back_and_a_witness_does_not(
+    is_witness: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with_witness = Membership(1, (1, 2, 3), described=(Member(3, is_witness=True),))
+    membership = with_witness if is_witness else Membership(1, (1, 2), learners=(3,))
+    monkeypatch.setattr("tests.unit.node.drivers.Membership", lambda *_: membership)
+    cluster = Drivers(3, lambda _clock: Old(), NEWEST_CLUSTER_VERSION, dict.fromkeys((1, 2, 3), "Old"))
+    assert has_run(cluster, connected(cluster), "put")
+    deploy(cluster, New, 1, 2)
+    assert has_run(cluster, connected(cluster), "added") == is_witness
+
+
 def test_a_single_node_runs_a_new_command_at_once() -> None:
     cluster = running(nodes=1)
     cluster.stop(1)
@@ -162,10 +177,42 @@ def test_after_a_rollback_the_command_is_new_again() -> None:
     assert not call(cluster, "added")
 
 
+def test_a_plain_machine_that_wraps_the_service_is_not_bound_to_the_last_list() -> None:
+    class Wrapper(replog.StateMachine):
+        def apply(self, state: replog.State, command: replog.Command) -> bytes:
+            return New().apply(state, command)
+
+        def query(self, view: replog.StateView, request: bytes) -> bytes:
+            return New().query(view, request)
+
+    cluster = running()
+    deploy(cluster, Wrapper, 1, 2)
+    cluster.stop(3)
+    assert not call(cluster, "added")
+    cluster.start(3, Wrapper(), "Wrapper")
+    assert call(cluster, "added")
+
+
 def test_one_member_with_wrong_code_takes_no_command_away() -> None:
     cluster = running()
     deploy(cluster, Wrong, follower_of(cluster).number)
     assert has_run(cluster, connected(cluster), "put")
+
+
+def test_a_leader_with_wrong_code_takes_no_command_away_when_it_loses_its_connections() -> None:
+    cluster = running(New)
+    deploy(cluster, Old, number := follower_of(cluster).number)
+    cluster.wait_for_leader().driver.replica.transfer_leadership(number)
+    cluster.until(lambda: cluster[number].is_leading)
+    idle(cluster)
+    others = [node for node in cluster.nodes if node.number != number]
+    for other in others:
+        cluster[number].driver.put(PeerClosed(other.number))
+    cluster[number].turn()
+    for other in others:
+        cluster[number].driver.put(PeerOpened(other.number, profile=other.driver.upgrades.profile))
+    idle(cluster)
+    assert all("added" in node.driver.applier.versions.commands for node in cluster.nodes)
 
 
 def test_a_pending_timer_goes_on_when_its_command_leaves_the_list() -> None:

@@ -76,6 +76,34 @@ def test_a_preparation_starts_again_with_other_code(nodes: int, is_unsure: bool)
         assert len(list(node.store.scan(b"rows#", b"rows$"))) == ROWS
 
 
+@pytest.mark.parametrize("action", [UpgradeAction.ACTIVATE, UpgradeAction.REINDEX])
+def test_the_steps_start_again_when_the_code_in_force_changes_under_the_same_leader(action: UpgradeAction) -> None:
+    cluster = deployed(3)
+    leader = cluster.wait_for_leader()
+    if action is UpgradeAction.REINDEX:
+        ask(cluster, leader, 2)
+        idle(cluster)
+    propose = leader.driver.upgrades._propose
+
+    def cursor_after(steps: int) -> bytes:
+        leader.driver.upgrades._propose = lambda entry, now_s: (
+            not (isinstance(entry, MigrateStep) and entry.step == steps) and propose(entry, now_s)
+        )
+        ask(cluster, leader, 2, action=action)
+        idle(cluster)
+        assert leader.driver.applier.versions.migration.steps == steps
+        return leader.driver.applier.versions.migration.cursor
+
+    first = cursor_after(1)
+    assert cursor_after(3) > first
+    for number in [node.number for node in cluster.nodes if node is not leader]:
+        cluster.stop(number)
+        cluster.start(number, numbers(1)(), "refactored")
+        idle(cluster)
+    assert leader.driver.applier.code_state.in_force == "refactored"
+    assert cursor_after(4) <= first  # a preparation first deletes its earlier entries
+
+
 @pytest.mark.parametrize("has_flushed_a_step", [False, True])
 def test_a_member_with_the_old_code_skips_an_aborted_preparation_with_a_snapshot(has_flushed_a_step: bool) -> None:
     cluster = deployed(3)

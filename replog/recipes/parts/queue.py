@@ -82,7 +82,6 @@ _MOVED_BACK: Final = "moved back"
 
 _F = TypeVar("_F", bound=Callable[..., object])
 _Event = Literal["on_done", "on_dead"]
-_Tally = dict[Literal["done", "skipped", "pending"], int]
 
 
 class Queue(Schedules[T], ValuePart, Generic[T, R]):
@@ -374,7 +373,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     @command
     @added_in(CLUSTER_VERSION_12)
-    def requeue_dead(self) -> _Tally:
+    def requeue_dead(self) -> dict[Literal["done", "skipped", "pending"], int]:
         """Requeue every job that is dead now. The call does the first 100, and timers do the others in batches.
 
         Returns:
@@ -385,7 +384,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     @command
     @added_in(CLUSTER_VERSION_12)
-    def discard_dead(self) -> _Tally:
+    def discard_dead(self) -> dict[Literal["done", "skipped", "pending"], int]:
         """Discard every job that is dead now, also those with a ``failed_handler``. It works like ``requeue_dead``."""
         return self._start_batches("discard")
 
@@ -616,7 +615,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     # --- all dead jobs ---
 
-    def _start_batches(self, action: Literal["requeue", "discard"]) -> _Tally:
+    def _start_batches(self, action: Literal["requeue", "discard"]) -> dict[Literal["done", "skipped", "pending"], int]:
         dead = self._counts.get("dead", 0)
         done, skipped = self._run_dead_batch(action, 0, _time_ms())
         return {"done": done, "skipped": skipped, "pending": max(0, dead - done - skipped)}

@@ -53,7 +53,7 @@ class KeyedWorkload:
         operation += random.randrange(_OPERATIONS_IN_PLAY)
         amount = operation * 7 % 19 - 9 + (random.random() < _CONFLICT_RATE)
         arguments = random.choice(({"amount": amount}, {"amount": amount, "note": ""}))
-        request = pack(("add", arguments, 0, 0, client, number))  # the last two items make the bytes unique
+        request = pack(("add", arguments, 0, 0, (client, number)))  # the last item makes the bytes unique
         return encode_keyed(request, f"operation {operation}", random.choice(("", "", "", "other")))
 
     def query(self, random: Random, client: int) -> bytes:

@@ -169,8 +169,11 @@ class ServiceWorkload:
         return self._service()
 
     def command(self, random: Random, client: int, number: int) -> bytes:
-        """Return an encoded call of a random command. ``client`` and ``number`` are appended to make it unique."""
-        return pack((*self._call(random, self._commands), client, number))
+        """Return an encoded call of a random command. ``client`` and ``number`` are appended to make it unique.
+
+        They form one item, because a node would read a bare integer there as ``Request.only_in``.
+        """
+        return pack((*self._call(random, self._commands), (client, number)))
 
     def query(self, random: Random, client: int) -> bytes:
         """Return a call of a random query. For a service without queries, ask for its list of methods."""

@@ -173,7 +173,7 @@ class Task:
         if not process.is_blocking:
             self._later(delay_s, self._advance, OutcomeUnknown.of_request("the call was cancelled at its deadline"))
         timeout_s = min(process.timeout_s, delay_s if process.is_blocking else math.inf)
-        call = Call([pack((*unpack(request), process.number, process.new_serial()))], sent_s + timeout_s)
+        call = Call([pack((*unpack(request), (process.number, process.new_serial())))], sent_s + timeout_s)
 
         def on_ended() -> None:
             process.history.on_call_ended(call, session.number, floor, process.scheduler.now_s)

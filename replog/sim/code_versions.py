@@ -41,7 +41,7 @@ class Code:
 def releases(workload: Workload, deployed: Behaviour | None, *, may_change_behaviour: bool) -> list[Code]:
     """Return the code that a cluster starts with, followed by the code that may be deployed.
 
-    A service for replog's own tests can name its code from before a command was added, in ``_replog_earlier_code``.
+    A service for replog's own tests can name its code from before a command was added, in ``replog_sim_earlier_code``.
 
     Args:
         deployed: The user's new state machine. Without one, the simulator makes up the changes.
@@ -51,7 +51,7 @@ def releases(workload: Workload, deployed: Behaviour | None, *, may_change_behav
     first = Code("old", behaviour)
     if deployed is not None:
         return [first, Code("new", deployed)]
-    if (earlier := getattr(behaviour(), "_replog_earlier_code", None)) is not None:
+    if (earlier := getattr(behaviour(), "replog_sim_earlier_code", None)) is not None:
         common = frozenset(hooks_of(earlier()).commands or ())
         named = {"old": earlier, "added": behaviour, "harmless": behaviour}
         return [Code(name, one, common_commands=common) for name, one in named.items()]

@@ -15,7 +15,7 @@ class First(awkward_rows.First):
 
 
 class Second(awkward_rows.Second, version=2, previous=First):
-    _replog_earlier_code = awkward_rows.Second
+    replog_sim_earlier_code = awkward_rows.Second
 
     @replog.command
     def erase(self, key: int) -> None:

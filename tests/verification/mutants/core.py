@@ -227,7 +227,7 @@ MUTANTS = (
         (
             Change(
                 ELECTION,
-                "        return self._is_quorum([node for node, reply in replies.items() if reply.is_voting])\n",
+                "        return self._is_quorum(voting)\n",
                 "        return True\n",
             ),
         ),

@@ -31,10 +31,9 @@ from .responses import SENDER_KEY, ResponseBudget, ResponseSender
 from .site_policy import SitePolicy, preflight_headers
 from .streams import Streams, retryable
 from .tokens import TokenFile
-from .url_parameters import RecordingRequest, check_parameters, unread_parameter_error
+from .url_parameters import RecordingRequest, UrlParameters
 
 _NOT_READY: Final = "the gateway reaches no leader of a service; the response to a call has the cause"
-_ARGUMENTS_ADVICE: Final = "a call takes its arguments from the JSON body, and its options from headers"
 _log: Final = Logger(__name__)
 
 
@@ -83,7 +82,8 @@ class Gateway:
             partial(connect, endpoints, name="replog gateway", options=options, tls=tls)
         )
         self._calls = Calls(self._connection)
-        self._streams = Streams(self._connection, authenticate)
+        self._url_parameters = UrlParameters(self._connection)
+        self._streams = Streams(self._connection, authenticate, self._url_parameters)
         routes = [
             Route("/call/{method}", self._call, methods=["POST"]),
             Route("/watch/{table}", self._streams, methods=["GET"]),
@@ -167,16 +167,9 @@ class Gateway:
         key, version, (body, arguments) = read_key(request), read_version(request), await read_arguments(request)
         method, sender = request.path_params["method"], request.scope[SENDER_KEY]
         if request.scope.get("query_string"):
-            await self._check_url(request, method)
+            await self._url_parameters.check_call(request, method, arguments)
         result = await self._calls.call(caller_of(request), method, body, key, version, arguments, sender.on_applied)
         return Response(result, media_type="application/json")
-
-    async def _check_url(self, request: Request, method: str) -> None:
-        """Refuse a call with an argument in its URL, also one that has a name like ``token``."""
-        if unrelated := check_parameters(request, (), _ARGUMENTS_ADVICE):
-            for described in (await self._connection.describe()).methods:
-                if described.name == method and (names := described.arguments["properties"].keys() & unrelated):
-                    raise unread_parameter_error(min(names), _ARGUMENTS_ADVICE)
 
     async def _openapi(self, request: Request) -> Response:
         service, has_tokens = await self._connection.describe(), isinstance(self._authenticate, TokenFile)

@@ -25,7 +25,7 @@ from .callers import Authenticate, caller_of, identify
 from .connection import PIECE_BYTES, ClusterConnection
 from .limited_protocol import READ_BYTES_MIN, READ_WITHIN_S
 from .problems import Kind, Problem, problem_of
-from .url_parameters import check_parameters
+from .url_parameters import UrlParameters
 
 STREAMS_MAX: Final = 1_000
 CALLER_STREAMS_MAX: Final = 250
@@ -33,7 +33,6 @@ HEARTBEAT_INTERVAL_S: Final = 15.0
 """How often a stream checks its caller's credentials, and sends a comment that keeps proxies from closing it."""
 _CHANGES_PER_QUERY_MAX: Final = 2_000
 _TEMPORARY_STATUSES: Final = (408, 429, 500, 502, 503, 504)
-_PARAMETERS_ADVICE: Final = "a watch takes key, prefix and after"
 _START: Final = {
     "type": "http.response.start",
     "status": 200,
@@ -56,8 +55,8 @@ def retryable(request: Request, error: Response) -> Response:
 class Streams:
     """The ASGI application of ``GET /watch/{table}``."""
 
-    def __init__(self, connection: ClusterConnection, authenticate: Authenticate) -> None:
-        self._connection, self._authenticate = connection, authenticate
+    def __init__(self, connection: ClusterConnection, authenticate: Authenticate, parameters: UrlParameters) -> None:
+        self._connection, self._authenticate, self._parameters = connection, authenticate, parameters
         self._open: set[anyio.CancelScope] = set()
         self._counts = Counter[str]()
         self._is_ending = False
@@ -101,7 +100,7 @@ class Streams:
 
     async def _watch(self, request: Request) -> Watch[bytes, bytes]:
         table = request.path_params["table"]
-        check_parameters(request, ("key", "prefix", "after"), _PARAMETERS_ADVICE)
+        await self._parameters.check_watch(request, table)
         if wanted := {name: text for name, text in request.query_params.items() if name in ("key", "prefix")}:
             prefix = _rows(await self._connection.ask("select", {"table": table, **wanted})).prefix
         else:

@@ -210,8 +210,10 @@ def test_a_parameter_in_the_url_is_never_ignored_by_mistake(start_gateway: Start
     before = http.call("count", name="url").json
     for query in ("name=other", "dry_run=true", "dryRun", "_=1&idempotency_key=k"):
         assert http.call(f"count?{query}", name="url").problem == (400, "malformed-request")
-    assert http.call("count?_=1&access_token=x&tenant=bob", name="url").json == before + 1
+    assert http.call("count?_=1&access_token=x&tenant=bob&fbclid=y", name="url").json == before + 1
     assert [http.call(f"sign_out?{query}").status for query in ("token=x", "access_token=x")] == [400, 200]
+    by_token = HttpCaller(start_gateway(authenticate=lambda request: Caller(request.query_params["token"])))
+    assert by_token.call("sign_out?token=x").status == 200
 
 
 def test_readiness_follows_the_cluster(
@@ -337,7 +339,7 @@ def test_a_watch_resumes_after_the_last_event(http: HttpCaller) -> None:
 
 
 @pytest.mark.parametrize(
-    ("query", "keys"), [("key=tea", ["tea"]), ("prefix=tea&_=1", ["tea", "teapot"]), ("key=te", [])]
+    ("query", "keys"), [("key=tea", ["tea"]), ("prefix=tea&_=1&gclid=x", ["tea", "teapot"]), ("key=te", [])]
 )
 def test_a_watch_takes_a_key_or_a_prefix(http: HttpCaller, query: str, keys: list[str]) -> None:
     for name in ("tea", "teapot", "toast"):
@@ -361,7 +363,7 @@ def test_a_filter_that_does_not_fit_is_refused(http: HttpCaller, path: str) -> N
     assert http.request("GET", f"/watch/{path}", None, EVENT_SOURCE).problem == (400, "malformed-request")
 
 
-@pytest.mark.parametrize("table", ["acounts", "_secrets"])
+@pytest.mark.parametrize("table", ["acounts", "_secrets", "_secrets?key=a", "_secrets?prefix="])
 def test_an_unknown_or_hidden_table_is_404(http: HttpCaller, table: str) -> None:
     assert http.request("GET", f"/watch/{table}").problem == (404, "not-found")
 

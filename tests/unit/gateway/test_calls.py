@@ -26,6 +26,7 @@ from replog.gateway.connection import ClusterConnection
 from replog.gateway.openapi import openapi_document
 from replog.gateway.problems import Kind, Problem, problem_of
 from replog.gateway.request_parsing import read_version
+from replog.gateway.url_parameters import UrlParameters
 from replog.recipes import Queue
 from replog.service.schema.description import schema_at
 from replog.service.tools.queries import gateway_queries
@@ -541,3 +542,64 @@ def test_the_schema_check_warns_of_the_methods_that_http_callers_would_misread()
     changes = compare(Euros._replog_layout, Deployed("Euros", 1, schema_at(Cents._replog_layout, 1))).changes
     (warning,) = (one for one in changes if one.subject == "HTTP callers")
     assert (warning.verdict, warning.difference) == ("warning", "get the new form of get, set")
+
+
+# --- URL parameters ---
+
+
+def is_refused(parameters: UrlParameters, url: str, arguments: Sequence[str] = ()) -> bool:
+    kind, name, query = re.split("[/?]", url)
+    request = Request({"type": "http", "query_string": query.encode()})
+    check = parameters.check_call(request, name, arguments) if kind == "call" else parameters.check_watch(request, name)
+    try:
+        asyncio.run(check)
+    except Problem:
+        return True
+    return False
+
+
+def test_only_a_url_parameter_that_looks_like_an_argument_or_a_filter_is_refused() -> None:
+    cluster = Cluster(RiskyBank())
+    parameters = UrlParameters(cluster._calls._connection)
+    refused = [
+        *("call/close?is_main=0", "call/close?isMain", "call/close?v=1&is-main=0", "call/close?dry-run=1"),
+        *("call/open?owner=Ann", "call/open?account.owner=Ann", "call/echo?number=1", "call/total?numbers[]=1"),
+        *("call/sign_out?token=x", "call/all_counts?limit=1", "call/withdraw?cent=1"),
+        *("watch/accounts?tier=gold", "watch/accounts?owner__in=Ann", "watch/accounts?filter[x]=1"),
+        *("watch/counts?name=tea", "watch/counts?Key=tea", "watch/counts?prefx=t", "watch/counts?after=a&after=b"),
+    ]
+    extras = ["fbclid=x", "utm_source=x", "_name=x", "tenant=x", "lang=de", "v=3", "1712345678", "sid=x", "=", "ref=x"]
+    ignored = [f"{path}?{extra}" for path in ("call/open", "call/count", "watch/accounts") for extra in extras]
+    ignored += ["call/close?name=x", "call/count?token=x", "watch/counts?token=x&key=a", "watch/counts?tier=gold"]
+    assert [url for url in refused + ignored if is_refused(parameters, url)] == refused
+    assert is_refused(parameters, "call/close?of_an_old_form=1", ["of_an_old_form"])
+    assert is_refused(parameters, "call/close?" + "".join(f"x{number}&" for number in range(3_000)) + "isMain")
+    assert cluster.steps.count("describe") == 1
+
+
+@pytest.mark.parametrize("is_activated", [False, True])
+def test_a_url_parameter_is_refused_once_the_method_has_it(is_activated: bool) -> None:
+    class Before(replog.Service):
+        @replog.command
+        def purge(self) -> None:
+            pass
+
+    class Redeployed(replog.Service):
+        @replog.command
+        def purge(self, gently: bool = False) -> None:
+            pass
+
+    class Activated(Before, version=2):
+        @replog.command(since=2)
+        def purge(self, gently: bool = False) -> None:
+            pass
+
+    cluster = Cluster(Before())
+    parameters = UrlParameters(cluster._calls._connection)
+    assert not is_refused(parameters, "call/purge?gently=true")
+    if is_activated:
+        cluster.sandbox.upgrade(Activated())
+    else:
+        cluster.sandbox.restart(Redeployed())
+        cluster._io_loop.link = object()
+    assert is_refused(parameters, "call/purge?gently=true")

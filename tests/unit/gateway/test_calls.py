@@ -16,6 +16,7 @@ from uuid import UUID
 
 import attrs
 import msgspec
+import pydantic
 import pytest
 from starlette.requests import Request
 
@@ -260,6 +261,41 @@ def test_a_constraint_that_a_deploy_adds_is_enforced(is_noticed: bool, monkeypat
     assert cluster.call("name", text="a").status == 400
 
 
+def test_a_node_runs_the_validators_of_every_call() -> None:
+    class Names(replog.Service):
+        @replog.command
+        def name(self, text: Annotated[str, pydantic.AfterValidator(str.strip)]) -> str:
+            return text
+
+    cluster = Cluster(Names())
+    assert [cluster.call("name", text=" Ann ") for _ in range(2)] == ["Ann", "Ann"]
+
+
+def test_a_plain_command_that_is_rejected_is_submitted_once() -> None:
+    cluster = Cluster(Bank())
+    cluster.call("withdraw", cents=0)
+    cluster.steps.clear()
+    assert cluster.call("withdraw", cents=1).status == 409
+    assert cluster.steps == ["submit", "render (stale)"]
+
+
+def test_a_key_matches_whether_a_node_or_the_gateway_has_encoded_the_call() -> None:
+    class Tally(replog.Service):
+        calls = replog.Table[None, int]()
+
+        @replog.command
+        def add(self, tags: dict[str, Decimal], at: datetime | None = None) -> int:
+            self.calls[None] = self.calls.get(None, 0) + 1
+            return self.calls[None]
+
+    cluster, arguments = Cluster(Tally()), {"tags": {"é": "1.50", "a": "2"}, "at": "2030-01-31T09:30:00+01:00"}
+    assert [cluster.call("add", key, **arguments) for key in "aab"] == [1, 1, 2]
+    cluster._io_loop.link = object()
+    assert cluster.call("add", "b", **arguments) == 2
+    assert cluster.steps == ["call", "submit", "submit", "submit", "call (stale)", "submit"]
+    assert cluster.call("add", "b", tags={}).status == 422
+
+
 def test_nodes_encode_every_call_until_cluster_version_12() -> None:
     """A node of release 0.3 ignores ``only_in``, so all nodes must."""
     cluster = Cluster(Bank())
@@ -491,6 +527,13 @@ def test_a_plain_command_has_the_types_of_a_version_that_was_just_activated(
     assert [step.partition(" ")[0] for step in cluster.steps[-2:]] == ["submit", "render"]
     assert cluster.steps.count("submit") == 4
     assert cluster.call("get") == euros
+
+
+def test_callers_of_two_versions_do_not_share_plain_types() -> None:
+    cluster = Cluster(Cents())
+    cluster.sandbox.upgrade(Euros())
+    results = [cluster.call("set", None, "ann", version, price=250) for version in (0, 1, 0, 1)]
+    assert results == [{"euros": 250.0}, {"cents": 250}] * 2
 
 
 def test_a_caller_of_a_later_version_can_call_only_unchanged_methods() -> None:

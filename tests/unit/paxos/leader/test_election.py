@@ -410,3 +410,34 @@ def test_closing_a_connection_resets_the_silence_counter() -> None:
     close_link(role, N2, 0.0)
     assert reported_silent(role) == [(N3, 5)]
     assert role._peers[N2].silent_quarters == 0
+
+
+@pytest.mark.parametrize(
+    ("answer", "is_witness", "campaigns"),
+    [
+        ({"chosen": 1}, False, False),
+        ({"chosen": 0, "accepted": 1}, False, True),
+        ({"chosen": 1, "voting": False}, False, True),
+        ({"chosen": 1}, True, True),
+    ],
+)
+def test_a_fetching_voter_gives_way_only_to_a_voter_that_is_ahead_and_may_lead(
+    answer: dict[str, object], is_witness: bool, campaigns: bool
+) -> None:
+    """Otherwise a cluster whose voters all wait for a snapshot would have no candidate."""
+    role = election()
+    role._local_state.is_fetching, role._peers[N2].is_witness = True, is_witness
+    round_with(role, {N2: answer, N3: {}})
+    assert role.can_take_over(Slot(0)) == campaigns
+    close_link(role, N2, 0.0)
+    assert role.can_take_over(Slot(0))
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_voter_is_a_successor_once_it_is_no_longer_far_behind(is_compacted: bool) -> None:
+    role, near = election(), 10
+    role._local_state.chosen_through = Slot(near if is_compacted else near + PaxosOptions().accept_ahead_slots_max)
+    role._local_state.compacted_through = Slot(near if is_compacted else 0)
+    for chosen, successor in ((near - 1, None), (near, N2)):
+        round_with(role, {N2: {"chosen": chosen}}, leading=ballot(1, 1))
+        assert role.best_successor() == successor

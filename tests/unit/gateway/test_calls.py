@@ -267,8 +267,14 @@ def test_a_node_runs_the_validators_of_every_call() -> None:
         def name(self, text: Annotated[str, pydantic.AfterValidator(str.strip)]) -> str:
             return text
 
+        @replog.command
+        def greet(self, text: str = pydantic.Field()) -> str:
+            return text
+
     cluster = Cluster(Names())
     assert [cluster.call("name", text=" Ann ") for _ in range(2)] == ["Ann", "Ann"]
+    assert cluster.call("greet", text="Ann") == "Ann"
+    assert cluster.call("greet").status == 400
 
 
 def test_a_plain_command_that_is_rejected_is_submitted_once() -> None:

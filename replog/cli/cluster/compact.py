@@ -107,19 +107,23 @@ async def _erase(
     needs_archive: bool,
     json: bool,
 ) -> int:
-    from replog.cli.support.erasure_view import count_jobs, erasure_fields, print_erasure, warn_of_history
+    from replog.cli.support.erasure_view import JobCounter, erasure_fields, print_erasure, warn_of_history
     from replog.client.admin.erasure import erase_cluster
 
     async def erase_node(address: str, status: NodeStatus, through: int) -> CompactionResult:
         report(result := await _compact_node(address, status, timeout_s, through))
         return result
 
-    erasure = await erase_cluster(endpoints, erase_node, timeout_s=timeout_s, needs_archive=needs_archive)
-    jobs = await count_jobs(endpoints, timeout_s) if erasure.is_complete else None
+    jobs = JobCounter(endpoints, timeout_s)
+    erasure = await erase_cluster(
+        endpoints, erase_node, timeout_s=timeout_s, needs_archive=needs_archive, before_mark=jobs.count
+    )
+    if erasure.is_complete:
+        await jobs.count()
     if json:
-        print_json(erasure_fields(erasure, jobs))
+        print_json(erasure_fields(erasure, jobs.by_queue))
     else:
-        print_erasure(erasure, jobs)
+        print_erasure(erasure, jobs.by_queue)
     if erasure.is_complete:
         warn_of_history(erasure)
     return ExitCode.OK if erasure.is_complete else ExitCode.REFUSED

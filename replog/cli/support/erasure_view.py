@@ -16,19 +16,32 @@ from replog.errors import ReplogError
 from replog.wire.status import format_moment
 
 _JOBS_TABLE: Final = ".jobs"
-_COUNTING_TIMEOUT_S: Final = 10.0
 
 
-async def count_jobs(endpoints: Sequence[str], timeout_s: float) -> dict[str, int] | None:
-    """Return the number of jobs in each queue, including the dead ones, or None if the cluster does not tell."""
-    try:
-        async with connect(endpoints, name="replog compact") as client:
-            reader = DataReader(client, timeout_s=min(timeout_s, _COUNTING_TIMEOUT_S))
-            tables = [table.name for table in await reader.tables(count_max=0) if table.internal]
-            queues = [name.removesuffix(_JOBS_TABLE) for name in tables if name.endswith(_JOBS_TABLE)]
-            return {queue: sum([row.row for row in (await reader.scan(f"{queue}.counts")).rows]) for queue in queues}
-    except ReplogError:  # the erasure is complete anyway
-        return None
+class JobCounter:
+    """Keeps the highest of several counts of each queue's jobs, including the dead ones.
+
+    A job that ends during an erasure can stay in the erased files, so a count at the end alone would be too low.
+    """
+
+    def __init__(self, endpoints: Sequence[str], timeout_s: float) -> None:
+        self._endpoints, self._timeout_s = endpoints, timeout_s
+        self.by_queue: dict[str, int] | None = {}
+        """The number of jobs by queue, or None if a count has failed."""
+
+    async def count(self) -> None:
+        """Count the jobs now. A failure does not hold the erasure up."""
+        if (counts := self.by_queue) is None:
+            return
+        try:
+            async with connect(self._endpoints, name="replog compact") as client:
+                reader = DataReader(client, timeout_s=self._timeout_s)
+                tables = [table.name for table in await reader.tables(count_max=0) if table.internal]
+                for queue in [name.removesuffix(_JOBS_TABLE) for name in tables if name.endswith(_JOBS_TABLE)]:
+                    page = await reader.scan(f"{queue}.counts")
+                    counts[queue] = max(counts.get(queue, 0), sum(row.row for row in page.rows))
+        except ReplogError:
+            self.by_queue = None
 
 
 def erasure_fields(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> dict[str, Any]:

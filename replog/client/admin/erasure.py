@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import anyio
+import anyio.lowlevel
 import attrs
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_12
@@ -66,13 +67,19 @@ class _Wait(NamedTuple):
 
 
 async def erase_cluster(
-    endpoints: Sequence[str], erase_node: EraseNode, *, timeout_s: float, needs_archive: bool = True
+    endpoints: Sequence[str],
+    erase_node: EraseNode,
+    *,
+    timeout_s: float,
+    needs_archive: bool = True,
+    before_mark: Callable[[], Awaitable[object]] = anyio.lowlevel.checkpoint,
 ) -> ErasureResult:
     """Erase what was deleted or overwritten before this call from the files of all members.
 
     Args:
         timeout_s: How long a step may make no progress.
         needs_archive: Whether to wait for the archiver, if the cluster has one.
+        before_mark: Called once every member answers, before the erasure's slot is chosen.
 
     Raises:
         Refused: A member, the archiver, an upgrade or a migration holds the erasure up. The message names it.
@@ -80,7 +87,7 @@ async def erase_cluster(
         NotAllowed: The client lacks the admin role.
     """
     statuses = await ask_cluster(endpoints, timeout=min(timeout_s, _REQUEST_TIMEOUT_S))
-    return await _Erasure(statuses, timeout_s, needs_archive).run(erase_node)
+    return await _Erasure(statuses, timeout_s, needs_archive).run(erase_node, before_mark)
 
 
 class _Erasure:
@@ -100,8 +107,9 @@ class _Erasure:
         """The id of the data directory that was erased, for each member that is done."""
         self._other_files: dict[str, list[str]] = {}
 
-    async def run(self, erase_node: EraseNode) -> ErasureResult:
+    async def run(self, erase_node: EraseNode, before_mark: Callable[[], Awaitable[object]]) -> ErasureResult:
         await self._wait(self._find_highest_slot)
+        await before_mark()
         await self._wait(self._log_mark)
         mark = self._mark
         assert mark is not None
@@ -185,7 +193,6 @@ class _Erasure:
         for address, status in self._answering.values():
             report = await ask_erasure_report(address, status, timeout_s=self._request_timeout_s)
             self._accepted_through = max(self._accepted_through, report.accepted_through)
-            self._other_files[status.node] = report.other_files
         return _Wait([])
 
     async def _log_mark(self) -> _Wait:
@@ -216,6 +223,10 @@ class _Erasure:
                 f"the archive ends at slot {archived_through:,}, and must reach slot {slot:,}; check `replog archive`, "
                 "or pass --abandon-archive if it is no longer in use"
             )
+        if not reasons:  # these members are erased next, so the list includes those that have joined meanwhile
+            for name in pending:
+                report = await ask_erasure_report(*self._answering[name], timeout_s=self._request_timeout_s)
+                self._other_files[name] = report.other_files
         positions = [min(slot, one.applied_through) + min(slot, one.durable_through) for one in self._statuses]
         return _Wait(reasons, sum(positions) + sum(one.fetched_bytes for one in behind) + archived_through)
 

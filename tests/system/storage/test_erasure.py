@@ -123,9 +123,14 @@ async def test_an_erasure_leaves_no_marker_although_a_node_is_killed(replog: Rep
         await workload.client.with_options(idempotency_key="once").call(People.echo, kept[0])
         await workload.client.call(People.fail_later, kept[1], 10**6)
         await workload.client.call(People.mail.push, kept[2])
+        ending_job = await workload.client.call(People.mail.push, "ends during the erasure")
         (cluster.data_dir("n1") / "notes.txt").touch()
         assert "log/journal" in places(cluster.data_dir("n1"), gone)
         assert (await DataReader(client, timeout_s=240).failed_timers()).count == 1
+
+        async def end_a_job_during_the_erasure() -> None:
+            await wait_for_step(cluster, "n2", "log")
+            assert await workload.client.call(People.mail.discard, ending_job)
 
         async def kill_during_the_erasure() -> None:
             await wait_for_step(cluster, "n1", "log")
@@ -137,6 +142,7 @@ async def test_an_erasure_leaves_no_marker_although_a_node_is_killed(replog: Rep
             archiving.start_soon(Archiver(cluster.endpoints, quick_path / "log", options, segments.append, print).run)
             await report_backup_progress(cluster.endpoints, (await client.status()).cluster_id, archived_through=1)
             async with trio.open_nursery() as killing:
+                killing.start_soon(end_a_job_during_the_erasure)
                 killing.start_soon(kill_during_the_erasure)
                 done = await run("compact", "--erase", "--json", *PATIENT)
                 assert done.code == 0, done.err
@@ -145,7 +151,7 @@ async def test_an_erasure_leaves_no_marker_although_a_node_is_killed(replog: Rep
 
         await check_erased(cluster, run, workload, gone, folder)
         left = done.fields["left"]
-        assert (left["idempotency_keys"], left["sessions"], left["timers"], left["jobs"]) == (1, 1, 1, {"mail": 1})
+        assert (left["idempotency_keys"], left["sessions"], left["timers"], left["jobs"]) == (1, 1, 1, {"mail": 2})
         assert (left["other_files"], "replog history" in done.err) == ({"n1": ["notes.txt"]}, True)
         assert markers_in(" ".join(kept).encode()) <= markers_under(cluster.data_dir("n1"))["state/data.mdb"]
 

@@ -138,6 +138,14 @@ def test_a_torn_write_while_the_journal_is_erased_loses_nothing(
     check_log(path, records[8:])
 
 
+def test_the_last_slot_includes_a_proposal_that_is_only_in_the_journal(quick_path: Path) -> None:
+    with opened(quick_path / "node", JOURNALED) as log:
+        log.write([LogWrite(BALLOT, (record(40),), None, None)])
+        assert log.last_slot == 40
+        log.checkpoint()
+        assert log.last_slot == 40
+
+
 def test_slots_that_a_crash_left_below_the_compaction_point_are_erased(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

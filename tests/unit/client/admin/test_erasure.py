@@ -5,18 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
 import pytest
 from attrs import evolve
+from trio.testing import MockClock
 
 from replog.apply.erasure_mark import ErasureMark
 from replog.client.admin import erasure, file_compaction
 from replog.client.admin.erasure import ErasureResult, erase_cluster
-from replog.client.admin.file_compaction import CompactionResult, compact_node
-from replog.errors import Refused
+from replog.client.admin.file_compaction import CompactionResult, ask_erasure_report, compact_node
+from replog.errors import Refused, Unavailable
+from replog.wire.client_messages import Status
 from replog.wire.erasure_messages import EraseRequest, ErasureReport
 from replog.wire.status import CompactionStatus, NodeStatus, NodeVersions
-
-pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 VERSIONS = NodeVersions(cluster_max=12, cluster_version=12)
 
@@ -32,6 +33,7 @@ class Cluster:
         self.accepted: dict[str, int] = {}
         self.erased: list[tuple[str, int]] = []
         self.on_erased: Callable[[str], object] = lambda _name: None
+        self.other_files: dict[str, list[str]] = {}
         self.problems: dict[str, list[str]] = {}
         for name in ("ask_cluster", "ask_statuses"):
             monkeypatch.setattr(erasure, name, self._statuses)
@@ -53,7 +55,7 @@ class Cluster:
         return None if "n1" in self.down else self.slot
 
     async def _report(self, name: str, *_arguments: object, **_named: object) -> ErasureReport:
-        return ErasureReport(name, self.accepted.get(name, self.slot), self.mark, {}, [])
+        return ErasureReport(name, self.accepted.get(name, self.slot), self.mark, {}, self.other_files.get(name, []))
 
     async def _propose(self, *_arguments: object, **_named: object) -> None:
         self.slot += 1
@@ -75,7 +77,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
 
 @pytest.mark.parametrize(("accepted", "expired", "slot"), [(10, 0, 11), (60, 0, 61), (10, 40, 41)])
 async def test_the_slot_lies_above_every_log_and_every_expired_key(
-    accepted: int, expired: int, slot: int, cluster: Cluster
+    accepted: int, expired: int, slot: int, cluster: Cluster, autojump_clock: MockClock
 ) -> None:
     cluster.accepted["n3"], cluster.expired_through = accepted, expired
     assert (await cluster.erase()).is_complete
@@ -96,7 +98,7 @@ async def test_the_slot_lies_above_every_log_and_every_expired_key(
     ],
 )
 async def test_nothing_is_erased_while_something_holds_the_erasure_up(
-    name: str, changed: dict[str, Any], named: str, cluster: Cluster
+    name: str, changed: dict[str, Any], named: str, cluster: Cluster, autojump_clock: MockClock
 ) -> None:
     cluster.changed[name] = changed
     with pytest.raises(Refused, match=named):
@@ -106,7 +108,7 @@ async def test_nothing_is_erased_while_something_holds_the_erasure_up(
 
 @pytest.mark.parametrize(("compacted_through", "needs_archive"), [(6, True), (5, False)])
 async def test_an_archive_that_is_given_up_holds_nothing_up(
-    compacted_through: int, needs_archive: bool, cluster: Cluster
+    compacted_through: int, needs_archive: bool, cluster: Cluster, autojump_clock: MockClock
 ) -> None:
     cluster.changed = {
         name: {"archived_through": 5, "compacted_through": compacted_through} for name in cluster.members
@@ -114,19 +116,22 @@ async def test_an_archive_that_is_given_up_holds_nothing_up(
     assert (await cluster.erase(needs_archive=needs_archive)).is_complete
 
 
-async def test_members_that_join_or_change_their_directory_meanwhile_are_erased_too(cluster: Cluster) -> None:
+async def test_members_that_join_or_change_their_directory_meanwhile_are_erased_too(
+    cluster: Cluster, autojump_clock: MockClock
+) -> None:
     def change(name: str) -> None:
         if name == "n1":
             cluster.members.append("n4")
             cluster.changed["n2"] = {"incarnation": "another"}
             cluster.down.add("n3")  # it is done, so it need not answer
 
-    cluster.on_erased = change
-    assert (await cluster.erase()).is_complete
+    cluster.on_erased, cluster.other_files = change, {"n3": ["notes"], "n4": ["state.old"]}
+    result = await cluster.erase()
+    assert (result.is_complete, result.other_files) == (True, cluster.other_files)
     assert [name for name, _slot in cluster.erased] == ["n2", "n3", "n1", "n2", "n4"]
 
 
-async def test_success_needs_every_node_and_a_confirmed_membership(cluster: Cluster) -> None:
+async def test_success_needs_every_node_and_a_confirmed_membership(cluster: Cluster, autojump_clock: MockClock) -> None:
     cluster.problems["n3"] = ["no space"]
     assert not (await cluster.erase()).is_complete
     cluster.problems, cluster.on_erased = {}, lambda name: cluster.down.update({name} & {"n1"})
@@ -136,7 +141,7 @@ async def test_success_needs_every_node_and_a_confirmed_membership(cluster: Clus
 
 @pytest.mark.parametrize("requests_needed", [3, 10**6])
 async def test_a_finished_compaction_counts_only_if_it_has_erased_the_slot(
-    requests_needed: int, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    requests_needed: int, cluster: Cluster, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     status = evolve(cluster.status("n1"), compaction=CompactionStatus(ended={"log": 1, "state": 1}))
     steps: list[str] = []
@@ -155,3 +160,16 @@ async def test_a_finished_compaction_counts_only_if_it_has_erased_the_slot(
         monkeypatch.setattr(file_compaction, name, function)
     result = await compact_node("n1", status, timeout_s=5.0, erase_through=7)
     assert (not result.problems, steps.count("state")) == ((True, 3) if requests_needed == 3 else (False, 0))
+
+
+async def test_the_report_of_another_data_directory_at_the_same_address_does_not_count(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def ask(*_arguments: object, **_named: object) -> Status:
+        return Status(1, msgspec.json.encode(ErasureReport("n2", 0, None, {"log": 7, "state": 7}, [])))
+
+    monkeypatch.setattr(file_compaction, "ask", ask)
+    monkeypatch.setattr(file_compaction, "reply_of", lambda answer: answer)
+    assert (await ask_erasure_report("address", cluster.status("n2"), timeout_s=1.0)).erased_through["log"] == 7
+    with pytest.raises(Unavailable):
+        await ask_erasure_report("address", cluster.status("n3"), timeout_s=1.0)

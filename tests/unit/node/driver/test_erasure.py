@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.apply.erasure_mark import read_mark
 from replog.apply.outcomes import Replies
+from replog.paxos.membership import Member, Membership
 from replog.wire.client_messages import Pong, RequestRefused
 from replog.wire.erasure_messages import NOT_READY, EraseRequest
 from replog.wire.watch_messages import WatchChanges, WatchStart
+from tests.unit.node import drivers
 from tests.unit.node.blobs import Blobs
 from tests.unit.node.drivers import DrivenNode, Drivers
+from tests.unit.node.state_jobs.test_open_snapshots import LossyTransfer
 
 
 def started(version: int = CLUSTER_VERSION_12) -> tuple[Drivers, DrivenNode]:
@@ -53,6 +58,32 @@ def test_a_store_is_erased_only_after_the_state_on_disk_has_the_slot(step: str) 
     assert not is_begun(cluster, leader, EraseRequest(1, step, slot + 100))
     assert is_begun(cluster, leader, EraseRequest(1, step, slot))
     cluster.until(lambda: slot <= (leader.shrunk_through or leader.driver.jobs.compaction.erased_through))
+
+
+def test_a_witness_keeps_the_slots_that_a_full_voter_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(drivers, "Membership", partial(Membership, described=(Member(3, is_witness=True),)))
+    cluster, leader = started()
+    witness, follower = cluster[3], cluster[3 - leader.number]
+    follower.is_partitioned = True
+    leader.submit(b"put key 1")
+    cluster.until(lambda: leader.received(Replies))
+    request = EraseRequest(1, "log", leader.driver.applied_through)
+    cluster.until(lambda: witness.store.durable_through >= request.through)
+    assert not is_begun(cluster, witness, request)
+    follower.is_partitioned = False
+    cluster.until(lambda: is_begun(cluster, witness, request))
+    assert follower.driver.replica.chosen_through >= request.through
+
+
+def test_both_ends_of_a_snapshot_transfer_wait_for_it() -> None:
+    transfer = LossyTransfer()
+    cluster, ends = transfer.cluster, (transfer.sender, transfer.receiver)
+    transfer.write_for(1)
+    requests = {node: EraseRequest(1, "log", node.store.durable_through) for node in ends}
+    assert [is_begun(cluster, node, requests[node]) for node in ends] == [False, False]
+    transfer.receiver.drops = lambda _message: False
+    cluster.until(lambda: all(is_begun(cluster, node, requests[node]) for node in ends))
+    assert transfer.receiver.snapshots_installed == 1
 
 
 def test_a_watch_that_resumes_before_the_slot_gets_a_snapshot_and_a_later_one_does_not() -> None:

@@ -11,9 +11,13 @@ from replog.client import Answer, Client, Receipt
 from replog.errors import Refused
 
 
+class NoCluster(Refused, AttributeError):
+    """A refusal that a property may raise. ``hasattr``, ``inspect`` and ``unittest.mock`` then skip that property."""
+
+
 def refuse_cluster_method() -> NoReturn:
     """Raise the error for a method of a client that only a cluster can answer."""
-    raise Refused("a sandbox is no cluster, so it lacks this method; test with replog.local_cluster instead")
+    raise NoCluster("a sandbox is no cluster, so it lacks this method; test with replog.local_cluster instead")
 
 
 class AsyncSandboxClient(Client):

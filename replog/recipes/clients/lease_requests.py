@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Final
 
@@ -297,7 +298,9 @@ class JobRequests:
         if isinstance(outcome, Exception):
             if options := _retry_options(outcome):  # below cluster version 12, it is an ordinary failure
                 self._plain_closing = lambda _: self._fail(summarize(outcome))
-            return self._fail(summarize(outcome), **options)
+                with suppress(TypeError):  # so it is if a subclass's ``fail`` lacks the option
+                    return self._fail(summarize(outcome), **options)
+            return self._fail(summarize(outcome))
         if outcome is Outcome.FINISHED and self._completion is not None and self._worker.sends_results:
             self._plain_closing = lambda error: self._fail(f"the cluster has refused the result: {error}")
             self._is_completing = True

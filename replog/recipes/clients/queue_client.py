@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 import socket
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
@@ -38,6 +39,8 @@ class Deliveries(Generic[T, R]):
         self._ahead_count, self._ahead = ahead, JobsAhead()
         self._is_between_jobs = False
         """Whether the loop has delivered a job, and has neither asked for the next one nor been left."""
+        self._exchanging = threading.Lock()
+        """Held by the one block that may take ahead, if several end at the same time. Nothing waits for it."""
 
     def stop(self) -> None:
         """Take no more jobs. A running job is not disturbed, and the iteration ends after it.
@@ -89,23 +92,34 @@ class Deliveries(Generic[T, R]):
     @contextmanager
     def _taking_ahead(self, finished: JobRequests) -> Iterator[None]:
         """Let the acknowledgement that the block sends take the next jobs, unless the worker has some or needs none."""
-        is_wanted = self._is_between_jobs and not self._ahead and not self._stop.is_set
-        if is_wanted and self._worker.can_take_ahead and not self._worker.is_cluster_old:
-            finished.take_ahead([secrets.token_hex(8) for _ in range(self._ahead_count)])
+        if not self._exchanging.acquire(blocking=False):
+            yield
+            return
         sent_s = self._link.now_s()
         try:
+            is_wanted = self._is_between_jobs and not self._ahead and not self._stop.is_set
+            if is_wanted and self._worker.can_take_ahead and not self._worker.is_cluster_old:
+                finished.take_ahead([secrets.token_hex(8) for _ in range(self._ahead_count)])
             yield
         finally:
-            if taken := finished.end_taking_ahead():
-                leases = [self._new_lease(taker) for taker in taken]
-                for (requests, machine), grant in zip(leases, taken.values(), strict=True):
-                    machine.on_asked(sent_s, partial(requests.read_grant, grant))
-                ahead = JobsAhead(leases)
-                held_s = (
-                    HELD_FOR * min((grant or finished.grant).term.length for grant in taken.values()).total_seconds()
-                )
-                ahead.cancel_timer = self._link.give_back_at(self._link.now_s() + held_s, ahead.give_up)
-                self._ahead = ahead
+            try:
+                self._hold_ahead(finished, sent_s)
+            finally:
+                self._exchanging.release()
+
+    def _hold_ahead(self, finished: JobRequests, sent_s: float) -> None:
+        """Keep the jobs that an acknowledgement has taken for the loop."""
+        if not (taken := finished.end_taking_ahead()):
+            return
+        leases = [self._new_lease(taker) for taker in taken]
+        for (requests, machine), grant in zip(leases, taken.values(), strict=True):
+            machine.on_asked(sent_s, partial(requests.read_grant, grant))
+        ahead = JobsAhead(leases)
+        held_s = HELD_FOR * min((grant or finished.grant).term.length for grant in taken.values()).total_seconds()
+        ahead.cancel_timer = self._link.give_back_at(self._link.now_s() + held_s, ahead.give_up)
+        self._ahead = ahead
+        if not self._is_between_jobs:  # the block has run beside the loop, which has ended or waits for another job
+            self._link.give_back_soon(ahead.give_up)
 
 
 class _Loop(Generic[T, R]):

@@ -393,7 +393,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def result_of(self, id: int) -> R | None:
         """Return the result of a job whose ``on_done`` has failed, or None for any other job."""
         stored = self._unhandled_results.get(id)
-        return None if stored is None else self._replog_result_shape().structure(unpack(stored))
+        plain = None if stored is None else unpack(stored)  # a handler that takes no result has got none
+        return None if plain is None else self._replog_result_shape().structure(plain)
 
     @query
     def get(self, id: int) -> Job[T] | None:
@@ -633,14 +634,21 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """
         allow_on_full_disk()
         state, done, seen = current_frame("a queue").staged, 0, 0
+
+        def act(id: int) -> None:
+            nonlocal done
+            with suppress(Rejected), savepoint():
+                done += bool(getattr(self, action)(id))
+
         writes_max, bytes_max = len(state.staged) + BATCH_WRITES_MAX, state.large_bytes + BATCH_BYTES_MAX
         for id, job in self._in_state("dead", after + 1):
             if seen == BATCH_JOBS_MAX or len(state.staged) >= writes_max or state.large_bytes >= bytes_max:
                 self.after(BATCH_PAUSE, self._continue_batches, action, id - 1, until_ms)
                 break
             seen += 1
-            with suppress(Rejected), savepoint():
-                done += job._since_ms <= until_ms and bool(getattr(self, action)(id))
+            before = done
+            if job._since_ms <= until_ms and run_isolated(partial(act, id), self._replog_path + action, id=id):
+                done = before  # a subclass has failed for this job, which must not hold up the others
         return done, seen - done
 
     # --- monitoring ---

@@ -108,7 +108,8 @@ class Schedules(Part, Generic[T], ABC):
         if name in self._cron_schedules:
             allow_on_full_disk()  # workers repeat this call when they start, so it must work on a full disk
             self._push_scheduled(name)  # the timer may be overdue, because one slot fires a limited number of timers
-            last_job = self._cron_schedules[name].last_job
+            if row := self._cron_schedules.get(name):  # a subclass's ``push`` may have removed it
+                last_job = row.last_job
         elif len(self._cron_schedules) >= SCHEDULES_MAX:
             raise Rejected(f"a queue has at most {SCHEDULES_MAX:,} schedules; remove one with unschedule")
         return self._plan_schedule(name, _Row(cron, value, zone, self.now, overlap, last_job))

@@ -267,6 +267,70 @@ def test_below_version_12_a_retry_option_is_an_ordinary_failure() -> None:
     assert (job.state, job.until, job._since_ms) == ("delayed", app.now + SECOND, 0)
 
 
+class Strict(Queue[str]):
+    """It has the signature of ``fail`` without options, and cannot discard one job."""
+
+    @replog.command
+    def fail(self, id: int, attempt: int, error: str = "") -> bool:
+        return super().fail(id, attempt, error)
+
+    @replog.command
+    def discard(self, id: int) -> bool:
+        return super().discard(id) and bool(1 / (id - 3))
+
+
+class Subclassed(replog.Service):
+    jobs = Strict(attempts_max=2)
+
+
+@pytest.mark.parametrize("error", [DoNotRetry(), RetryAfter(HOUR)])
+def test_a_retry_option_that_a_subclass_lacks_is_an_ordinary_failure(error: Exception) -> None:
+    app = Sandbox(Subclassed())
+    app.call(Subclassed.jobs.push, "a")
+    work(app, raising(error), Subclassed.jobs)
+    job = app.call(Subclassed.jobs.get, 1)
+    assert (job.state, job.until) == ("delayed", app.now + SECOND)
+
+
+def test_a_batch_skips_a_job_for_which_a_subclass_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue_module, "BATCH_JOBS_MAX", 2)
+    app, jobs = Sandbox(Subclassed()), Subclassed.jobs
+    for value in "abcde":
+        app.call(jobs.push, value)
+    work(app, raising(OSError()), jobs, hours=1)
+    app.call(jobs.discard_dead)
+    app.advance(60 * SECOND)
+    assert ([job.id for job in app.call(jobs.scan)], len(app.timer_failures)) == ([3], 1)
+
+
+def test_a_handler_that_takes_no_result_keeps_none() -> None:
+    class App(replog.Service):
+        jobs = Queue[str, Receipt]()
+
+        @jobs.on_done
+        def done(self, job: Job[str]) -> None:
+            name = "missing"
+            _ = [row[name] for row in [{}]]
+
+    app = Sandbox(App())
+    app.call(App.jobs.push, "a")
+    work(app, lambda _: Receipt(1), App.jobs)
+    assert app.call(App.jobs.result_of, 1) is None
+    # Python 3.11 gives a comprehension a frame of its own, and later versions do not.
+    assert app.call(App.jobs.get, 1).error == "on_done raised KeyError: missing"
+
+
+def test_a_failed_handler_frees_the_key_once(app: Sandbox) -> None:
+    app.call(charges.discard, 1)
+    app.call(Billing.set_fault, "literal")
+    first = app.call(charges.push, "a", key="k")
+    work(app, lambda _: Receipt(7))
+    second = app.call(charges.push, "b", key="k")
+    app.call(Billing.set_fault, "")
+    assert app.call(charges.requeue, first)
+    assert app.call(charges.push, "c", key="k") == second != first
+
+
 def caused(error: Exception, cause: Exception) -> Exception:
     error.__cause__ = cause
     return error

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import inspect
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from unittest import mock
 
 import anyio
 import pytest
@@ -165,3 +167,9 @@ def test_a_sandbox_has_the_other_methods_of_a_blocking_client(app: Sandbox) -> N
     assert app.rows(App.values) == {"1": 10}
     with pytest.raises(replog.Refused):
         app.status()
+
+
+def test_a_sandbox_can_be_inspected_and_mocked() -> None:
+    app = Sandbox(App())
+    assert "advance" in dict(inspect.getmembers(app))
+    assert isinstance(mock.Mock(spec=app), Sandbox)

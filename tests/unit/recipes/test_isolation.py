@@ -112,3 +112,26 @@ def test_a_schedule_without_overlap_skips_while_its_job_is_unfinished() -> None:
     app.call(queue.fail, 2, app.call(queue.take).attempt)
     assert ids_after_two_hours() == [2, 3]
     assert not app.call(queue.schedules)[0].overlap
+
+
+class Once(Queue[str]):
+    def push(self, value: str, delay: timedelta | None = None, *, key: str | None = None) -> int:
+        self.unschedule("s")
+        return super().push(value, delay)
+
+
+@pytest.mark.parametrize("cluster_version", [11, 12])
+def test_an_overdue_push_may_remove_the_schedule_that_is_being_replaced(cluster_version: int) -> None:
+    class Overdue(replog.Service):
+        jobs = Once()
+
+        @replog.command
+        def lose_timer(self) -> None:
+            self.jobs.cancel(self.jobs._push_scheduled, "s")
+
+    app = unfinalized(Overdue(), cluster_version)
+    app.call(Overdue.jobs.schedule, "s", "@hourly", "a")
+    app.call(Overdue.lose_timer)
+    app.advance(HOUR)
+    assert app.call(Overdue.jobs.schedule, "s", "@hourly", "b") == app.now + HOUR
+    assert [job.value for job in app.call(Overdue.jobs.scan)] == ["a"]

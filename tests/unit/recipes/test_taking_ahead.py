@@ -76,6 +76,31 @@ def test_unstarted_jobs_are_given_back_without_a_failure(library: str, end: str,
     run(library, body)
 
 
+@both_libraries
+@pytest.mark.parametrize("is_left_early", [False, True])
+def test_blocks_that_end_together_leave_no_job_taken(library: str, is_left_early: bool) -> None:
+    async def finish(job: Any) -> None:
+        async with job:
+            pass
+
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(client.app, 5)
+        jobs, held = App.mail.jobs(client, ahead=2), []
+        async with anyio.create_task_group() as group:
+            async for job in jobs:
+                held.append(job)
+                if len(held) == 2:
+                    for one in held:
+                        group.start_soon(finish, one)
+                    await anyio.sleep(client.latency_s * (0.5 if is_left_early else 2))
+                    jobs.stop()
+        await anyio.sleep(5 * client.latency_s)
+        assert "mail._exchange" in client.sent
+        assert states(client.app) == [("ready", 0)] * 4
+
+    run(library, body)
+
+
 async def test_a_client_that_closes_right_after_break_gives_back_first(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, machine=lambda _: App()) as cluster, cluster.client() as client:
         await client.finalize_upgrade()

@@ -99,5 +99,5 @@ MUTANTS = (
         "check_loans(frame)",
         "outer_loans |= frame.loans",
     ),
-    _handler_mutant("a row stores a computed error message", ISOLATION, "if is_own and any(", "if is_own or any("),
+    _handler_mutant("a row stores a computed error message", ISOLATION, "if is_own and _has", "if is_own or _has"),
 )

@@ -440,6 +440,35 @@ def test_random_calls_agree_with_a_model(seed: int) -> None:
     assert max(handled.values(), default=0) <= 1
 
 
+def test_withdraw_does_not_revive_a_job_whose_on_done_has_failed(app: Sandbox) -> None:
+    app.call(Billing.set_fault, "literal")
+    app.call(charges.take, "ann", has_result=True)
+    app.call(charges.complete, 1, 1, Receipt(7))
+    assert not app.call(charges.withdraw, "ann")
+    assert app.call(charges.take, "ann", has_result=True) is None
+
+
+def test_on_dead_runs_for_a_job_with_a_key(app: Sandbox) -> None:
+    app.call(charges.push, "b", key="k")
+    work(app, raising(DoNotRetry()))
+    assert [event[:2] for event in events(app)] == [("dead", 1), ("dead", 2)]
+
+
+def test_a_late_acknowledgement_takes_no_job_for_a_worker_without_results(app: Sandbox) -> None:
+    with pytest.raises(replog.Rejected, match="need a result"):
+        app.call(charges._exchange, 99, 1, ["ann"], "old")
+
+
+def test_a_job_has_no_time_of_its_state_below_version_12() -> None:
+    app, jobs = unfinalized(Subclassed(), 11), Subclassed.jobs
+    app.call(jobs.push, "a")
+    for state in ("ready", "dead"):
+        app.call(jobs.take)
+        app.advance(LEASE)
+        job = app.call(jobs.get, 1)
+        assert (job.state, job._since_ms, app.rows(jobs._ready_by_time)) == (state, 0, {})
+
+
 # --- declarations and versions ---
 
 

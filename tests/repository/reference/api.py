@@ -140,7 +140,7 @@ def _fields(kind: type) -> Iterator[tuple[str, str]]:
     for statement in ast.parse(textwrap.dedent(inspect.getsource(kind))).body[0].body:
         match statement:
             case ast.AnnAssign(target=ast.Name(id=name)) if not name.startswith("_"):
-                yield name, ast.unparse(statement.annotation)
+                yield name, ast.unparse(statement.annotation).replace("'", '"')  # as ruff formats the page
 
 
 def _class(kind: type, name: str, documented: set[int]) -> str:

@@ -59,7 +59,7 @@ class Crews:
         assert client.call(Crew.count) == lines.count("counted")
 
 
-@pytest.mark.parametrize("release", [one for one in RELEASES if one.cluster_version == 10], ids=lambda one: one.commit)
+@pytest.mark.parametrize("release", [one for one in RELEASES if one.has_services], ids=lambda one: one.commit)
 @pytest.mark.timeout(1800)
 def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(
     release: Release, tree_of: Callable[[Release], Tree], tmp_path: Path
@@ -79,6 +79,10 @@ def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(
             crews.wait_for_progress()
 
         def assert_new_calls_fail() -> None:
+            with pytest.raises(replog.CommandFailed, match="LookupError"):
+                client.call(Crew.parked.requeue_dead)
+            if release.cluster_version > 10:
+                return
             with pytest.raises(replog.CommandFailed, match="TypeError"):
                 client.call(Crew.parked.push, "keyed", key=None)
             with pytest.raises(replog.CommandFailed, match="LookupError"):

@@ -27,6 +27,7 @@ APPLIED = [
     "handlers/cancellations",
     "handlers/record_queries",
     "handlers/idempotency",
+    "handlers/id_spellings",
     "handlers/imports",
     "handlers/order_search",
     "model/pricing",

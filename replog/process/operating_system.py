@@ -51,6 +51,7 @@ _EXTENT: Final = struct.Struct("=Q8xQ16xI12x")  # struct fiemap_extent: offset, 
 _EXTENT_SHARED: Final = 0x2000  # FIEMAP_EXTENT_SHARED
 _EXTENTS_PER_CALL: Final = 256
 _GET_INODE_GENERATION: Final = 0x80087601  # FS_IOC_GETVERSION of <linux/fs.h>
+_MFD_CLOEXEC: Final = 1
 _PR_SET_PDEATHSIG: Final = 1
 
 
@@ -315,6 +316,16 @@ def parent_death_hook() -> Callable[[], object] | None:
     """Return a ``preexec_fn`` that makes the kernel kill a child when its parent exits. Only Linux can."""
     prctl = _libc_function("prctl")
     return None if prctl is None else lambda: prctl(_PR_SET_PDEATHSIG, SIGKILL)
+
+
+def create_memory_file() -> int | None:
+    """Return the descriptor of a new file that exists only in memory, or None if the system has no such files.
+
+    This calls the C library, because some builds of Python for Linux, such as conda's, lack ``os.memfd_create``.
+    """
+    create = _libc_function("memfd_create")
+    descriptor: int = -1 if create is None else create(b"replog", _MFD_CLOEXEC)
+    return None if descriptor < 0 else descriptor
 
 
 def resource_limit(name: str) -> tuple[int | None, int | None]:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from replog.errors import ConfigError
+from replog.process.operating_system import create_memory_file
 from replog.text_file_decoding import TextError, read_text
 
 
@@ -33,9 +33,9 @@ def for_openssl(path: str) -> Iterator[str]:
     if content == stored or content.strip() == stored.replace(b"\r\n", b"\n").strip():
         yield path
         return
-    if not hasattr(os, "memfd_create"):
+    if (descriptor := create_memory_file()) is None:
         raise ConfigError(f"[tls] OpenSSL cannot read {path}; save it as UTF-8 without a byte order mark.")
-    with open(os.memfd_create("pem"), "wb") as copy:
+    with open(descriptor, "wb") as copy:
         copy.write(content)
         copy.flush()
         yield f"/proc/self/fd/{copy.fileno()}"

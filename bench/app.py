@@ -25,7 +25,7 @@ COMMANDS = (
     (_LOAD, "feed", "watch_and_timers:feed", "Measure watches and timers against their targets."),
     (_LOAD, "embedded", "embedded:embedded", "Compare an embedded stale read with one over loopback."),
     (_LOAD, "services", "typed_service_cost:services", "Measure typed calls against bytes, and as tables grow."),
-    (_LOAD, "export", "table_export:export", "Export or import a large table beside writes, and measure the memory."),
+    (_LOAD, "export", "table_export:export", "Export or import a large table beside writes."),
     (_LOAD, "scans", "long_queries:scans", "Measure writes beside a query that reads a whole table."),
     (_LOAD, "migration", "migration:migration", "Measure calls while a large table with an index is migrated."),
     (_LOAD, "fairness", "fairness:fairness", "Measure one client while another floods the leader."),

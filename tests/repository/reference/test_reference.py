@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import re
 from pathlib import Path
 
@@ -18,8 +19,8 @@ from .pages import FOLDER, PAGES, regenerated
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_a_generated_page_is_up_to_date(page: Path) -> None:
-    is_current = regenerated(page) == page.read_text()
-    assert is_current, f"docs/reference/{page.name} does not match the code; run `make map`"
+    changes = "\n".join(difflib.unified_diff(page.read_text().split("\n"), regenerated(page).split("\n"), n=0))
+    assert not changes, f"docs/reference/{page.name} does not match the code; run `make map`\n{changes[:2000]}"
 
 
 def test_every_setting_has_a_description() -> None:

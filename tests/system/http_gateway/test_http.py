@@ -119,7 +119,7 @@ BAD_BODIES = {
 def test_bad_input_names_its_cause_and_never_enters_the_log(
     http: HttpCaller, monkeypatch: pytest.MonkeyPatch, method: str, body: Any, status: int, named: str
 ) -> None:
-    monkeypatch.delattr("replog.client.Client.submit")  # an attempt to submit would answer 502
+    monkeypatch.setattr("replog.client.Client.submit", None)  # an attempt to submit would answer 502
     reply = http.post(method, body)
     assert reply.problem[0] == status
     assert named in reply.json["detail"]

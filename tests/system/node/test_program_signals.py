@@ -13,18 +13,21 @@ from tests.unit.node.in_process_cluster import DEADLINE_S
 from tests.unit.node.test_embedding import formatted
 
 PROGRAM = """
-import signal, sys
+import signal, sys, threading
 import trio
 from replog import ReplicaConfig, StateMachine, open_replica
 
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+handled = threading.Event()
+signal.signal(signal.SIGTERM, lambda *_: (handled.set(), sys.exit(7)))
 folder, address, is_struck = sys.argv[1], sys.argv[2], len(sys.argv) > 3
 
 class Counter(StateMachine):
     def apply(self, state, command):
         total = int(state.get(b"total", b"0")) + 1
         if is_struck and command.payload == b"strike":
-            signal.raise_signal(signal.SIGTERM)  # Python calls the handler before this returns
+            while not handled.is_set():  # a thread that is about to block can miss a signal until it wakes
+                signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+                handled.wait(5)
         state.put(b"total", b"%d" % total)
         return b"%d" % total
 

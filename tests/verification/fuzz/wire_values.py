@@ -60,6 +60,8 @@ def _valid_values(kind: msgspec.inspect.Type) -> st.SearchStrategy[Any]:
             return st.one_of(*map(_valid_values, kind.types))
         case msgspec.inspect.EnumType():
             return st.sampled_from([member.value for member in kind.cls])
+        case msgspec.inspect.LiteralType():
+            return st.sampled_from(kind.values)
         case msgspec.inspect.NoneType():
             return st.none()
     raise AssertionError(f"no values for {kind}")

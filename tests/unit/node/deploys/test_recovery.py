@@ -55,7 +55,8 @@ def test_the_finding_names_the_method_and_the_row() -> None:
 
 def test_code_that_is_too_new_fetches_no_snapshot_that_it_could_not_run():
     recovery = recovery_of(replica := Mock(leader=None))
-    recovery.on_refuted(Mock(), Refutation(5, 5, b"", b"", "", is_explained=True, is_outdated=True), 0.0)
+    applier = Node(Shop()).applier
+    recovery.on_refuted(applier, Refutation(5, 5, b"", b"", "", is_explained=True, is_outdated=True), 0.0)
     for now_s in range(1, 5):
         assert not recovery.step(now_s, is_needed=True, is_newer_state_known=False)
         assert recovery.deadline_s > now_s

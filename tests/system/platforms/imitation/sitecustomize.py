@@ -56,7 +56,8 @@ def _imitate_windows() -> None:
     modules: dict[str, Any] = sys.modules
     modules.update(dict.fromkeys(("fcntl", "termios", "tty", "resource", "pwd", "grp")))
     _remove(os, "register_at_fork", "pread", "pwrite", "statvfs", "posix_fallocate", "posix_fadvise", "geteuid")
-    _remove(os, "O_DSYNC", "O_DIRECTORY", "O_NOCTTY", "O_NOFOLLOW", "O_CLOEXEC", "O_NONBLOCK", "killpg", "memfd_create")
+    _remove(os, "O_DSYNC", "O_DIRECTORY", "O_NOCTTY", "O_NOFOLLOW", "O_CLOEXEC", "O_NONBLOCK", "killpg")
+    vars(os).pop("memfd_create", None)  # some builds for Linux lack it too
     _remove(os, "get_blocking", "set_blocking", "fchmod", "getuid", "getpgrp", "tcgetpgrp", "sysconf", "getloadavg")
     _remove(signal, "SIGHUP", "SIGKILL", "SIGSTOP", "SIGCONT", "SIGTTIN", "SIGPIPE", "pthread_sigmask", "pthread_kill")
     _remove(select, "PIPE_BUF", "poll")

@@ -66,6 +66,8 @@ def extremes(kind: msgspec.inspect.Type) -> list[Any]:
             return [{keys[0]: values[0]}, {}, *({key: values[0]} for key in keys), *({keys[0]: one} for one in values)]
         case msgspec.inspect.UnionType():
             return [value for member in kind.types for value in extremes(member)]
+        case msgspec.inspect.LiteralType():
+            return list(kind.values)
         case msgspec.inspect.EnumType():
             return [*(member.value for member in kind.cls), "unknown"]
         case msgspec.inspect.NoneType():

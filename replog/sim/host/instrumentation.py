@@ -298,6 +298,7 @@ class TurnWatch:
         self._followed: Membership | None = None
         self._fence = 0
         self._spins = 0
+        self._slow_chunk_s = 0.0
         self._flushes = 0
         self._turn_at_s = 0.0
         self._unflushed_s = 0.0
@@ -330,16 +331,18 @@ class TurnWatch:
     def _check_flushes(self, driver: Driver, now_s: float) -> None:
         """Check that a busy node still flushes its state regularly, which bounds the work to replay after a crash.
 
-        The time between two driver iterations adds at most one flush interval to the measured delay.
+        The time between two driver iterations adds at most one flush interval to the measured delay. A flush may also
+        wait for one chunk of a snapshot that the simulator has made slow, but not for a series of them.
         """
         host, jobs, interval_s = self._host, driver.jobs, driver.options.flush_interval_s
         passed_s, self._turn_at_s = now_s - self._turn_at_s, now_s
+        self._slow_chunk_s = max(self._slow_chunk_s, host.faults.store_chunk_s)
         is_done = driver.applier.is_flushed or jobs.flushes != self._flushes or jobs.is_flush_withheld
         if is_done or jobs.is_installing or jobs.is_full or host.faults.is_state_hanging:
             self._flushes, self._unflushed_s = jobs.flushes, 0.0
             return
         self._unflushed_s += min(passed_s, interval_s)
-        if self._unflushed_s > FLUSHES_LATE_MAX * interval_s + host.options.flush_s:
+        if self._unflushed_s > FLUSHES_LATE_MAX * interval_s + host.options.flush_s + self._slow_chunk_s:
             message_text = f"{node_name(host.node)} has not flushed its applied state"
             raise violation(
                 "flushes in time", f"{message_text} for {self._unflushed_s:.3f} s, instead of every {interval_s} s"

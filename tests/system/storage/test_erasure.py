@@ -32,7 +32,7 @@ pytestmark = pytest.mark.processes
 
 MACHINE = f"{People.__module__}:People"
 PATIENT = ("--timeout", 240)
-SEEDS = range(int(os.environ.get("REPLOG_ERASURE_SEEDS", "3")))
+SEEDS = range(int(os.environ.get("ERASURE_SEEDS", "3")))
 Run = Callable[..., Awaitable[CommandResult]]
 
 

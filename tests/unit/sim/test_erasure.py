@@ -13,7 +13,7 @@ from replog.sim import run_seed
 from replog.sim.faults.disk import DiskFaults, _Operator
 from replog.wire.erasure_messages import EraseRequest
 
-SEEDS = range(int(os.environ.get("REPLOG_ERASURE_SEEDS", "20")))
+SEEDS = range(int(os.environ.get("ERASURE_SEEDS", "20")))
 
 
 @pytest.mark.long

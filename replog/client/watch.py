@@ -174,7 +174,7 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
         return self._take(message)
 
     def _take(self, message: WatchChanges) -> WatchBatch[K_co, V_co]:
-        """Decode the waiting message, and make room for the next one."""
+        """Decode the waiting message, and request the next one."""
         try:
             batch = self._batch(message)
         except Exception:

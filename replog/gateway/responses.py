@@ -37,7 +37,7 @@ class ResponseBudget:
         if self._unsent_bytes and self._unsent_bytes + size_bytes > (
             UNSENT_RESULT_BYTES_MAX if is_applied else UNSENT_BYTES_MAX
         ):
-            cause = f"the gateway has no room for {size_bytes:,} bytes until other callers have read their responses"
+            cause = f"the gateway cannot buffer {size_bytes:,} bytes until other callers have read their responses"
             if is_applied:
                 advice = "Repeat the request only if it has an Idempotency-Key"
                 raise Problem(Kind.RESULT_UNAVAILABLE, f"the command was applied, but {cause}. {advice}")

@@ -24,7 +24,7 @@ QUIET_TURNS: Final = 30
 That gives a task which was just created the time to start its loop, or to enter the block of its job.
 """
 RECHECK_S: Final = 0.05
-"""How often a waiting worker looks whether the others are idle. A thread that ends notifies nobody."""
+"""How often a waiting worker checks whether the others are idle. A thread that ends sends no notification."""
 
 
 class Loop(NamedTuple):
@@ -41,7 +41,7 @@ class Activity:
         on_idle: Set during ``Sandbox.until_idle``. It moves the clock to the next timer, or returns False.
         loops: The workers' loops, each under an object that lives as long as its iterator.
         blocks: The number of jobs whose block is running, or whose end is being reported.
-        idle_count: How often all workers were idle for good. A worker that sees it change leaves its loop.
+        idle_count: How often all workers were idle with no work left. A worker that sees it change leaves its loop.
     """
 
     def __init__(self) -> None:

@@ -26,7 +26,7 @@ _NAME_BYTES_MAX: Final = 256
 def set_timer(frame: Frame, at_ms: int, target: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     """Set or move the timer that calls ``target`` at log time ``at_ms``.
 
-    A call fails if some member may lack that command. A timer does not fail for this, because nobody could repeat it.
+    A call fails if some member may lack that command. A timer does not fail for this, because no caller can retry it.
     """
     name, payload = prepare_timer(frame, target, args, kwargs)
     listed = frame.state.versions.commands

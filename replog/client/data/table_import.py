@@ -127,7 +127,7 @@ class TableImport:
         reader, options, count = DataReader(self.client, timeout_s=self.timeout_s), self.options, 0
         empty = AskImport(self.table.name, self.table.version, options.prefix, options.checks_constraints, columns, [])
         await reader.ask(empty, CheckedRecords)  # the columns and the prefix must fit even if there is no record
-        for chunk in self._chunks(records, self._room_beside(empty)):
+        for chunk in self._chunks(records, self._bytes_left(empty)):
             while chunk:
                 question = msgspec.structs.replace(empty, records=[content for _, content in chunk])
                 answer = await reader.ask(question, CheckedRecords)
@@ -136,17 +136,17 @@ class TableImport:
                 progress(count := count + answer.count)
         await anyio.to_thread.run_sync(self._compare_lines, columns)  # sorting must not hold up the heartbeats
 
-    def _room_beside(self, empty_request: object) -> int:
+    def _bytes_left(self, empty_request: object) -> int:
         return self.command_bytes_max - len(msgspec.msgpack.encode(empty_request)) - _FRAMING_BYTES
 
-    def _chunks(self, records: Iterable[tuple[int, Content]], room: int) -> Iterator[list[tuple[int, Content]]]:
+    def _chunks(self, records: Iterable[tuple[int, Content]], bytes_max: int) -> Iterator[list[tuple[int, Content]]]:
         chunk: list[tuple[int, Content]] = []
         total = 0
         for line, content in records:
-            if (size := len(msgspec.msgpack.encode(content))) > room:
+            if (size := len(msgspec.msgpack.encode(content))) > bytes_max:
                 self._refuse_size(line)
                 continue
-            if chunk and (len(chunk) == _QUERY_RECORDS_MAX or total + size > min(room, _REQUEST_BYTES)):
+            if chunk and (len(chunk) == _QUERY_RECORDS_MAX or total + size > min(bytes_max, _REQUEST_BYTES)):
                 yield chunk
                 chunk, total = [], 0
             chunk.append((line, content))
@@ -159,7 +159,7 @@ class TableImport:
         self.report.invalid.add(line, f"the row does not fit in a command of {limit}; raise [node] command_bytes_max")
 
     def _keep(self, lines: Sequence[int], answer: CheckedRecords) -> None:
-        report, existing, room, kept = self.report, self.options.existing, self._room_beside(self._batch([])), []
+        report, existing, bytes_max, kept = self.report, self.options.existing, self._bytes_left(self._batch([])), []
         report.outside_prefix += answer.count - len(answer.rows) - len(answer.problems)
         for problem in answer.problems:
             report.invalid.add(lines[problem.at], problem.text, problem.column)
@@ -174,7 +174,7 @@ class TableImport:
                 report.different, is_skipped = report.different + 1, existing == "skip"
                 if existing == "refuse":
                     report.conflicts.add(line, "the table has another row with this key")
-            if one.row is not None and not is_skipped and _size(one.key, one.row) > room:
+            if one.row is not None and not is_skipped and _size(one.key, one.row) > bytes_max:
                 self._refuse_size(line)
             kept.append((line, msgspec.structs.replace(one, row=None, claims=[]) if is_skipped else one))
         self.spool.add(kept)
@@ -224,12 +224,12 @@ class TableImport:
         return RowImport(self.table.name, triples, self.table.version, self.options.reason)
 
     def _batches(self) -> Iterator[list[PendingRow]]:
-        room = min(self._room_beside(self._batch([])), _REQUEST_BYTES)
+        bytes_max = min(self._bytes_left(self._batch([])), _REQUEST_BYTES)
         rows: list[PendingRow] = []
         total, cost_s = 0, 0.0
         for one in self.spool.pending():
             size = _size(one.key, one.row)
-            if rows and (len(rows) == _BATCH_ROWS_MAX or total + size > room or cost_s >= _BATCH_COST_S):
+            if rows and (len(rows) == _BATCH_ROWS_MAX or total + size > bytes_max or cost_s >= _BATCH_COST_S):
                 yield rows
                 rows, total, cost_s = [], 0, 0.0
             rows.append(one)

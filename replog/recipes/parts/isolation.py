@@ -55,7 +55,7 @@ def run_isolated(call: Callable[[], object], method: str, **arguments: object) -
 def retried(function: _F) -> _F:
     """Make a recipe's timer run again after a failure. Put it below ``command``.
 
-    Otherwise the timer would be gone, and its lock, job or schedule would stay as it is for good.
+    Otherwise the timer would be gone, and its lock, job or schedule would never expire or run.
     """
     names = list(inspect.signature(function).parameters)[1:]
 

@@ -630,7 +630,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def _run_dead_batch(self, action: Literal["requeue", "discard"], after: int, until_ms: int) -> tuple[int, int]:
         """Go through the next dead jobs above the id ``after``, and return how many were done and how many skipped.
 
-        A job that has died after the log time ``until_ms`` is left alone, because nobody has seen it yet.
+        A job that has died after the log time ``until_ms`` is left alone, because the caller has not seen it.
         """
         allow_on_full_disk()
         state, done, seen = current_frame("a queue").staged, 0, 0

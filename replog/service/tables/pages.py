@@ -73,7 +73,7 @@ class _StoredRows:
 
 
 class _PageRecord(Record):
-    """The codec for a ``Page``. It copies the stored rows of a page whose ``rows`` nobody has read."""
+    """The codec for a ``Page``. It copies the stored rows of a page if the query has not read its ``rows``."""
 
     def _generate(self, fields: Sequence[Field]) -> None:
         super()._generate(fields)

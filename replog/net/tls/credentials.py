@@ -9,6 +9,7 @@ uses them. Key material never appears in logs or errors.
 
 from __future__ import annotations
 
+import hashlib
 import os
 import ssl
 import stat
@@ -172,7 +173,7 @@ class Credentials:
     def __init__(self, options: TlsOptions, *, is_of_node: bool = False) -> None:
         self._options = options
         self._is_of_node = is_of_node
-        self.seen = self._used = self._stat_files()
+        self.seen = self._used = self._stamp_files()
         """Fingerprints of the files' metadata at the last check (``seen``) and at the last successful load."""
         try:
             self._files = self._read()
@@ -231,7 +232,7 @@ class Credentials:
                 stay in use. The same files may load later, once the certificate becomes valid or a file descriptor is
                 available.
         """
-        self.seen = self._stat_files()
+        self.seen = self._stamp_files()
         if self.seen == self._used:
             return "same"
         files = self._read()
@@ -283,7 +284,7 @@ class Credentials:
 
     # --- files ---
 
-    def _stat_files(self) -> tuple[object, ...]:
+    def _stamp_files(self) -> tuple[object, ...]:
         return tuple(_stamp(getattr(self._options, name)) for name in FOLDER_FILES)
 
     def _read(self) -> _Files:
@@ -342,12 +343,14 @@ def _bytes_of(path: str) -> bytes:
         raise ConfigError(f"[tls] {path} can't be read: {error.strerror}.") from error
 
 
-def _stamp(path: str) -> tuple[int, ...]:
+def _stamp(path: str) -> tuple[object, ...]:
+    """Return a value that changes with a file. Two certificates can have one size and one modification time."""
     try:
         there = os.stat(path)
+        digest = hashlib.sha256(Path(path).read_bytes()).digest()
     except OSError as error:
         return (error.errno or 0,)
-    return there.st_mtime_ns, there.st_size, there.st_ino, there.st_mode
+    return there.st_mtime_ns, there.st_mode, digest
 
 
 def check_key(path: str, *, is_of_ca: bool = False) -> None:

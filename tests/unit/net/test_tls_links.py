@@ -183,6 +183,18 @@ def test_reload_picks_up_changed_files_unless_they_are_unusable(tmp_path: Path) 
     assert credentials.reload() == "other authorities"
 
 
+def test_reload_notices_a_change_that_keeps_the_size_and_the_time_of_a_file(tmp_path: Path) -> None:
+    """``cp -p`` of a file from a reproducible build changes nothing but the content."""
+    options = TlsOptions.in_folder(cluster_certificates(tmp_path, "shop", nodes=1) / "n1")
+    credentials = Credentials(options)
+    ca = Path(options.ca)
+    before = ca.stat()
+    ca.write_bytes(b"x" * before.st_size)
+    os.utime(ca, ns=(before.st_atime_ns, before.st_mtime_ns))
+    with pytest.raises(ConfigError, match="contains no CA certificates"):
+        credentials.reload()
+
+
 def test_a_node_refuses_to_reload_a_certificate_with_another_identity(tmp_path: Path) -> None:
     """A node refuses to reload a certificate with another identity, because its peers would reject it.
 

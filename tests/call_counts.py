@@ -2,10 +2,25 @@
 
 from __future__ import annotations
 
+import gc
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 
+@contextmanager
+def without_garbage_collection() -> Iterator[None]:
+    """Keep finalizers and ``gc.callbacks`` away from a trace or profile hook. They can run at any allocation."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+@without_garbage_collection()
 def count_calls(work: Callable[[], object]) -> int:
     """Return how many Python and C functions ``work`` calls in this thread."""
     count = 0
@@ -23,6 +38,7 @@ def count_calls(work: Callable[[], object]) -> int:
     return count
 
 
+@without_garbage_collection()
 def count_lines(work: Callable[[], object]) -> int:
     """Return how many lines of Python ``work`` executes in this thread. This also sees a loop that calls nothing."""
     count = 0

@@ -29,6 +29,13 @@ def pytest_configure(config: pytest.Config) -> None:
     hypothesis.settings.load_profile("untimed")
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _isolated_file() -> None:
+    """Start each file as if it ran alone, whichever files its worker has run before."""
+    isolation.reset_logging()
+    isolation.freeze_heap()
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     if tiers.is_slow(item.nodeid):
         item.add_marker(pytest.mark.slow)

@@ -1,10 +1,13 @@
-"""Remove what the test run inherited from its caller: signal dispositions, the signal mask, variables, the umask."""
+"""Remove what tests inherit: signal handling, variables and the umask from the caller, and state from earlier files."""
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 from types import FrameType
+
+import structlog
 
 VARIABLE_PREFIXES = ("REPLOG_", "OTEL_")
 VARIABLES = (
@@ -54,3 +57,18 @@ def reset_environment() -> None:
     if exempt != "*":
         os.environ.update(dict.fromkeys(("no_proxy", "NO_PROXY"), f"{exempt},{LOOPBACK}".lstrip(",")))
     os.umask(0o022)
+
+
+def reset_logging() -> None:
+    """Unconfigure structlog. ``capture_logs`` leaves it configured, and replog then logs every event to stdout."""
+    structlog.reset_defaults()
+    structlog.contextvars.clear_contextvars()
+
+
+def freeze_heap() -> None:
+    """Finalize the garbage of earlier tests now, and exclude the surviving objects from later collections.
+
+    A full collection of the whole suite's objects stops every thread for seconds, in the middle of any test.
+    """
+    gc.collect()
+    gc.freeze()

@@ -26,6 +26,7 @@ from replog.wire.client_messages import Entries, Follow, LogEntry, Query, Submit
 
 from .scripted_nodes import ScriptedConnection, ScriptedNode, scripted_nodes
 from .test_finding_the_leader import leads
+from .threads.test_lazy_runner import client_threads
 
 NOBODY = ["127.0.0.1:9"]
 DEADLINE_S = 60.0
@@ -659,16 +660,17 @@ def test_a_blocking_log_can_be_read_again_after_an_outage() -> None:
 
 def test_an_exception_in_a_blocking_connect_block_propagates_unchanged() -> None:
     """Any exception in a blocking ``connect`` block propagates unchanged, and the client's thread ends."""
+    before = client_threads()
     for failure in (KeyboardInterrupt("mine"), SystemExit(3), KeyError("mine")):
         with pytest.raises(type(failure)) as caught, blocking.connect(NOBODY):
             raise failure
         assert caught.value is failure
-    assert not [thread for thread in threading.enumerate() if thread.name == "replog client"]
+    assert client_threads() <= before
 
 
 def test_ctrl_c_during_blocking_connect_leaks_no_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     """Ctrl-C between the start of the client's thread and the start of the block leaks no thread."""
-    start = blocking._Runner.start
+    start, before = blocking._Runner.start, client_threads()
 
     def interrupted(runner: blocking._Runner) -> None:
         start(runner)
@@ -677,4 +679,4 @@ def test_ctrl_c_during_blocking_connect_leaks_no_thread(monkeypatch: pytest.Monk
     monkeypatch.setattr(blocking._Runner, "start", interrupted)
     with pytest.raises(KeyboardInterrupt), blocking.connect(NOBODY):
         pass
-    assert not [thread for thread in threading.enumerate() if thread.name == "replog client"]
+    assert client_threads() <= before

@@ -24,12 +24,16 @@ from replog.paxos.membership import Membership
 from replog.paxos.values import NO_OP, Batch, encode_value
 from replog.wire.client_messages import REPLACED, Entries, Follow, LogEntry, NotLeader, Ping, Pong, RequestRefused
 from replog.wire.codec import Kind, Welcome, encode_frame
+from tests.call_counts import without_garbage_collection
 from tests.loop_clock import pass_time
+from tests.polling import DEADLINE_S
 
 from .scripted_nodes import Script, ScriptedConnection, scripted_nodes
 
 KEY = session_key(b"0" * 16)
 QUICK = ClientOptions(ping_after_s=0.05, hung_after_s=0.1, timeout_s=1.0)
+PATIENT = ClientOptions(timeout_s=DEADLINE_S)
+"""For a blocking client, whose clock does not skip stalls."""
 
 
 def sends_slots(*slots: int, then: str = "waits") -> Script:
@@ -465,11 +469,12 @@ async def test_an_exception_from_a_signal_handler_loses_no_entry(failure: type[B
     """An exception from a signal handler at any point of ``next(log)`` loses no entry and causes no hang."""
 
     def program(address: str) -> list[int]:
-        with blocking.connect([address], options=QUICK) as client:
+        with blocking.connect([address], options=PATIENT) as client:
             log = client.follow()
             slots = [next(log).slot]
             for moment in itertools.count():
-                entry = interrupt_at(moment, failure, log)
+                with without_garbage_collection():
+                    entry = interrupt_at(moment, failure, log)
                 slots.append((entry or next(log)).slot)
                 if entry is not None:
                     break
@@ -477,7 +482,7 @@ async def test_an_exception_from_a_signal_handler_loses_no_entry(failure: type[B
             assert list(log) == []
             return slots
 
-    with trio.fail_after(15.0):
+    with trio.fail_after(DEADLINE_S):
         async with scripted_nodes(sends_slots(*range(1, 200))) as (node,):
             slots = await trio.to_thread.run_sync(program, node.address, abandon_on_cancel=True)
     assert len(slots) > 10
@@ -488,7 +493,7 @@ async def test_a_blocking_log_rejects_a_second_reader_thread() -> None:
     """A second thread that reads the same log gets ``RuntimeError``. Otherwise both would get the same entry."""
 
     def program(address: str) -> None:
-        with blocking.connect([address], options=QUICK) as client:
+        with blocking.connect([address], options=PATIENT) as client:
             log = client.follow()
             assert next(log).slot == 1
             rest: list[LogEntry] = []
@@ -502,6 +507,6 @@ async def test_a_blocking_log_rejects_a_second_reader_thread() -> None:
             reader.join(120)
             assert rest == []
 
-    with trio.fail_after(15.0):
+    with trio.fail_after(DEADLINE_S):
         async with scripted_nodes(sends_slots(1)) as (node,):
             await trio.to_thread.run_sync(program, node.address, abandon_on_cancel=True)

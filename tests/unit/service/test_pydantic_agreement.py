@@ -17,7 +17,6 @@ from random import Random
 from typing import Any, NamedTuple
 
 import pydantic
-import structlog
 
 import replog
 import replog.blocking
@@ -139,7 +138,6 @@ def disagreements(signatures: dict[str, Signature], folder: Path, random: Random
 
 
 def test_every_route_agrees_with_validate_call(tmp_path: Path) -> None:
-    structlog.reset_defaults()  # after another test's ``capture_logs``, the node would log into the captured stdout
     random = Random(SEED)
     found, refused_share = disagreements(random_signatures(random, SIGNATURES), tmp_path, random)
     assert not found, "\n".join(map(str, found[:12]))

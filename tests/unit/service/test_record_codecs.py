@@ -18,6 +18,7 @@ from replog.service.values import annotations
 from replog.service.values.annotations import Resolver
 from replog.service.values.record_codecs import Field, Record
 from replog.service.values.value_codecs import ANY, Mismatch, pack, unpack
+from tests.call_counts import without_garbage_collection
 
 from .random_records import outcomes
 
@@ -137,6 +138,7 @@ class Link:
     next: Link | None
 
 
+@without_garbage_collection()
 def _deepest_stack(convert: Callable[[Any], Any], value: Any) -> int:
     depths = []
     sys.setprofile(lambda frame, *_: depths.append(len(list(traceback.walk_stack(frame)))))
@@ -155,6 +157,7 @@ def test_each_level_of_a_recursive_record_takes_three_frames_as_in_earlier_relea
     assert _deepest_stack(shape.structure, long) - _deepest_stack(shape.structure, short) == 3
 
 
+@without_garbage_collection()
 def test_a_wrong_value_deep_in_a_recursive_record_is_found_in_one_pass() -> None:
     shape, value, calls = Resolver(globals()).shape(Link, "value"), "wrong", []
     for _ in range(12):

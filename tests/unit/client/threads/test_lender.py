@@ -20,6 +20,7 @@ from replog.client.threads import lender
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Unavailable
 from replog.net.link import Link
 from replog.wire.client_messages import MembersChanged
+from tests.call_counts import without_garbage_collection
 
 from ..scripted_nodes import ScriptedConnection
 from .leader import DEADLINE_S, Leader, wait_until
@@ -201,11 +202,12 @@ def at_line(number: int, handler: Callable[[], object]) -> Iterator[list[bool]]:
             handler()
         return trace
 
-    sys.settrace(trace)
-    try:
-        yield has_run
-    finally:
-        sys.settrace(previous)
+    with without_garbage_collection():
+        sys.settrace(trace)
+        try:
+            yield has_run
+        finally:
+            sys.settrace(previous)
 
 
 @pytest.mark.parametrize(

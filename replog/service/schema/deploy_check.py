@@ -18,7 +18,7 @@ from .checked_state import CheckedState
 from .description import INTERNAL, UNTIL, Schema, methods_at, serves
 from .facts import Facts, differences
 from .table_check import TableProblem, stale_indexes, table_problems
-from .timer_check import BrokenTimers, broken_by_activation, broken_timers
+from .timer_check import BrokenTimers, broken_by_activation, broken_timers, changed_forms
 
 _KEEP_COMMAND: Final = (
     'To rename the command, use @replog.command(name="{name}"). To change or remove it, keep its old form with '
@@ -107,12 +107,8 @@ class ChangedCommands:
     """
 
     def __init__(self, layout: Layout, old: int, new: int) -> None:
-        before, after = _forms_by_command(methods_at(layout, old)), _forms_by_command(methods_at(layout, new))
-        self._forms = {
-            pack((name, None))[:-1]: (forms, after.get(name, {}))
-            for name, forms in sorted(before.items())
-            if forms != after.get(name)
-        }
+        changed = changed_forms(methods_at(layout, old), methods_at(layout, new))
+        self._forms = {pack((name, None))[:-1]: forms for name, forms in changed.items()}
         self.timer_prefixes = list(self._forms)
 
     def timer_problem(self, versions: Versions, name: bytes, payload: bytes) -> str:
@@ -122,15 +118,6 @@ class ChangedCommands:
                 view = cast(CheckedState, _SomeTimers(versions, lambda _: [payload]))
                 return "".join(f"it calls {one.command}, {one.problem}" for one in broken_timers(view, before, after))
         return ""
-
-
-def _forms_by_command(methods: dict[str, Facts]) -> dict[str, dict[str, Facts]]:
-    """Group the forms of the methods by name, and leave out their results, which no timer reads."""
-    grouped: dict[str, dict[str, Facts]] = {}
-    for key, facts in methods.items():
-        inputs = {path: fact for path, fact in facts.items() if not path.startswith("result")}
-        grouped.setdefault(key.partition(UNTIL)[0], {})[key] = inputs
-    return grouped
 
 
 def timers_broken_by(view: CheckedState, layout: Layout, old: int, new: int) -> Iterator[BrokenTimers]:

@@ -74,15 +74,32 @@ def broken_timers(
 
     A changed command with more than ``count_max`` timers counts as broken.
     """
-    for name in sorted({key.partition(UNTIL)[0] for key in before}):
-        untils = [int(key.partition(UNTIL)[2]) for key in (*before, *after) if key.startswith(name + UNTIL)]
-        changes = {
-            caller: _change(before, after, name, caller, is_strict) for caller in sorted({1, *untils}, reverse=True)
-        }
+    for name, (old, new) in changed_forms(before, after).items():
+        untils = [int(key.partition(UNTIL)[2]) for key in (*old, *new) if UNTIL in key]
+        changes = {caller: _change(old, new, name, caller, is_strict) for caller in sorted({1, *untils}, reverse=True)}
         if any(changes.values()):
             payloads = view.timer_payloads(pack((name, None))[:-1])
             if problem := _first_problem(payloads, changes, count_max, is_strict):
                 yield BrokenTimers(name, problem)
+
+
+def changed_forms(
+    before: Mapping[str, Facts], after: Mapping[str, Facts]
+) -> dict[str, tuple[dict[str, Facts], dict[str, Facts]]]:
+    """Return the old and the new forms of each method of ``before`` that differs in ``after``, sorted by name."""
+    if before == after:
+        return {}
+    old, new = _forms_by_name(before), _forms_by_name(after)
+    return {name: (forms, new.get(name, {})) for name, forms in sorted(old.items()) if forms != new.get(name)}
+
+
+def _forms_by_name(methods: Mapping[str, Facts]) -> dict[str, dict[str, Facts]]:
+    """Group the forms of the methods by name, and leave out their results, which no timer reads."""
+    grouped: dict[str, dict[str, Facts]] = {}
+    for key, facts in methods.items():
+        inputs = {path: fact for path, fact in facts.items() if not path.startswith("result")}
+        grouped.setdefault(key.partition(UNTIL)[0], {})[key] = inputs
+    return grouped
 
 
 def broken_by_activation(view: CheckedState, layout: Layout, old: int, new: int) -> Iterator[BrokenTimers]:

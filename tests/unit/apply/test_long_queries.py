@@ -172,9 +172,17 @@ def test_a_suspended_call_does_not_leave_its_recursion_limit_to_its_owner() -> N
     assert [(call.resume(), sys.getrecursionlimit()) for _ in range(2)] == [(None, before), (True, before)]
 
 
+@pytest.fixture
+def may_poll(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
+    """Return an event before which no suspended call counts polls, so none is overdue before ``resume`` returns."""
+    event, wait_for_owner = threading.Event(), SuspendableCall._wait_for_owner
+    monkeypatch.setattr(SuspendableCall, "_wait_for_owner", lambda call: event.wait(60) and wait_for_owner(call))
+    return event
+
+
 @pytest.mark.parametrize("limit", ["BLOCKED_POLLS_MAX", "BUSY_POLLS_MAX", "POLLS_MAX"])
 def test_a_suspended_call_releases_the_lock_that_its_owner_waits_for(
-    limit: str, monkeypatch: pytest.MonkeyPatch
+    limit: str, may_poll: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("BLOCKED_POLLS_MAX", "BUSY_POLLS_MAX", "POLLS_MAX"):
         monkeypatch.setattr(suspendable_call, name, 2 if name == limit else 10**6)
@@ -193,6 +201,7 @@ def test_a_suspended_call_releases_the_lock_that_its_owner_waits_for(
 
     call = SuspendableCall("test", hold_lock)
     assert call.resume() is None
+    may_poll.set()
     with contextlib.nullcontext() if limit == "POLLS_MAX" else fixed_stack.limits_lock:
         assert lock.acquire(timeout=60)
     with pytest.raises(RuntimeError, match="did not resume it in time"):
@@ -201,7 +210,7 @@ def test_a_suspended_call_releases_the_lock_that_its_owner_waits_for(
 
 
 def test_a_query_that_was_not_resumed_fails_and_reads_nothing_more(
-    node: DrivenNode, monkeypatch: pytest.MonkeyPatch
+    node: DrivenNode, may_poll: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     outcomes, has_ended, queries = [], threading.Event(), node.driver.applier.long_queries
 
@@ -220,5 +229,6 @@ def test_a_query_that_was_not_resumed_fails_and_reads_nothing_more(
     monkeypatch.setattr(node.driver.applier._reads, "reads_per_checkpoint", 100)
     queries.begin(1, b"")
     assert resume_query(node.driver.applier, 1) is None
+    may_poll.set()
     assert has_ended.wait(60)
     assert (finish(node)[1], outcomes) == (True, [])

@@ -20,6 +20,12 @@ LINE = "x" * 99 + "\n"
 DEADLINE_S = 120
 
 
+@pytest.fixture(autouse=True)
+def patient_exit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make ``leave`` wait for the writer thread, which would otherwise count its losses during the next test."""
+    monkeypatch.setattr(log_sink, "EXIT_FLUSH_S", DEADLINE_S)
+
+
 @pytest.fixture
 def pipe() -> Iterator[tuple[int, int]]:
     """Provide the read and write descriptors of a pipe that has no background reader."""
@@ -48,9 +54,11 @@ def test_lines_are_flushed_at_exit_in_the_streams_encoding(pipe: tuple[int, int]
     assert told.splitlines() == [f"line {number} \\udcff" for number in range(200)]
 
 
-def test_a_blocked_reader_causes_dropped_lines_instead_of_blocking(pipe: tuple[int, int]) -> None:
+def test_a_blocked_reader_causes_dropped_lines_instead_of_blocking(
+    pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """With a blocked reader, the buffer stays bounded, dropped lines are counted, and the final flush returns."""
-    _, writer = pipe
+    reader, writer = pipe
     sink = LogSink(writer, bytes_max=50_000)
     before = losses["log_lines_lost"]
     for _ in range(5_000):
@@ -58,6 +66,10 @@ def test_a_blocked_reader_causes_dropped_lines_instead_of_blocking(pipe: tuple[i
     lost = losses["log_lines_lost"] - before
     assert 0 < 5_000 - lost < 2_000
     assert sink._waiting_bytes <= 50_000
+    with monkeypatch.context() as brief:
+        brief.setattr(log_sink, "EXIT_FLUSH_S", 0.01)
+        sink.leave()
+    os.close(reader)
     sink.leave()
 
 
@@ -174,6 +186,3 @@ def test_without_a_writer_thread_a_closed_output_does_not_raise(
     sink = LogSink(pipe[1])
     sink.write(LINE)
     sink.leave()
-
-
-# --- with a real node ---

@@ -14,7 +14,7 @@ import trio
 import replog
 from replog.net import resolver as names_module
 from replog.net.dial import connected_socket
-from replog.net.resolver import NAMES, Address, Resolver, UnknownHost, look_up
+from replog.net.resolver import FRESH_S, NAMES, Address, Resolver, UnknownHost, look_up
 from replog.net.rpc import ask
 from replog.wire.client_messages import Status, StatusRequest
 from tests.unit.node.in_process_cluster import DEADLINE_S, eventually
@@ -46,6 +46,7 @@ def ipv4_address(ip: str) -> Address:
 def resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeDns]:
     resolver = FakeDns()
     monkeypatch.setattr(names_module, "look_up", resolver)
+    monkeypatch.setattr(names_module, "FRESH_S", DEADLINE_S)  # a busy machine may be slow to run the lookup's thread
     monkeypatch.setattr(NAMES, "_known", {})
     yield resolver
     resolver.may_answer.set()
@@ -79,14 +80,17 @@ async def test_a_lookup_outlives_the_dial_that_began_it(resolver: FakeDns) -> No
     assert resolver.asked == 1
 
 
-async def test_cached_addresses_are_used_while_a_lookup_hangs(resolver: FakeDns) -> None:
+async def test_cached_addresses_are_used_while_a_lookup_hangs(
+    resolver: FakeDns, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """While the resolver hangs, a known name resolves to its cached addresses."""
     names = Resolver()
     resolver.may_answer.set()
     await names.addresses_of(NAME)
     resolver.may_answer.clear()
+    monkeypatch.setattr(names_module, "FRESH_S", FRESH_S)
     assert await names.addresses_of(NAME) == [ipv4_address("127.0.0.1")]
-    assert resolver.asked == 2
+    await eventually(lambda: resolver.asked == 2)
     assert NAME in names._in_flight, "the resolver has been waited for"
 
 

@@ -9,10 +9,15 @@ import shutil
 import socket
 import threading
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
+import trio
+from trio.testing import MockClock
 
+from replog.cli.node.config_check import LOOK_UP_S
+from replog.net.resolver import Resolver
 from replog.node.interface.authorization import USUAL_RULES
 from replog.paxos.ballot import NodeId
 from replog.paxos.effects import LogWrite
@@ -321,7 +326,15 @@ def test_a_dns_timeout_produces_a_warning_and_the_check_finishes(
     replog: Replog, file: Path, resolver: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A DNS lookup that times out produces a warning for that name only, and the check finishes."""
-    monkeypatch.setattr("replog.cli.node.config_check.LOOK_UP_S", 0.2)
+    clock, addresses_of = MockClock(), Resolver.addresses_of
+
+    async def use_up_the_time(names: Resolver, host: str) -> object:
+        found = await addresses_of(names, host)
+        clock.jump(LOOK_UP_S if host == "here.test" else 0)
+        return found
+
+    monkeypatch.setattr(Resolver, "addresses_of", use_up_the_time)
+    monkeypatch.setattr(trio, "run", partial(trio.run, clock=clock))
     try:
         named(replog, file, "slow.test:7101")
         (warning,) = warnings(replog, file)

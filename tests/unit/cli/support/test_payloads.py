@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+import select
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
-from threading import Timer
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,22 +18,22 @@ from tests.unit.cli.conftest import Replog
 
 @pytest.fixture
 def pieces(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., None]]:
-    """Replace stdin with a non-blocking pipe, and provide a function that writes pieces to it 0.1 s apart."""
+    """Replace stdin with a non-blocking pipe, and provide a function that queues pieces for it.
+
+    Each piece, and then the end of file, arrives only when the reader has found the pipe empty and waits.
+    """
     reader, writer = os.pipe()
     os.set_blocking(reader, False)
-    timers: list[Timer] = []
+    queued: list[bytes] = []
 
-    def come(*pieces: bytes) -> None:
-        steps = [*((os.write, (writer, piece)) for piece in pieces), (os.close, (writer,))]
-        timers.extend(Timer(0.1 * number, step, arguments) for number, (step, arguments) in enumerate(steps, 1))
-        for timer in timers:
-            timer.start()
+    def feed_and_select(*descriptors: list[int]) -> object:
+        source.write(queued.pop(0)) if queued else source.close()
+        return select.select(*descriptors)
 
-    with open(reader) as stdin:
+    with open(reader) as stdin, open(writer, "wb", buffering=0) as source:
         monkeypatch.setattr("sys.stdin", stdin)
-        yield come
-        for timer in timers:
-            timer.join()
+        monkeypatch.setattr(payloads, "select", SimpleNamespace(select=feed_and_select))
+        yield lambda *pieces: queued.extend(pieces)
 
 
 def test_a_non_blocking_stdin_is_read_to_end_of_file(pieces: Callable[..., None]) -> None:

@@ -7,12 +7,24 @@ from typing import Any
 import pytest
 
 from replog.cli.support.status_table import membership_line, saved_lines, state_text
+from replog.client.admin import status_poll
 from replog.client.admin.cluster_report import SavedReport
 from replog.client.admin.status_poll import REFORMATTED, survey
+from replog.net.rpc import ask
 from replog.paxos.ballot import NodeId
 from replog.paxos.cluster_identity import Lineage
 from replog.wire.status import RestoredFrom
-from tests.unit.cli.fake_nodes import fake_cluster
+from tests.polling import DEADLINE_S
+from tests.unit.cli.fake_nodes import FakeNode, fake_cluster
+
+
+def time_only(hung: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Apply the survey's short timeout only to ``hung``. The other nodes' threads may be slow on a busy machine."""
+
+    async def ask_patiently(address: str, *question: Any, timeout_s: float, **options: Any) -> Any:
+        return await ask(address, *question, timeout_s=timeout_s if address == hung.address else DEADLINE_S, **options)
+
+    monkeypatch.setattr(status_poll, "ask", ask_patiently)
 
 
 async def test_all_members_are_discovered_from_one_endpoint() -> None:
@@ -56,7 +68,7 @@ async def test_a_node_without_a_genesis_does_not_mask_a_cluster_mismatch() -> No
     assert "another cluster answers at" in report.summary
 
 
-async def test_a_hung_node_is_not_reported_as_merely_unreachable() -> None:
+async def test_a_hung_node_is_not_reported_as_merely_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
     """Peers briefly still hear a hung node, so the survey polls again before it calls the node merely unreachable."""
     with fake_cluster(3) as nodes:
         nodes[2].mood = "hangs"
@@ -68,15 +80,17 @@ async def test_a_hung_node_is_not_reported_as_merely_unreachable() -> None:
             nodes[0].status = {"links": {"n2": "", "n3": "" if len(asked) == 1 else "timed out"}}
 
         nodes[0].on_asked = miss
+        time_only(nodes[2], monkeypatch)
         report = await survey([node.address for node in nodes], timeout_s=0.3)
     assert report.summary.startswith("2 of 3 voters up")
 
 
-async def test_a_hung_node_does_not_block_the_report_on_the_others() -> None:
+async def test_a_hung_node_does_not_block_the_report_on_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     """A hung node does not keep the others from being reported within the deadline."""
     with fake_cluster(3) as nodes:
         nodes[0].mood = "hangs"
         nodes[1].status = {"role": "leader", "ballot": "18.n2"}
+        time_only(nodes[0], monkeypatch)
         report = await survey([node.address for node in nodes], timeout_s=0.5)
     assert [member.up for member in report.members] == [False, True, True]
     assert report.leader == "n2"

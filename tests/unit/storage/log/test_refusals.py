@@ -11,9 +11,9 @@ import os
 import re
 import shutil
 import stat
-import threading
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -268,15 +268,18 @@ def test_a_directory_locked_by_this_process_does_not_blame_another_process(direc
     start(directory)
 
 
-def test_a_starting_node_waits_while_inspect_holds_the_lock(directory: Path) -> None:
+def test_a_starting_node_waits_while_inspect_holds_the_lock(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A starting node waits while ``inspect`` briefly holds the lock, because a refused node would not be restarted."""
     start(directory)
     with (directory / LOCK_FILE).open() as looking:
         fcntl.flock(looking, fcntl.LOCK_SH)
-        gone = threading.Timer(0.005, fcntl.flock, (looking, fcntl.LOCK_UN))
-        gone.start()
+
+        def sleep(seconds: float) -> None:
+            if seconds >= 0.005:
+                fcntl.flock(looking, fcntl.LOCK_UN)
+
+        monkeypatch.setattr("replog.storage.datadir.lock.time", SimpleNamespace(sleep=sleep))
         open_directory(directory).close()
-        gone.join()
 
 
 # --- lost and damaged ---

@@ -165,7 +165,12 @@ def test_the_writer_thread_reports_a_stalled_inline_write(log: GatedLog) -> None
     owner.writer._write_lock = WriteLock()  # type: ignore[assignment]
     owner.writer.start()
     written = list[bool]()
-    caller = threading.Thread(target=lambda: written.append(owner.writer.write_inline(accept(1), is_fast_below_s=10.0)))
+
+    def write() -> None:  # the writer thread takes the lock whenever it wakes, and the write is then declined
+        wait_until(lambda: owner.writer.write_inline(accept(1), is_fast_below_s=10.0))
+        written.append(True)
+
+    caller = threading.Thread(target=write)
     log.gate.clear()
     caller.start()
     assert has_stopped_timing.wait(WAIT_S)

@@ -656,7 +656,7 @@ def test_a_new_reader_waits_while_the_data_file_is_replaced(
         with open_snapshot_read_only(path):
             is_in_place.wait()
             open_files = [os.readlink(link) for link in Path("/proc/self/fd").iterdir() if link.is_symlink()]
-            tables.extend(name for name in open_files if "lock.mdb" in name)
+            tables.extend(name for name in open_files if "lock.mdb" in name and name.startswith(str(tmp_path)))
 
     looking = threading.Thread(target=look)
     replace = os.replace

@@ -16,6 +16,7 @@ from replog.state_machine import Command, StateMachine, StateView
 
 from .execution.state_access import Reader, StagedState
 from .repairs import apply_repair
+from .submission_format import CommandTable
 
 _PLAIN_REPAIR: Final = partial(apply_repair, None)
 
@@ -33,8 +34,8 @@ class MachineHooks:
 
     is_service: bool = False
     """Whether this is a ``Service``. It answers the built-in queries, and its preparations can be aborted."""
-    commands: tuple[str, ...] | None = None
-    """The sorted names of a service's commands, in all of its versions."""
+    commands: CommandTable | None = None
+    """The commands of a service at each of its versions."""
     has_long_queries: bool = False
     """Whether a node may interrupt ``query`` at a read and run it again on a snapshot (``long_queries``)."""
     repair: Callable[[StagedState, Command], bytes] = _PLAIN_REPAIR

@@ -201,15 +201,19 @@ class RestartableStep(MigrateStep, frozen=True, tag=15):
     code_in_force: Code
 
 
+CommandTable = tuple[tuple[int, tuple[str, ...]], ...]
+"""The commands of a service at each of its versions: pairs of a first version and sorted names, oldest first."""
+
+
 class ListCommands(ControlEntry, frozen=True, tag=16):
     """Names the commands of a service that every connected member has. It needs cluster version 12.
 
     Attributes:
-        names: None if a plain state machine has replaced the service. It may still pass its commands to a service.
+        table: None if a plain state machine has replaced the service. It may still pass its commands to a service.
         is_from_all: Whether all members of that membership were connected. Only then does the entry add a command.
     """
 
-    names: tuple[str, ...] | None
+    table: CommandTable | None
     membership_version: Number
     is_from_all: bool
 

@@ -12,6 +12,9 @@ from functools import cached_property
 from itertools import pairwise
 from typing import Any, ClassVar, Final
 
+from replog.apply.deploys.versions import command_table
+from replog.apply.submission_format import CommandTable
+
 from .calls.method_lookup import METHOD_ATTRIBUTE
 from .calls.methods import ADDED_ATTRIBUTE, MARKER_ATTRIBUTE, Marker, Method, Request
 from .tables.atomic import Fallback
@@ -187,8 +190,12 @@ class Layout:
             if not any(form.until or form.internal for form in method.forms())
         }
         """The methods that have no ``until`` form and are not internal, so that a call needs no search for its form."""
-        forms = (form for method in self.methods.values() for form in method.forms())
-        self._commands = frozenset(form.name for form in forms if form.is_command)
+        self._commands = {
+            name: min(form.since for form in method.forms())
+            for name, method in self.methods.items()
+            if any(form.is_command for form in method.forms())
+        }
+        """The first version of each command."""
         self.by_table = {name: [i for i in self.indexes if i._table.name == name] for name in self.tables}
         self.unindexed = {name for name, indexes in self.by_table.items() if not indexes}
         for name, table in self.tables.items():
@@ -315,9 +322,19 @@ class Layout:
         """Return the layout of the class that runs while ``version`` is active: this class or a previous one."""
         return self if self.previous is None or version > self.previous.version else self.previous.at(version)
 
-    def command_names(self) -> frozenset[str]:
-        """Return the names of the commands of this class and of its previous classes."""
-        return self._commands if self.previous is None else self._commands | self.previous.command_names()
+    def commands(self) -> CommandTable:
+        """Return the commands that can run at each version. A version below ``oldest`` counts as that one."""
+
+        def names_at(version: int) -> list[str]:
+            version = max(version, self.oldest)
+            return [name for name, since in self.at(version)._commands.items() if since <= version]
+
+        return command_table(self._command_versions(), names_at)
+
+    def _command_versions(self) -> list[int]:
+        """Return the versions at which a command begins, or another class takes over."""
+        earlier = [] if self.previous is None else [*self.previous._command_versions(), self.previous.version + 1]
+        return [*earlier, *self._commands.values()]
 
     def method(self, name: str, version: int, caller: int = 0) -> Method:
         """Return the method that a client's request names, like ``form``. Raise ``LookupError`` if it is internal."""

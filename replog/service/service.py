@@ -233,7 +233,7 @@ class Service(Scheduling, HookedMachine):
         layout = self._replog_layout
         return MachineHooks(
             is_service=True,
-            commands=tuple(sorted(layout.command_names())),
+            commands=layout.commands(),
             has_long_queries=True,
             repair=functools.partial(_repair, layout),
             needs_preparation=lambda old, new: bool(layout.at(new).rebuilt_indexes(old, new)),
@@ -359,7 +359,7 @@ def _dispatch(
         time_ms = None
     elif not is_logged:
         raise TypeError(f"{method.name} is a command, and cannot run as a query")
-    elif (listed := state.versions.commands) is not None and method.name not in listed and not is_timer:
+    elif (allowed := state.versions.allowed_commands) is not None and method.name not in allowed and not is_timer:
         raise unlisted_command(method.name)
     token = running.set(frame := Frame(layout, state, version, time_ms, upcoming, caller, is_timer))
     try:

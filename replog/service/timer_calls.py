@@ -27,11 +27,15 @@ def set_timer(frame: Frame, at_ms: int, target: object, args: tuple[Any, ...], k
     """Set or move the timer that calls ``target`` at log time ``at_ms``.
 
     A call fails if some member may lack that command. A timer does not fail for this, because no caller can retry it.
+    The command may belong to a version that is not active yet.
     """
     name, payload = prepare_timer(frame, target, args, kwargs)
-    listed = frame.state.versions.commands
-    if listed is not None and (command := method_of(target).name) not in listed and not frame.is_timer:
-        raise unlisted_command(command)
+    versions = frame.state.versions
+    allowed = versions.allowed_commands
+    if allowed is not None and (command := method_of(target).name) not in allowed and not frame.is_timer:
+        later = (names for first, names in versions.commands or () if first > versions.machine)
+        if not any(command in names for names in later):
+            raise unlisted_command(command)
     frame.state.schedule(name, max(0, at_ms), payload)
 
 

@@ -9,6 +9,7 @@ from functools import partial
 import attrs
 
 from replog.apply.machine_hooks import hooks_of
+from replog.apply.submission_format import CommandTable
 from replog.paxos.ballot import Slot
 from replog.state_machine import Command, State, StateMachine
 
@@ -38,6 +39,11 @@ class Code:
     common_commands: frozenset[str] | None = None
 
 
+def all_commands(table: CommandTable | None) -> frozenset[str]:
+    """Return the commands that ``table`` has at any version."""
+    return frozenset(name for _, names in table or () for name in names)
+
+
 def releases(workload: Workload, deployed: Behaviour | None, *, may_change_behaviour: bool) -> list[Code]:
     """Return the code that a cluster starts with, followed by the code that may be deployed.
 
@@ -52,7 +58,7 @@ def releases(workload: Workload, deployed: Behaviour | None, *, may_change_behav
     if deployed is not None:
         return [first, Code("new", deployed)]
     if (earlier := getattr(behaviour(), "replog_sim_earlier_code", None)) is not None:
-        common = frozenset(hooks_of(earlier()).commands or ())
+        common = all_commands(hooks_of(earlier()).commands)
         named = {"old": earlier, "added": behaviour, "harmless": behaviour}
         return [Code(name, one, common_commands=common) for name, one in named.items()]
     codes = [first, Code("harmless", behaviour)]

@@ -181,6 +181,7 @@ class NodeVersions:
             found no problem) or ``aborting``. Empty if no version is being activated.
         index_problem: The first index that the node has found not to match its rows, and what to do; or empty.
         waiting_commands: The commands of the node's code that the cluster refuses until every member has them.
+        missing_commands: The commands that the cluster runs and that the node's code lacks.
         client_versions: For each version of a service's class that has called since the node started, the seconds since
             its last call. A node sees every command, and the queries that it answers.
     """
@@ -212,6 +213,7 @@ class NodeVersions:
     activation_phase: str = ""
     index_problem: str = ""
     waiting_commands: tuple[str, ...] = ()
+    missing_commands: tuple[str, ...] = ()
 
 
 @attrs.frozen(kw_only=True)

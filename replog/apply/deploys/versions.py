@@ -7,11 +7,13 @@ alike. ``version_gate`` applies those entries.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
+from functools import cached_property
 from typing import Final, Protocol
 
 import msgspec
 
-from replog.apply.submission_format import FoundCluster, ListCommands
+from replog.apply.submission_format import CommandTable, FoundCluster, ListCommands
 from replog.errors import UnsupportedVersion
 from replog.state_machine import StateMachine, version_range
 
@@ -74,7 +76,7 @@ class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
         return bool(self.error) or self.has_passed
 
 
-class Versions(msgspec.Struct, array_like=True, frozen=True):
+class Versions(msgspec.Struct, array_like=True, frozen=True, dict=True):
     """The cluster and state machine versions in force. They are part of the replicated state, and never decrease."""
 
     cluster: int = BASE_CLUSTER_VERSION
@@ -84,8 +86,13 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
     """The number of activations whose abort has finished."""
     reindexes: int = 0
     """How often ``replog upgrade reindex`` has begun."""
-    commands: frozenset[str] | None = None
+    commands: CommandTable | None = None
     """The commands of a service that may run, because every member has had them. With None, all commands may run."""
+
+    @cached_property
+    def allowed_commands(self) -> frozenset[str] | None:
+        """The commands that may run at the machine version in force, or None if all may."""
+        return None if self.commands is None else commands_at(self.commands, self.machine)
 
     @property
     def oldest_machine(self) -> int:
@@ -138,7 +145,7 @@ class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
         prepared: The cluster version that the next flush stores. Releases that lack it refuse to open the state.
         durable: The value of ``prepared`` in the last completed flush.
         durable_aborts: The value of ``Versions.aborts`` in the last completed flush.
-        commands: The sorted names of the class's commands, or None if it is not a service.
+        commands: The class's commands at each version, or None if it is not a service.
     """
 
     machine: str = ""
@@ -148,23 +155,50 @@ class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
     prepared: int = BASE_CLUSTER_VERSION
     durable: int = BASE_CLUSTER_VERSION
     durable_aborts: int = 0
-    commands: tuple[str, ...] | None = None
+    commands: CommandTable | None = None
 
 
-def commands_after(
-    entry: ListCommands, listed: frozenset[str] | None, membership_version: int
-) -> frozenset[str] | None:
+def command_table(versions: Iterable[int], names_at: Callable[[int], Iterable[str]]) -> CommandTable:
+    """Build the table of commands that can change only at ``versions``. Equal commands give an equal table."""
+    table: list[tuple[int, tuple[str, ...]]] = []
+    for version in sorted({1, *versions}):
+        names = tuple(sorted(names_at(version)))
+        if not table or names != table[-1][1]:
+            table.append((version, names))
+    return tuple(table)
+
+
+def commands_at(table: CommandTable | None, version: int) -> frozenset[str]:
+    """Return the commands that ``table`` has while ``version`` is in force."""
+    return frozenset(next((names for first, names in reversed(table or ()) if first <= version), ()))
+
+
+def commands_after(entry: ListCommands, listed: CommandTable | None, membership_version: int) -> CommandTable | None:
     """Return the commands that may run after ``entry``. Unless the leader has heard all members, it adds none."""
-    is_from_all = entry.is_from_all and entry.membership_version == membership_version
-    if entry.names is None:
-        return None if is_from_all else listed
-    return frozenset(entry.names) if listed is None or is_from_all else listed.intersection(entry.names)
+    is_from_all, table = entry.is_from_all and entry.membership_version == membership_version, entry.table
+    if listed is None or is_from_all:
+        return table
+    if table is None:
+        return listed
+    versions = (first for first, _ in listed + table)
+    return command_table(versions, lambda version: commands_at(listed, version) & commands_at(table, version))
 
 
 def waiting_commands(local: LocalVersions, versions: Versions) -> tuple[str, ...]:
-    """Return the commands of a node's code that the cluster still refuses."""
-    listed = versions.commands
-    return () if listed is None else tuple(name for name in local.commands or () if name not in listed)
+    """Return the commands of a node's code that the cluster still refuses, now or at a later version of that code."""
+    own, listed = local.commands, versions.commands
+    if own is None or listed is None:
+        return ()
+    later = (first for first, _ in own + listed if versions.machine < first <= local.machine_max)
+    waiting = (commands_at(own, version) - commands_at(listed, version) for version in (versions.machine, *later))
+    return tuple(sorted(set().union(*waiting)))
+
+
+def missing_commands(local: LocalVersions, versions: Versions) -> tuple[str, ...]:
+    """Return the commands that the cluster runs and that a node's service lacks."""
+    if local.commands is None or versions.allowed_commands is None:
+        return ()
+    return tuple(sorted(versions.allowed_commands - commands_at(local.commands, versions.machine)))
 
 
 def read_versions(store: Records) -> Versions:

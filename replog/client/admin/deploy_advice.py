@@ -114,19 +114,37 @@ def index_advice(members: Sequence[MemberReport]) -> list[str]:
 
 
 def command_advice(members: Sequence[MemberReport], witnesses: Sequence[str]) -> list[str]:
-    """Return the members that keep the cluster from running a new command, and what to do about them."""
+    """Return the members that lack a command which others have, and what to do about them."""
     full = [member for member in members if member.belongs and member.node not in (UNNAMED, *witnesses)]
-    waiting = {member.node: set(member.versions.waiting_commands) for member in full if member.versions is not None}
-    new = sorted(set().union(*waiting.values()))
+    return [*_held_back_commands(full), *_missing_commands(full)]
+
+
+def _held_back_commands(members: Sequence[MemberReport]) -> Iterator[str]:
+    waiting = {one.node: set(one.versions.waiting_commands) for one in members if one.versions is not None}
+    new = set().union(*waiting.values())
     steps = []
-    if lacking := [node for node, names in waiting.items() if names != set(new)]:
+    if lacking := [node for node, names in waiting.items() if names != new]:
         steps.append(f"restart {', '.join(lacking)} with the new code")
-    if absent := [member.node for member in full if member.versions is None]:
+    if absent := [member.node for member in members if member.versions is None]:
         steps.append(f"start or remove {', '.join(absent)}")
-    if not (new and steps):
-        return []
-    names = ", ".join(new[:_SHOWN_COMMANDS_MAX]) + ", ..." * (len(new) > _SHOWN_COMMANDS_MAX)
-    return [f"{', and '.join(steps)}: the cluster refuses a new command until every member has it ({names})."]
+    if new and steps:
+        yield f"{', and '.join(steps)}: the cluster refuses a new command until every member has it ({_shown(new)})."
+
+
+def _missing_commands(members: Sequence[MemberReport]) -> Iterator[str]:
+    missing = {one.node: set(one.versions.missing_commands) for one in members if one.versions is not None}
+    # The leader takes a command off the list if no member has it.
+    leaving = set.intersection(*missing.values()) if missing else set()
+    if lacking := [node for node, names in missing.items() if names != leaving]:
+        names = _shown(set().union(*missing.values()) - leaving)
+        yield (
+            f"give every member the same code: the cluster runs a command that is missing on {', '.join(lacking)} "
+            f"({names}). A member that lacks it computes other results if a client calls it."
+        )
+
+
+def _shown(commands: set[str]) -> str:
+    return ", ".join(sorted(commands)[:_SHOWN_COMMANDS_MAX]) + ", ..." * (len(commands) > _SHOWN_COMMANDS_MAX)
 
 
 def _outvoted_steps(members: Sequence[MemberReport]) -> Iterator[str]:

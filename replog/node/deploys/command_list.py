@@ -4,6 +4,8 @@ A node that lacks a command fails its calls, so the other nodes must fail them t
 that may run (``Versions.commands``), and ``apply`` refuses the others without effect. Each member's profile has a hash
 of the names of its commands. The leader logs its own names once the members' hashes equal its own.
 
+The list has the names for each version of the service. So a command is also new if only another version had it before.
+
 While the connected members differ, the list stays as it is. So one node with wrong code cannot take a command away from
 the cluster. While a member is not connected, the list can only lose commands, because that member may run any code.
 
@@ -21,7 +23,7 @@ import msgspec
 from xxhash import xxh3_64_digest
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_12, commands_after
-from replog.apply.submission_format import ListCommands
+from replog.apply.submission_format import CommandTable, ListCommands
 from replog.node.clients.position import NodePosition
 from replog.paxos.ballot import Ballot, NodeId, node_name
 from replog.paxos.replica import Replica
@@ -32,9 +34,9 @@ REPEAT_S: Final = 1.0
 """A proposed entry that has not taken effect after this time counts as lost."""
 
 
-def hash_of_commands(names: tuple[str, ...] | None) -> bytes:
+def hash_of_commands(table: CommandTable | None) -> bytes:
     """Return what a profile says about a node's commands. The names themselves may not fit in a handshake."""
-    return b"" if names is None else xxh3_64_digest(msgspec.msgpack.encode(names))
+    return b"" if table is None else xxh3_64_digest(msgspec.msgpack.encode(table))
 
 
 class CommandList:
@@ -46,8 +48,8 @@ class CommandList:
 
     def __init__(self, replica: Replica, position: NodePosition, profiles: Mapping[NodeId, Profile]) -> None:
         self._replica, self._position, self._profiles = replica, position, profiles
-        self._names = position.applier.local_versions.commands
-        self._hash = hash_of_commands(self._names)
+        self._table = position.applier.local_versions.commands
+        self._hash = hash_of_commands(self._table)
         self._proposed: tuple[Ballot, ListCommands] | None = None
         self._repeat_at_s = 0.0
         self.due_s = math.inf
@@ -57,8 +59,7 @@ class CommandList:
         """Make ``step`` due if the list differs from this node's commands. Call this when the versions change."""
         versions, is_witness = self._position.applier.versions, self._position.applier.is_stateless
         has_list = versions.cluster >= CLUSTER_VERSION_12 and not is_witness
-        own = None if self._names is None else frozenset(self._names)
-        self.due_s = -math.inf if has_list and versions.commands != own else math.inf
+        self.due_s = -math.inf if has_list and versions.commands != self._table else math.inf
         if self.due_s == math.inf:
             self._proposed = None
 
@@ -69,7 +70,7 @@ class CommandList:
         states only what the profiles show, and ``apply`` works out the list.
         """
         replica, applier, membership = self._replica, self._position.applier, self._replica.membership
-        listed, names = applier.versions.commands, self._names
+        listed = applier.versions.commands
         if replica.role is Role.FOLLOWING:
             return False
         if listed is None and not replica.submissions_waiting:
@@ -77,7 +78,7 @@ class CommandList:
         others = self._other_members()
         if any(others.values()) or not membership.is_quorum({replica.node, *self._profiles}):
             return False
-        entry = ListCommands(names, membership.version, is_from_all=not others)
+        entry = ListCommands(self._table, membership.version, is_from_all=not others)
         if commands_after(entry, listed, membership.version) == listed:
             return False
         is_current = replica.established_at is not None and applier.applied_through >= replica.established_at

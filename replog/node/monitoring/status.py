@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 
 from replog.apply.deploys.verified_results import CodeState
-from replog.apply.deploys.versions import waiting_commands
+from replog.apply.deploys.versions import missing_commands, waiting_commands
 from replog.apply.machine_hooks import hooks_of
 from replog.apply.metadata import Restored
 from replog.node.driver.driver import Driver
@@ -165,6 +165,7 @@ def _versions(driver: Driver, last_calls_ms: dict[int, int]) -> NodeVersions:
         activation_phase=versions.activation_phase,
         index_problem=driver.index_scrubber.problem,
         waiting_commands=waiting_commands(driver.applier.local_versions, versions),
+        missing_commands=missing_commands(driver.applier.local_versions, versions),
         client_versions={one: max(0, driver.times.time_ms - at_ms) / 1000 for one, at_ms in last_calls_ms.items()},
     )
 

@@ -23,7 +23,7 @@ from replog.paxos.values import Batch, SlotValue, decode_value, encode_value
 from replog.sim.checkers.local_reads import ReadIndexChecker
 from replog.sim.checkers.protocol import Violation, ViolationFound
 from replog.sim.checkers.violations import violation
-from replog.sim.code_versions import Code
+from replog.sim.code_versions import Code, all_commands
 from replog.sim.workload import Findings, FlakyMemoryMachine
 from replog.state_machine import StateMachine
 
@@ -135,7 +135,7 @@ class WatchedApplier(Applier):
             code=code.fingerprint,
             record=host.record,
         )
-        host.checker.deploys.on_started(host.node, self.local_versions.commands or ())
+        host.checker.deploys.on_started(host.node, all_commands(self.local_versions.commands))
         self._time_slice.step_max = options.step_max
         self._unverified: deque[tuple[Slot, bytes]] = deque()
         self._query_clock_s = 0.0
@@ -206,9 +206,10 @@ class WatchedApplier(Applier):
 
     def _report_commands(self, digest_before: bytes) -> None:
         """Report what the finished slot shows about a command that a deploy adds."""
-        before, after, common = self._versions_before.commands, self.versions.commands, self._code.common_commands
-        if before is None or after is None or common is None:
+        tables, common = (self._versions_before.commands, self.versions.commands), self._code.common_commands
+        if None in tables or common is None:
             return
+        before, after = map(all_commands, tables)
         checker, slot = self._host.checker, self.applied_through
         if before | after <= common:
             checker.deploys.on_computed_without_new_commands(self._host.node, slot, digest_before, self.digest)

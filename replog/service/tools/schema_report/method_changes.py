@@ -108,7 +108,7 @@ def _why_version_is_needed(comparison: Comparison, name: str) -> str:
     if setters := timer_setters(comparison, method, comparison.old.methods or {}):
         return f"Its timers change what {' and '.join(setters)} did so far, and a change of behaviour needs a version."
     if _is_already_listed(comparison, name):
-        return "Another version has a command of this name, so the cluster would not wait until every member has it."
+        return "The cluster still runs a command of this name, so it would not wait until every member has this one."
     if state is not None and state.versions.cluster < CLUSTER_VERSION_12:
         return (
             "A call during the deploy would run on some nodes and fail on others. since= refuses it until all have it. "
@@ -118,12 +118,10 @@ def _why_version_is_needed(comparison: Comparison, name: str) -> str:
 
 
 def _is_already_listed(comparison: Comparison, name: str) -> bool:
-    """Return whether the log's list of commands has ``name``. That list covers all versions of the deployed class."""
-    if comparison.state is not None and (listed := comparison.state.versions.commands) is not None:
-        return name in listed
-    previous = comparison.layout.at(comparison.active).previous
-    has_old_form = any(key.startswith(name + UNTIL) for key in comparison.old.methods or ())
-    return has_old_form or (previous is not None and name in previous.command_names())
+    """Return whether the cluster allows the command ``name`` already, as it does while an old form has that name."""
+    if comparison.state is not None and (allowed := comparison.state.versions.allowed_commands) is not None:
+        return name in allowed
+    return any(key.startswith(name + UNTIL) for key in comparison.old.methods or ())
 
 
 def _report_older_form(comparison: Comparison, key: str, broken: Mapping[str, str]) -> None:

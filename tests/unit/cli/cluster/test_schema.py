@@ -330,7 +330,7 @@ def test_a_new_command_needs_a_version_until_the_upgrade_is_finalized(
 
 
 @pytest.mark.parametrize("keeper", ["old form", "previous class", "list"])
-def test_a_command_that_comes_back_needs_a_version_while_the_cluster_lists_its_name(
+def test_a_command_that_comes_back_needs_a_version_only_while_the_cluster_runs_its_name(
     project: Project, keeper: str
 ) -> None:
     project.write(DEPLOYED.replace(END, NEW_COMMAND), "store_v1")
@@ -345,8 +345,9 @@ def test_a_command_that_comes_back_needs_a_version_while_the_cluster_lists_its_n
     project.edit({END: NEW_COMMAND})
     if keeper == "list":
         assert project.check().code == 0
-        project.cluster._apply(ListCommands(("clear",), 1, is_from_all=True))
-    assert "since=3)\n    def clear(" in project.check(*[project.file] * (keeper != "list")).out
+        project.cluster._apply(ListCommands(((1, ("clear",)),), 1, is_from_all=True))
+    out = project.check(*[project.file] * (keeper != "list")).out
+    assert ("safe     command clear: is new" if keeper == "previous class" else "since=3)\n    def clear(") in out
 
 
 def test_an_ordinary_change_takes_three_steps(project: Project) -> None:

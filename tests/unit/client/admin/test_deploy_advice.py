@@ -99,3 +99,11 @@ def test_the_members_that_hold_a_new_command_back_are_named():
     report = report_of(up(1, versions=waiting), up(2, versions=waiting), down(3))
     assert any(step.startswith("start or remove n3:") for step in report.next_steps)
     assert not report_of(*(up(number, versions=waiting) for number in (1, 2, 3))).next_steps
+
+
+def test_a_member_that_lacks_a_listed_command_is_named():
+    lacking = attrs.evolve(OLD, missing_commands=("close",))
+    report = report_of(up(1, versions=NEW), up(2, versions=lacking), up(3, versions=NEW))
+    (step,) = report.next_steps
+    assert (report.verdict, "missing on n2 (close)" in step) == ("healthy", True)
+    assert not report_of(*(up(number, versions=lacking) for number in (1, 2, 3))).next_steps

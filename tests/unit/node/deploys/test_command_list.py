@@ -9,7 +9,13 @@ import msgspec
 import pytest
 
 import replog
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, NEWEST_CLUSTER_VERSION, commands_after
+from replog.apply.deploys.versions import (
+    CLUSTER_VERSION_11,
+    NEWEST_CLUSTER_VERSION,
+    commands_after,
+    missing_commands,
+    waiting_commands,
+)
 from replog.apply.outcomes import Replies
 from replog.apply.submission_format import ListCommands, decode_submission
 from replog.node.interface.events import PeerClosed, PeerOpened
@@ -56,6 +62,14 @@ class Versioned(Old, version=2):
     @replog.command(since=2)
     def added(self) -> None:
         self.rows["added"] = 1
+
+
+class Removed(Old, version=2, previous=New):
+    pass
+
+
+class Returned(New, version=2, previous=New):
+    pass
 
 
 class Wrong(replog.Service):
@@ -177,6 +191,39 @@ def test_after_a_rollback_the_command_is_new_again() -> None:
     assert not call(cluster, "added")
 
 
+def differences(cluster: Drivers) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
+    """Return the waiting and the missing commands of each node."""
+    states = [(node.driver.applier.local_versions, node.driver.applier.versions) for node in cluster.nodes]
+    return [(waiting_commands(*state), missing_commands(*state)) for state in states]
+
+
+@pytest.mark.parametrize(
+    ("first", "deployed", "is_activated", "final"), [(New, Removed, True, Returned), (Old, Versioned, False, New)]
+)
+def test_a_command_that_only_another_version_had_is_new(
+    first: type[replog.Service], deployed: type[replog.Service], is_activated: bool, final: type[replog.Service]
+) -> None:
+    cluster = running(first)
+    deploy(cluster, deployed, 1, 2, 3)
+    if is_activated:
+        assert call(cluster, "added")
+        ask(cluster, cluster.wait_for_leader(), 2)
+        idle(cluster)
+    for number in (1, 2, 3):
+        assert not call(cluster, "added")
+        assert ["added" in waiting for waiting, _ in differences(cluster)] == [one < number for one in (1, 2, 3)]
+        deploy(cluster, final, number)
+    assert call(cluster, "added")
+
+
+def test_a_member_reports_only_the_missing_commands_of_the_version_in_force() -> None:
+    cluster = running(New)
+    deploy(cluster, Removed, 1, 2, 3)
+    deploy(cluster, New, 1)
+    deploy(cluster, Old, 2)
+    assert differences(cluster) == [((), ()), ((), ("added", "repeat")), ((), ())]
+
+
 def test_a_plain_machine_that_wraps_the_service_is_not_bound_to_the_last_list() -> None:
     class Wrapper(replog.StateMachine):
         def apply(self, state: replog.State, command: replog.Command) -> bytes:
@@ -212,7 +259,7 @@ def test_a_leader_with_wrong_code_takes_no_command_away_when_it_loses_its_connec
     for other in others:
         cluster[number].driver.put(PeerOpened(other.number, profile=other.driver.upgrades.profile))
     idle(cluster)
-    assert all("added" in node.driver.applier.versions.commands for node in cluster.nodes)
+    assert all("added" in node.driver.applier.versions.allowed_commands for node in cluster.nodes)
 
 
 def test_a_pending_timer_goes_on_when_its_command_leaves_the_list() -> None:
@@ -220,22 +267,27 @@ def test_a_pending_timer_goes_on_when_its_command_leaves_the_list() -> None:
     assert call(cluster, "repeat")
     leader = cluster.wait_for_leader()
     cluster.stop(follower_of(cluster).number)
-    leader.driver.replica.submit(msgspec.msgpack.encode(ListCommands(("later", "put"), 1, is_from_all=False)))
+    leader.driver.replica.submit(msgspec.msgpack.encode(ListCommands(((1, ("later", "put")),), 1, is_from_all=False)))
     cluster.until(lambda: leader.driver.applier.timers_fired)
-    assert "repeat" not in leader.driver.applier.versions.commands
+    assert "repeat" not in leader.driver.applier.versions.allowed_commands
     assert (leader.driver.applier.timers_pending, leader.driver.applier.counts()["timers_failed"]) == (1, 0)
 
 
 def test_an_entry_that_was_checked_against_another_membership_adds_nothing() -> None:
-    entry = ListCommands(("added", "put"), 1, is_from_all=True)
-    assert commands_after(entry, frozenset({"put", "gone"}), 1) == {"added", "put"}
-    assert commands_after(entry, frozenset({"put", "gone"}), 2) == {"put"}
+    entry = ListCommands(((1, ("added", "put")),), 1, is_from_all=True)
+    assert commands_after(entry, ((1, ("gone", "put")),), 1) == entry.table
+    assert commands_after(entry, ((1, ("gone", "put")),), 2) == ((1, ("put",)),)
+    assert commands_after(entry, ((1, ("put",)), (2, ("added", "put")), (3, ("added", "gone", "put"))), 2) == (
+        (1, ("put",)),
+        (2, ("added", "put")),
+    )
 
 
 def test_a_command_with_since_also_waits_for_its_version() -> None:
     cluster = running()
     deploy(cluster, Versioned, 1, 2, 3)
     assert not call(cluster, "added")
+    assert call(cluster, "later", name="added")
     ask(cluster, cluster.wait_for_leader(), 2)
     idle(cluster)
     assert call(cluster, "added")

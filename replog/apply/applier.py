@@ -73,6 +73,7 @@ from .metadata import (
     write_meta,
     write_safe,
 )
+from .row_errors import erase_row_errors
 from .sessions.session_handler import SessionHandler
 from .sessions.session_table import SessionOptions, SessionTable
 from .submission_format import (
@@ -448,6 +449,7 @@ class Applier:
                 keys = self._loop.idempotency
                 yield from erasure_mark.expire_keys(keys, time_ms, self._time_slice)
                 erase_failures(self._store)
+                erase_row_errors(self._store)
                 erasure_mark.write_mark(self._store, run.slot, time_ms, keys, self._sessions, self._timers.count)
             case _ if isinstance(entry, VersionEntry):
                 members = self.membership.version if self.membership else 1

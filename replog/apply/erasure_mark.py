@@ -1,9 +1,9 @@
 """Applies the ``Erase`` entry, whose slot is the one up to which ``replog compact --erase`` makes deletions final.
 
-The entry deletes the records that no guarantee still needs: the arguments and errors of failed timers, and expired
-idempotency keys. It then counts the records that must stay, and stores the counts in the record ``erasure``. The count
-is taken at the entry because a record that is deleted later can still be in the erased files. None of this enters the
-digest.
+The entry deletes the records that no guarantee still needs: the arguments and errors of failed timers, the errors
+of rows, and expired idempotency keys. It then counts the records that must stay, and stores the counts in the record
+``erasure``. The count is taken at the entry because a record that is deleted later can still be in the erased files.
+None of this enters the digest.
 """
 
 from __future__ import annotations

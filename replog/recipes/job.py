@@ -34,7 +34,8 @@ class Job(Generic[T]):
         started: When the latest attempt began, in log time.
         releases: How many attempts ended with ``release`` since the job was pushed or requeued.
         failed_handler: The handler that has raised an exception for this dead job, or "". ``error`` then begins with a
-            line about that exception. ``requeue`` runs only the handler again.
+            line about that exception, which has its class and message only in a query. ``requeue`` runs only the
+            handler again.
         is_handled: Whether ``on_dead`` has run for this dead job, which then cannot be requeued.
     """
 

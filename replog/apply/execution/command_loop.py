@@ -38,6 +38,7 @@ from replog.apply.limits import (
     SLOT_WRITES_BYTES_MAX,
 )
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
+from replog.apply.row_errors import write_row_error
 from replog.apply.sessions.rejection_limits import SLOT_UNCOUNTED_BYTES_MAX, dropped_text, uncounted_bytes
 from replog.apply.sessions.session_table import CachedReplies, Session, SessionTable
 from replog.apply.timers.failed_timers import PAYLOAD_BYTES_KEPT, FailedTimer, record_failure
@@ -312,6 +313,8 @@ class CommandLoop:
                     self._store_timers(run)
                 if state.key_record is not None:
                     self._store_key_record(state.key_record, run)
+                if state.row_errors:
+                    self._store_row_errors()
                 if state.reported:
                     self._record_reported(slot, offset, time_ms)
                 digest.large_bytes += state.large_bytes
@@ -397,6 +400,11 @@ class CommandLoop:
         self.idempotency.add(record)
         self._digest.note(RECORDED_TAG, record.key, record.fingerprint, record.is_rejected)
         self.unflushed_bytes += run.count_written(RECORD_OVERHEAD_BYTES + record.counted_bytes)
+
+    def _store_row_errors(self) -> None:
+        """Store the errors that a successful command has set on rows, outside the digest."""
+        for key, error in self.state.row_errors:
+            write_row_error(self._store, key, error)
 
     def _record_reported(self, slot: Slot, offset: int, time_ms: int) -> None:
         """List the exceptions that a successful command has reported as failed timers, outside the digest."""

@@ -46,6 +46,10 @@ class Snapshot:
         """Return what ``get`` returns for each key."""
         return list(map(self.undo.pairs.get, keys, self._store.get_all(keys)))
 
+    def get_record(self, key: bytes) -> bytes | None:
+        """Return the current value of a record. A snapshot does not cover records."""
+        return self._store.get_record(key)
+
     def window(self, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> Window:
         """Return the first rows that a key range had. See ``StateStore.window``."""
         return merge_buffered(self._store.window, (self.undo,), start, stop, count, is_reverse)

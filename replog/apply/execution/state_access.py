@@ -22,6 +22,7 @@ from replog.apply.deploys.versions import CLUSTER_VERSION_11, Versions, read_ver
 from replog.apply.idempotency_table import KeyRecord, find_record, has_room
 from replog.apply.limits import NUMBER_MAX
 from replog.apply.metadata import read_restored
+from replog.apply.row_errors import read_row_error
 from replog.apply.timers.timer_table import Timer, TimerTable, scan_timers
 from replog.errors import StorageError
 from replog.state_machine import (
@@ -207,6 +208,15 @@ class Reader:
             self._remember(error)
             raise
 
+    def row_error(self, key: bytes) -> str:
+        """Return the text that ``set_row_error`` has kept, or "". For library code only, and only if ``is_local``."""
+        assert self.is_local
+        try:
+            return read_row_error(self._store, key)
+        except StorageError as error:
+            self._remember(error)
+            raise
+
     def checkpoint(self) -> None:
         """Let the node interrupt or suspend the query here. Library code calls this in long work that reads nothing."""
         if self._on_checkpoint is not None:
@@ -299,6 +309,7 @@ class Savepoint(NamedTuple):
     overwritten: int
     overwritten_timers: int
     large_bytes: int
+    row_errors: int
     scans: frozenset[ref[Rows]]
 
 
@@ -325,6 +336,7 @@ class StagedState(Reader):
         "large_bytes",
         "needs_cleanup",
         "reported",
+        "row_errors",
         "staged",
         "timer_writes",
         "timers",
@@ -339,6 +351,8 @@ class StagedState(Reader):
         """The record of the running command's idempotency key, which is stored with its writes."""
         self.reported: list[tuple[str, bytes, BaseException]] = []
         """The arguments of each ``report_failure`` in the running command."""
+        self.row_errors: list[tuple[bytes, BaseException | None]] = []
+        """The arguments of each ``set_row_error`` in the running command."""
         self.staged: dict[bytes, bytes | None] = _CLOSED
         self.needs_cleanup = False
         self.is_rejected = False
@@ -405,6 +419,7 @@ class StagedState(Reader):
         self._end_scans()
         self.timer_writes.clear()
         self.reported.clear()
+        self.row_errors.clear()
         self.key_record, self._own, self._usual_writes = None, None, WRITES_MAX
         self._overwritten, self._overwritten_timers = None, []
         self.large_bytes = 0
@@ -421,12 +436,19 @@ class StagedState(Reader):
         self.reported.append((method, payload, error))
         self.needs_cleanup = True
 
+    def set_row_error(self, key: bytes, error: BaseException | None) -> None:
+        """Keep the exception of a row outside the digest, or remove it with None. This is undone like a write."""
+        self.row_errors.append((key, error))
+        self.needs_cleanup = True
+
     def savepoint(self) -> Savepoint:
         """Mark the running command's writes and timers so far, for ``roll_back``."""
         writes, self.needs_cleanup = len(self.staged), True
         self._overwritten, self._usual_writes = self._overwritten or [], 0
         overwritten = len(self._overwritten), len(self._overwritten_timers)
-        return Savepoint(writes, len(self.timer_writes), *overwritten, self.large_bytes, frozenset(self._scans))
+        return Savepoint(
+            writes, len(self.timer_writes), *overwritten, self.large_bytes, len(self.row_errors), frozenset(self._scans)
+        )
 
     def roll_back(self, savepoint: Savepoint) -> list[bytes]:
         """Undo the writes and timers since ``savepoint``, and close the scans begun since. Return the keys undone."""
@@ -445,6 +467,7 @@ class StagedState(Reader):
         while len(self.timer_writes) > savepoint.timer_writes:
             self.timer_writes.popitem()
         self.large_bytes = savepoint.large_bytes
+        del self.row_errors[savepoint.row_errors :]
         return undone
 
     def reject(self) -> None:

@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import functools
 import inspect
-import traceback
 from collections.abc import Callable
 from datetime import timedelta
-from types import CodeType
 from typing import Any, Final, TypeVar, cast
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_12
@@ -24,8 +22,6 @@ _F = TypeVar("_F", bound=Callable[..., Any])
 
 TIMER_RETRY: Final = timedelta(seconds=10)
 """How long a recipe's timer waits after a failure before it runs again."""
-_INLINED: Final = ("<listcomp>", "<setcomp>", "<dictcomp>")
-"""The code that has a frame of its own in Python 3.11, but not in later versions."""
 
 
 def run_isolated(call: Callable[[], object], method: str, **arguments: object) -> Exception | None:
@@ -69,25 +65,3 @@ def retried(function: _F) -> _F:
             part.after(TIMER_RETRY, getattr(part, function.__name__), **arguments)
 
     return cast("_F", wrapper)
-
-
-def replicated_text(error: Exception, function: Callable[..., Any]) -> str:
-    """Describe an exception of ``function`` in a text that is the same on every replica, so that a row can store it.
-
-    A message may hold a memory address, the order of a set, or the wording of one Python version. So it is included
-    only if it is a string literal in the module of ``function``.
-    """
-    name = type(error).__name__
-    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__) if frame.f_code.co_name not in _INLINED]
-    if frames and len(error.args) == 1 and type(message := error.args[0]) is str:
-        is_own = frames[-1].f_globals is inspect.unwrap(function).__globals__
-        if is_own and _has_literal(frames[-1].f_code, message):
-            return f"{name}: {' '.join(message.split())}".encode(errors="replace").decode()
-    return f"{name}; `replog timer list` has its message"
-
-
-def _has_literal(code: CodeType, text: str) -> bool:
-    """Return whether ``text`` is a string literal in ``code``, or in a comprehension or function inside it."""
-    return any(
-        _has_literal(one, text) if type(one) is CodeType else type(one) is str and one == text for one in code.co_consts
-    )

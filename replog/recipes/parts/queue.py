@@ -8,7 +8,8 @@ releases, they use ``take`` and ``extend`` and watch the count of ready jobs. Bo
 worker can change from one to the other at any time.
 
 The command that ends a job also runs the service's handler, in a savepoint. If the handler fails, the job is dead and
-names that handler, so that ``requeue`` can run it again.
+names that handler, so that ``requeue`` can run it again. The exception may differ between replicas, so it is kept
+outside the job's row (``row_errors``), and only queries show it.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ from replog.state_machine import VERSION_MAX
 
 from .cluster_version_gate import added_in, not_finalized
 from .idle_workers import IdleWorkers
-from .isolation import replicated_text, retried, run_isolated
+from .isolation import retried, run_isolated
 from .kv import SCAN_ROWS_MAX
 from .schedules import Schedules
 from .value_part import ValuePart
@@ -400,7 +401,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def get(self, id: int) -> Job[T] | None:
         """Return a job, or None if it was acknowledged or discarded."""
         job = self._jobs.get(id)
-        return None if job is None else _decoded(job)
+        return None if job is None else self._for_reply(job)
 
     @query
     def counts(self) -> dict[JobState, int]:
@@ -413,7 +414,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         # A command may call this query, so below version 11 a huge limit must still fail, as it does on older nodes.
         if has_cluster_version(CLUSTER_VERSION_11):
             limit = min(limit, sys.maxsize)
-        return [_decoded(job) for _, job in islice(self._by_state.find("dead"), max(0, limit))]
+        return [self._for_reply(job) for _, job in islice(self._by_state.find("dead"), max(0, limit))]
 
     @query
     @added_in(CLUSTER_VERSION_11)
@@ -434,7 +435,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             rows = iter(heapq.merge(self._in_state(state, start), self._in_state(_MOVED_BACK, start)))
         else:
             rows = self._in_state(state, start)
-        return [_decoded(job) for _, job in islice(rows, limit)]
+        return [self._for_reply(job) for _, job in islice(rows, limit)]
 
     # --- the protocol of ``jobs`` ---
 
@@ -603,11 +604,15 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         error = run_isolated(call, self._replog_path + handler.event, id=job.id)
         if error is None:
             return ""
-        if type(job.value) is Undecodable:
-            first = f"{handler.event} cannot run, because the nodes cannot decode the job"
-        else:
-            first = f"{handler.event} raised {replicated_text(error, handler.function)}"
-        return f"{first[:ERROR_LENGTH_MAX]}\n{_own_error(job)}".rstrip()
+        current_frame("a queue").staged.set_row_error(self._jobs._stored_key(job.id), error)
+        return _handler_error(handler.event, "an exception", job)
+
+    def _for_reply(self, job: Job[T]) -> Job[T]:
+        """Return a job as ``_decoded`` does. Outside a command, its error names the exception of its failed handler."""
+        state = current_frame("a queue").state
+        if job.failed_handler and state.is_local and (text := state.row_error(self._jobs._stored_key(job.id))):
+            job = attrs.evolve(job, error=_handler_error(job.failed_handler, text, job))
+        return _decoded(job)
 
     def _repeat_handler(self, job: Job[T]) -> bool:
         if job.failed_handler == "on_done":
@@ -827,6 +832,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
                 del self._ready_by_time[_time_key(old)]
             if new is not None and after == "ready" and new._since_ms:
                 self._ready_by_time[_time_key(new)] = None
+        if old is not None and old.failed_handler and (new is None or not new.failed_handler):
+            current_frame("a queue").staged.set_row_error(self._jobs._stored_key(job.id), None)
         if new is None and job.failed_handler == "on_done":
             del self._unhandled_results[job.id]
         if job.key is not None and (before in (None, "dead")) != (after in (None, "dead")):
@@ -854,6 +861,11 @@ def _decoded(job: Job[T]) -> Job[T]:
             f"the value of job {job.id} no longer fits its class; discard the job, or deploy code that accepts it"
         )
     return job
+
+
+def _handler_error(event: str, exception: str, job: Job[Any]) -> str:
+    """Return the error of a job whose handler has failed: a line about that, and why its last attempt has failed."""
+    return f"{event} raised {' '.join(exception.split())}\n{_own_error(job)}".rstrip()
 
 
 def _own_error(job: Job[Any]) -> str:

@@ -314,11 +314,11 @@ def judge(
                 Violation("equal digest", f"the replay of the log differs after slot {slot}: {NONDETERMINISM_HINT}")
             )
             break
-        found += [
-            Violation("read agrees with the log", f"{read.request!r} at slot {slot} was answered {read.answer!r}")
-            for read in reads.get(slot, ())
-            if _comparable(read.answer, read.is_failed) not in _expected_reads(applier, machine, machines, read.request)
-        ]
+        for read in reads.get(slot, ()):
+            store.row_errors_read, expected = 0, _expected_reads(applier, machine, machines, read.request)
+            if _comparable(read.answer, read.is_failed) not in expected and not store.row_errors_read:
+                sentence = f"{read.request!r} at slot {slot} was answered {read.answer!r}"
+                found.append(Violation("read agrees with the log", sentence))
     found += [
         Violation(
             "a refused submission is not in the log",

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
+from replog.apply import row_errors
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.watch_messages import WatchChanges
 
@@ -40,6 +41,12 @@ class WriteRecorder(MemoryStateStore):
         self.digests = [b""]
         """The state digest after each finished slot."""
         self._current: list[Write] = []
+        self.row_errors_read = 0
+        """How often a query has read the error of a row, which may differ between replicas."""
+
+    def get_record(self, key: bytes) -> bytes | None:
+        self.row_errors_read += key.startswith(row_errors.PREFIX)
+        return super().get_record(key)
 
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:
         self._current += changes.items()

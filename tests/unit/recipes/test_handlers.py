@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import timedelta
 from typing import Any
 
@@ -14,6 +14,9 @@ import msgspec
 import pytest
 
 import replog
+from replog.apply.execution.long_queries import _SnapshotReader
+from replog.apply.execution.snapshots import Snapshot
+from replog.apply.row_errors import PREFIX
 from replog.apply.timers.failed_timers import FAILED_TIMERS_QUERY, FailedTimers
 from replog.recipes import Delivery, DoNotRetry, Job, Queue, RetryAfter
 from replog.recipes.parts import queue as queue_module
@@ -168,7 +171,7 @@ def test_a_failed_handler_is_undone_and_requeue_runs_only_it(app: Sandbox, handl
     assert app.call(charges.result_of, 1) == (Receipt(7) if handler == "on_done" else None)
     assert (events(app), app.call(Billing.mail.scan), len(app.timer_failures)) == ([], [], 1)
     assert not app.call(charges.requeue, 1)
-    assert app.call(charges.get, 1) == job
+    assert attrs.evolve(app.call(charges.get, 1), error=job.error) == job
     app.call(Billing.set_fault, "")
     assert app.call(charges.requeue, 1)
     declined = "replog.recipes.retries.DoNotRetry: declined"
@@ -176,18 +179,75 @@ def test_a_failed_handler_is_undone_and_requeue_runs_only_it(app: Sandbox, handl
     assert app.call(charges.counts) == {"delayed": 0, "ready": 0, "taken": 0, "dead": handler == "on_dead"}
 
 
-def test_a_message_that_differs_between_replicas_is_listed_outside_the_digest() -> None:
-    apps, texts = [Sandbox(Billing()), Sandbox(Billing())], []
-    for app in apps:
-        app.call(Billing.set_fault, "address")
-        app.call(charges.push, "a")
-        app.call(charges.take, has_result=True)
-        assert app.call(charges.complete, 1, 1, Receipt(1))
-        (failed,) = msgspec.msgpack.decode(app.query(FAILED_TIMERS_QUERY), type=FailedTimers).recent
-        assert (failed.method, app._applier.timers_failed) == ("charges.on_done", 1)
-        texts += [failed.error, object()]  # the next object gets another address
-    assert texts[0] != texts[2]
-    assert apps[0].digest == apps[1].digest
+def failing(error: Exception) -> tuple[Sandbox, Any]:
+    """Return a sandbox and its service, in which each handler has raised ``error`` for one job."""
+
+    class App(replog.Service):
+        jobs = Queue[int]()
+        copies = replog.Table[int, str]()
+
+        @jobs.on_done
+        @jobs.on_dead
+        def ended(self, job: Job[int]) -> None:
+            if not self.copies:
+                raise error
+
+        @replog.command
+        def end_jobs(self) -> None:
+            self.jobs.ack(self.jobs.push(1), self.jobs.take().attempt)
+            self.jobs.fail(self.jobs.push(2), self.jobs.take().attempt, "declined", retry=False)
+
+        @replog.command
+        def copy_errors(self) -> None:
+            self.copies.update({job.id: job.error for job in self.jobs.dead()})
+
+        @replog.command
+        def discard_and_undo(self) -> None:
+            with suppress(KeyError), self.atomic():
+                self.jobs.discard(1)
+                raise KeyError
+
+    app = Sandbox(App())
+    app.call(App.end_jobs)
+    return app, App
+
+
+def test_only_a_query_sees_the_exception_of_a_handler() -> None:
+    digests = set()
+    for error, text in [
+        (ValueError("closed"), "ValueError: closed"),
+        (replog.Rejected("is\nshut"), "Rejected: is shut"),
+    ]:
+        app, service = failing(error)
+        expected = [f"on_done raised {text}", f"on_dead raised {text}\ndeclined"]
+        for query in (service.jobs.dead, service.jobs.scan):
+            assert [job.error for job in app.call(query)] == expected
+        failed = msgspec.msgpack.decode(app.query(FAILED_TIMERS_QUERY), type=FailedTimers).recent
+        assert [(one.method, " ".join(one.error.split())) for one in failed] == [
+            ("jobs.on_done", text),
+            ("jobs.on_dead", text),
+        ]
+        app.call(service.copy_errors)
+        assert app.rows(service.copies) == {
+            1: "on_done raised an exception",
+            2: "on_dead raised an exception\ndeclined",
+        }
+        digests.add(app.digest)
+    assert len(digests) == 1
+
+
+@pytest.mark.parametrize("action", ["requeue", "discard"])
+def test_the_exception_of_a_handler_lasts_as_long_as_its_marker(action: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replog.apply.timers.failed_timers.KEPT_MAX", 1)
+    app, service = failing(OSError("closed"))
+    app.call(service.discard_and_undo)
+    app.restart(service())
+    assert app.call(service.jobs.get, 1).error == "on_done raised OSError: closed"
+    with closing(_SnapshotReader(Snapshot(app._store), lambda: None, 1)) as view:
+        assert view.row_error(next(app._store.scan_records(PREFIX))[0].removeprefix(PREFIX)) == "OSError: closed"
+    app.call(service.copy_errors)  # the handlers succeed from now on
+    app.call(getattr(service.jobs, f"{action}_dead"))
+    assert list(app._store.scan_records(PREFIX)) == []
 
 
 def test_a_job_that_cannot_be_decoded_waits_with_a_marker() -> None:
@@ -309,15 +369,13 @@ def test_a_handler_that_takes_no_result_keeps_none() -> None:
 
         @jobs.on_done
         def done(self, job: Job[str]) -> None:
-            name = "missing"
-            _ = [row[name] for row in [{}]]
+            raise KeyError("missing")
 
     app = Sandbox(App())
     app.call(App.jobs.push, "a")
     work(app, lambda _: Receipt(1), App.jobs)
     assert app.call(App.jobs.result_of, 1) is None
-    # Python 3.11 gives a comprehension a frame of its own, and later versions do not.
-    assert app.call(App.jobs.get, 1).error == "on_done raised KeyError: missing"
+    assert app.call(App.jobs.get, 1).error == "on_done raised KeyError: 'missing'"
 
 
 def test_a_failed_handler_frees_the_key_once(app: Sandbox) -> None:

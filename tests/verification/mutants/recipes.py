@@ -99,5 +99,7 @@ MUTANTS = (
         "check_loans(frame)",
         "outer_loans |= frame.loans",
     ),
-    _handler_mutant("a row stores a computed error message", ISOLATION, "if is_own and _has", "if is_own or _has"),
+    _handler_mutant(
+        "a row stores the class of an exception", QUEUE, '"an exception", job', "type(error).__name__, job"
+    ),
 )

@@ -20,7 +20,7 @@ import trio
 from replog import ask_status, local_cluster
 from replog.node.monitoring.metrics import METRICS
 from tests.system.processes.conftest import network
-from tests.system.processes.load import MACHINE
+from tests.system.processes.load import MACHINE, STABLE_LEADER
 from tests.system.processes.namespaces import Network, address, namespace_cluster, run_inside
 
 __all__ = ["network"]
@@ -127,7 +127,10 @@ def is_healthy(nodes: Sequence[Samples]) -> bool:
 
 
 class Monitor:
-    """Scrapes all nodes; each look counts as a minute of what the rules are given."""
+    """Scrapes all nodes; each look counts as a minute of what the rules are given.
+
+    The nodes need ``STABLE_LEADER``. Otherwise a short stall of one node looks like minutes without a quorum.
+    """
 
     def __init__(self, pages: dict[str, str]) -> None:
         self.pages = pages
@@ -211,7 +214,7 @@ def expected(minute: int, alerts: dict[str, int]) -> dict[str, object]:
 @pytest.mark.processes
 async def test_alerts_fire_when_the_leader_is_killed(tmp_path: Path) -> None:
     """What three real nodes say before, while and after the leader is dead, through the real rules."""
-    settings = {"admin": {"address": "127.0.0.1:0"}}
+    settings = {**STABLE_LEADER, "admin": {"address": "127.0.0.1:0"}}
     async with local_cluster(state_machine=MACHINE, settings=settings) as cluster:
         monitor = Monitor({name: (await ask_status(cluster.endpoint(name))).admin_address for name in cluster.nodes})
         leader = await cluster.leader()
@@ -239,7 +242,8 @@ def test_alerts_fire_during_a_partition(tmp_path: Path, network: Network) -> Non
     """Nodes on machines of their own, which hear nobody for a while."""
 
     async def program() -> None:
-        async with namespace_cluster(tmp_path, network, {"admin": {"address": "0.0.0.0:7180"}}) as cluster:
+        settings = {**STABLE_LEADER, "admin": {"address": "0.0.0.0:7180"}}
+        async with namespace_cluster(tmp_path, network, settings) as cluster:
             await Monitor({name: f"{address(int(name[1:]))}:7180" for name in cluster.nodes}).judge(
                 tmp_path / "partition.json",
                 lambda: trio.to_thread.run_sync(network.isolate),
@@ -268,7 +272,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 async def test_alerts_fire_when_the_disk_is_full(tmp_path: Path, small_disk: Path) -> None:
     """Somebody else fills it, and leaves."""
     filler = small_disk / "filler"
-    settings = {"admin": {"address": "127.0.0.1:0"}, "log": {"reserve_bytes": 8 * 2**20}}
+    settings = {**STABLE_LEADER, "admin": {"address": "127.0.0.1:0"}, "log": {"reserve_bytes": 8 * 2**20}}
 
     async def fill() -> None:
         with filler.open("wb") as file:

@@ -19,6 +19,7 @@ import trio
 from trio._core._thread_cache import THREAD_CACHE
 
 from replog.local_cluster import LocalCluster, start_child
+from replog.local_cluster.cluster import _FIRST_START_TIMEOUT_S
 from replog.paxos.ballot import NodeId
 
 from .load import MACHINE
@@ -170,7 +171,7 @@ async def namespace_cluster(
     try:
         for name in cluster.nodes:
             cluster._spawn(name)
-        await cluster.wait_until_serving()
+        await cluster.wait_until_serving(timeout_s=_FIRST_START_TIMEOUT_S)
         yield cluster
     finally:
         cluster._end_all()

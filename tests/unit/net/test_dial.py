@@ -34,6 +34,7 @@ FULL, LIVE, NOBODY, OTHER_FULL = "127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0
 def names(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     """Return a function that sets the addresses of ``NAME``. With no addresses, the name is unknown."""
     monkeypatch.setattr(dialing.NAMES, "_known", {})
+    monkeypatch.setattr(dialing.NAMES, "_begin", dialing.NAMES._run)  # a slow thread would use up a dial's timeout
 
     def give(*hosts: str) -> None:
         def look_up(host: str) -> list[Address]:

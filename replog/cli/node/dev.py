@@ -307,7 +307,8 @@ class _Keeper:
         from replog.client.admin.upgrade import upgrade_status_of
 
         report = await survey(self._cluster.endpoints, timeout_s=POLL_TIMEOUT_S, tls=self._cluster.tls)
-        self._offered_version, self._offer = activation_offer(upgrade_status_of(report))
+        if (status := upgrade_status_of(report)) is not None:  # one unanswered poll must not drop a key press
+            self._offered_version, self._offer = activation_offer(status)
         membership = report.membership
         if membership.may_wipe_removed:
             for name in self._cluster.nodes:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import hypothesis
 import pytest
+from hypothesis.internal.conjecture import junkdrawer
 
 from tests import fork_server, isolation, loop_clock, ports, tiers
 from tests.system.faults.required_tests import pytest_runtest_logreport, pytest_sessionfinish, pytest_terminal_summary
@@ -27,6 +28,9 @@ def pytest_configure(config: pytest.Config) -> None:
         "untimed", hypothesis.settings(), deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
     )
     hypothesis.settings.load_profile("untimed")
+    # Keep hypothesis from timing the garbage collector. Its callback would stay for all later tests, and it fails in
+    # a collection at the recursion limit. Under a profile hook, that crashes the interpreter.
+    junkdrawer._gc_initialized = True
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -45,6 +45,7 @@ import replog
 from replog import NondeterminismWarning
 from replog.determinism.detector import Detector
 from replog.testing import Sandbox
+from tests.call_counts import without_garbage_collection
 
 ACTIONS: list[Callable[[], object]] = []
 """The last one is the body of ``App.act``."""
@@ -327,6 +328,7 @@ class Unwatched(Sandbox):
         return detector
 
 
+@without_garbage_collection()  # a finalizer would overflow too
 def test_the_deepest_json_that_parses_without_the_detector_parses_with_it() -> None:
     def parses(sandbox: Sandbox, depth: int) -> bool:
         ACTIONS[:] = [lambda: len(json.loads("[" * depth + "]" * depth))]
@@ -339,6 +341,7 @@ def test_the_deepest_json_that_parses_without_the_detector_parses_with_it() -> N
 
 
 @pytest.mark.parametrize("depth", [python_depth, json_depth] if sys.version_info < (3, 13) else [python_depth])
+@without_garbage_collection()
 def test_the_stack_overflows_at_the_same_depth_as_without_the_detector(depth: Callable[[], int]) -> None:
     ACTIONS[:] = [depth]
     watched, unwatched = Sandbox(App()), Unwatched(App())

@@ -15,18 +15,13 @@ from replog.backup.restore import restore_backup
 from replog.errors import ClusterReplaced, IdempotencyConflict, OutcomeUnknown, Refused, ReplogError
 from replog.local_cluster.workdir import CLUSTER_ID_FILE
 from replog.paxos.ballot import NodeId
-from replog.ports import free_ports, is_free
+from tests.ports import base_port
 from tests.system.processes.load import CALLERS, DEADLINE_S, MACHINE, Load, check, load, settled, status_of
 from tests.unit.gateway.bank import Account, Bank, Overdrawn
 
 pytestmark = pytest.mark.processes
 
 FOUNDERS = (NodeId(1), NodeId(2), NodeId(3))
-
-
-def three_ports() -> int:
-    """Return the first of three consecutive free ports."""
-    return next(port for port in free_ports(100) if is_free(port + 1) and is_free(port + 2))
 
 
 def restored_folder(backup: Path, folder: Path) -> Path:
@@ -79,7 +74,7 @@ async def test_a_restored_cluster_has_every_command_acknowledged_before_backup(
 
     It refuses a client of the old cluster with the reason. It can be backed up and can add a member like any other.
     """
-    port = three_ports()
+    port = base_port(4)
     async with local_cluster(state_machine=MACHINE, base_port=port) as cluster:
         async with load(cluster) as the_load:
             before = list(the_load.acknowledged)
@@ -137,7 +132,7 @@ async def test_a_restored_cluster_runs_no_in_flight_command_of_the_old_one(
     All old nodes are killed under load. A command that is reported as not done was not applied by the old cluster
     either.
     """
-    port = three_ports()
+    port = base_port(4)
     ended: dict[bytes, ReplogError] = {}
 
     async def submit_until_refused(client: Client, name: str) -> None:

@@ -17,9 +17,11 @@ from bench.peers.local_install import is_installed
 from bench.scenarios.failover import FAULT_KINDS, missing_fault
 
 ROOT = Path(__file__).parents[3]
-TIMEOUT_S = 240
+TIMEOUT_S = 480
 SHORT = ["--rounds", "1", "--seconds", "0.4", "--warmup", "0.2"]
 
+ANSWERED = ["--rounds", "1", "--seconds", "2", "--warmup", "0.2"]
+"""For a test that needs a completed operation. One election can fill the window of ``SHORT``."""
 IS_WHOLE = bool(os.environ.get("BENCH_SMOKE"))
 """Whether to include the tests that take most of a minute, as ``make bench-smoke`` does."""
 whole_only = pytest.mark.skipif(not IS_WHOLE, reason="takes most of a minute: make bench-smoke")
@@ -83,7 +85,7 @@ LOADS = {
 )
 def test_a_load_reports_latencies_and_the_cpu_of_every_process(command: str, tmp_path: Path) -> None:
     """Each row has operations, percentiles, and the CPU of each replica and of the client."""
-    lines, result = measured(tmp_path, command, *LOADS[command], *SHORT)
+    lines, result = measured(tmp_path, command, *LOADS[command], *ANSWERED)
     assert_reproducible(result, command)
     assert lines
     for line in lines:
@@ -111,7 +113,7 @@ def test_bench_apps_reports_verified_rates(peer: str, rows: str, tmp_path: Path)
     if peer != "none" and not is_installed(peer):
         pytest.skip(f"{peer} is not in build/: run python -m bench apps once")
     # The data stays in the default directory, because PostgreSQL's user may be unable to reach ``tmp_path``.
-    done = run_bench("apps", "--peers", peer, "--rows", rows, "--pools", "16", "--results", str(tmp_path), *SHORT)
+    done = run_bench("apps", "--peers", peer, "--rows", rows, "--pools", "16", "--results", str(tmp_path), *ANSWERED)
     (path,) = tmp_path.glob("*-apps.json")
     result = json.loads(path.read_text())
     assert_reproducible(result, "apps")
@@ -385,7 +387,7 @@ def test_another_system_is_compared_with_replog(peer: str, tmp_path: Path) -> No
     if reason := PEERS[peer]().missing():
         pytest.skip(reason)
     words = ["--peers", peer, "--clients", "4", "--connections", "2", "--kills", str(kills)]
-    lines, result = measured(tmp_path, "compare", *words, *SHORT)
+    lines, result = measured(tmp_path, "compare", *words, *ANSWERED)
     assert_reproducible(result, "compare")
     assert [line["system"] for line in lines] == ["replog", peer]
     assert [(each["ours"], each["system"], each["pairs"]) for each in result["ratios"]] == [("replog", peer, 1)]

@@ -85,9 +85,13 @@ ADMIN_ROUTES = (
     "/readyz?strict", "/status.json", "/history.json",
 )  # fmt: skip
 _VARIABLE_KEYS = re.compile(
-    r"\.(faults|findings|events|links|unreachable|slow|slowest|open_slots)(\.|\[)|\.counters\.link_"
+    r"\.(faults|findings|events|links|unreachable|slow|slowest|open_slots)(\.|\[)|\.counters\.link_|\.answers_ms\."
+    r"|(replog status`|bundle\.tar\.gz`|/status\.json) \S*\.(gaps|next_steps|silent)\["
 )
-"""Keys that depend on what happened during a run. For example, a link counter appears with its first event."""
+"""Keys that depend on what happened during a run.
+
+For example, a link counter appears with its first event, and a status has advice only if it meets a stalled node.
+"""
 
 
 def describe_outputs(tree: Tree, interface: Interface, folder: Path, *, has_http: bool) -> Interface:

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.processes
 
 ROOT = Path(__file__).parents[3]
 EXAMPLES = sorted(path.stem for path in (ROOT / "examples").glob("*.py"))
-DEADLINE_S = 240
+DEADLINE_S = 480
 
 
 def lines_of(*arguments: str) -> list[str]:

@@ -25,8 +25,9 @@ from replog import ClientOptions, LocalCluster
 from replog.gateway import Caller, Gateway, server
 from replog.gateway.request_parsing import BODY_BYTES_MAX, BODY_VALUES_MAX
 from replog.gateway.tokens import TokenFile
-from replog.ports import free_ports, held
+from replog.ports import held
 from tests.polling import DEADLINE_S, wait_until
+from tests.ports import base_port
 
 from .http_caller import HttpCaller
 
@@ -220,7 +221,7 @@ def test_readiness_follows_the_cluster(
     start_gateway: Start, portal: BlockingPortal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The second cluster replaces the first, and only probes reach the gateway."""
-    port = free_ports(1)[0]
+    port = base_port()
     url = start_gateway(endpoints=[f"127.0.0.1:{port}"], authenticate=lambda _: None)
     http = HttpCaller(url, {"host": "unknown.example"})
     for _ in range(2):
@@ -233,7 +234,7 @@ def test_readiness_follows_the_cluster(
 
 
 def test_an_unreachable_cluster_is_503(start_gateway: Start) -> None:
-    with held(port := free_ports(1)[0]):
+    with held(port := base_port()):
         url = start_gateway(endpoints=[f"127.0.0.1:{port}"], options=ClientOptions(timeout_s=0.05))
         reply = HttpCaller(url).call("count")
         for headers in ({"last-event-id": "start"}, EVENT_SOURCE):
@@ -244,7 +245,7 @@ def test_an_unreachable_cluster_is_503(start_gateway: Start) -> None:
 
 
 def test_the_gateway_goes_on_with_a_cluster_that_replaced_its_own(start_gateway: Start, portal: BlockingPortal) -> None:
-    port, statuses = free_ports(1)[0], []
+    port, statuses = base_port(), []
     http = HttpCaller(start_gateway(endpoints=[f"127.0.0.1:{port}"]))
     for _ in range(2):
         starting = replog.local_cluster(replicas=1, state_machine="tests.unit.gateway.bank:Bank", base_port=port)
@@ -255,7 +256,7 @@ def test_the_gateway_goes_on_with_a_cluster_that_replaced_its_own(start_gateway:
 
 def test_a_stream_that_resumes_gets_a_snapshot_of_a_new_cluster(start_gateway: Start, portal: BlockingPortal) -> None:
     """Every answer is a stream, because a browser does not reconnect after another status."""
-    port, headers, seen = free_ports(1)[0], {}, []
+    port, headers, seen = base_port(), {}, []
     http = HttpCaller(start_gateway(endpoints=[f"127.0.0.1:{port}"]))
     for connections in (1, 2):
         starting = replog.local_cluster(replicas=1, state_machine="tests.unit.gateway.bank:Bank", base_port=port)

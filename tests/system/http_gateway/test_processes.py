@@ -19,9 +19,9 @@ import pytest
 from anyio.from_thread import BlockingPortal
 
 from replog import LocalCluster, TlsOptions, local_cluster
-from replog.ports import free_ports
 from tests.certificates import cluster_certificates
 from tests.polling import DEADLINE_S, wait_until
+from tests.ports import base_port
 
 from .http_caller import HttpCaller, gateway_process
 
@@ -92,7 +92,7 @@ def test_https_with_a_token(cluster: LocalCluster, tmp_path: Path) -> None:
 def dev(*options: str, before: str = "") -> Iterator[dict[str, Any]]:
     """Run ``replog dev`` after the Python statement ``before``, and yield its first report."""
     program = f"import sys\n{before}\nfrom replog.cli import main\nmain()"
-    command = [sys.executable, "-c", program, "dev", "--json", "--replicas", "1", "--base-port", str(free_ports(1)[0])]
+    command = [sys.executable, "-c", program, "dev", "--json", "--replicas", "1", "--base-port", str(base_port())]
     with subprocess.Popen([*command, *options], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
         try:
             yield json.loads(process.stdout.readline())

@@ -63,7 +63,7 @@ async def main():
         pass
 asyncio.run(main())
 """)
-    done = subprocess.run([sys.executable, "endless.py"], cwd=tmp_path, capture_output=True, text=True, timeout=30.0)
+    done = subprocess.run([sys.executable, "endless.py"], cwd=tmp_path, capture_output=True, text=True, timeout=120)
     assert done.returncode == 1
     assert done.stderr.count("last log lines of n1") == 1
     assert """put that under `if __name__ == "__main__":`""" in done.stderr

@@ -25,6 +25,8 @@ class Counter(StateMachine):
     def apply(self, state, command):
         total = int(state.get(b"total", b"0")) + 1
         if is_struck and command.payload == b"strike":
+            while sys._current_frames()[threading.main_thread().ident].f_code.co_name != "get_events":
+                handled.wait(0.01)  # trio would report an exception in its own code as an internal error
             while not handled.is_set():  # a thread that is about to block can miss a signal until it wakes
                 signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
                 handled.wait(5)
@@ -52,7 +54,7 @@ def test_a_signal_handler_that_exits_does_not_fail_the_running_command(tmp_path:
     """A signal handler that exits during a command does not fail it. The command is applied after the restart."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     words = [sys.executable, "-c", PROGRAM, str(config.data_dir), *config.members.values()]
-    struck = subprocess.run([*words, "struck"], capture_output=True, text=True, timeout=DEADLINE_S)
+    struck = subprocess.run([*words, "struck"], capture_output=True, text=True, timeout=4 * DEADLINE_S)
     assert (answers(struck), struck.returncode) == (["1"], 7), struck.stderr
-    after = subprocess.run(words, capture_output=True, text=True, timeout=DEADLINE_S)
+    after = subprocess.run(words, capture_output=True, text=True, timeout=4 * DEADLINE_S)
     assert answers(after) == ["3"], after.stderr

@@ -145,11 +145,11 @@ async def check_reachable(cluster: LocalCluster, payload: bytes) -> None:
 
 async def restart_one(cluster: LocalCluster) -> str:
     """Check that a restarted node can reconnect to its peers."""
-    leader = await cluster.leader()
+    leader = await cluster.leader(timeout_s=WAIT_S)
     name = next(name for name in cluster.nodes if name != leader)
     cluster.kill(name)
     await cluster.wait_ended(name)
-    await cluster.start(name)
+    await cluster.start(name, timeout_s=2 * WAIT_S)
     for other in cluster.nodes:
         if parse_node(other) < parse_node(name):
             await wait_for_log_event(cluster, name, "peer_connected", other)

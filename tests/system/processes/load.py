@@ -113,7 +113,7 @@ async def check(cluster: LocalCluster, *loads: Load) -> None:
 
 def node_log_lines(cluster: LocalCluster, name: str) -> list[dict[str, Any]]:
     """Return the log lines of a node."""
-    lines = cluster.log_path(name).read_text().splitlines()
+    lines = cluster.log_path(name).read_text().split("\n")[:-1]  # the last line may be incomplete
     return [json.loads(line) for line in lines if line.startswith("{")]
 
 

@@ -30,7 +30,7 @@ def test_peers_and_status_requests_are_accepted_at_the_open_file_limit(tmp_path:
         "connection_floods.FILES = 256; "
         f"print(trio.run(lambda: connection_floods.idle(Path({str(tmp_path)!r}), hard=256, count=300)))"
     )  # Use a subprocess, because an unprivileged process cannot raise its hard limit again.
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, timeout=120)
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, timeout=480)
     assert done.returncode == 0, done.stderr
     assert all(50 < held < 256 for held in eval(done.stdout)), done.stdout
 

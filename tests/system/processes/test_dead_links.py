@@ -42,14 +42,16 @@ def test_a_connection_that_drops_all_packets_is_detected_and_reopened(tmp_path: 
                     with trio.fail_after(DEADLINE_S):
                         while not network.connections(dialler, dialled) - dead:  # noqa: ASYNC110 - the kernel's sockets
                             await trio.sleep(0.05)
+                    for one, other in ((dialler, dialled), (dialled, dialler)):
+                        with trio.fail_after(DEADLINE_S):
+                            while peers_named(cluster, one, "peer_connected").count(f"n{other}") < 2:  # noqa: ASYNC110
+                                await trio.sleep(0.05)
                     noticed = [
                         peers_named(cluster, dialler, "peer_silent").count(f"n{dialled}"),
                         peers_named(cluster, dialled, "peer_silent").count(f"n{dialler}"),
                     ]
                     assert any(noticed), "the kernel gave the link up before either node did"
                     await the_load.goes_on(200)
-                    for one, other in ((dialler, dialled), (dialled, dialler)):
-                        assert peers_named(cluster, one, "peer_connected").count(f"n{other}") >= 2
             await check(cluster, the_load)
 
     run_inside(network, program)

@@ -15,6 +15,7 @@ from replog.client import ask_status
 from replog.local_cluster import LocalCluster
 
 from .account_machines import Strict
+from .load import wait_for_log_event
 
 pytestmark = pytest.mark.processes
 
@@ -85,7 +86,7 @@ async def test_a_rolling_deploy_reports_differing_results_and_reverts_no_reply(t
             return code == 503 and f"command {overdraft.offset} of slot {overdraft.slot}" in text and "balance" in text
 
         await until(names_the_command)
-        assert "results_differ" in cluster.log_path("n1").read_text()
+        await wait_for_log_event(cluster, "n1", "results_differ", "")
         assert (await client.submit(b"50")).reply == b"10"
 
         # The operator continues the deploy anyway, and the last node with the old code becomes leader.

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 import replog.blocking
-from replog.ports import free_ports
 from tests.polling import wait_until
+from tests.ports import base_port
 
 pytestmark = pytest.mark.processes
 
@@ -33,6 +33,12 @@ class App(replog.Service{version}):
     def nap(self) -> None:
         time.sleep(0.2)
 """
+
+
+def save(path: Path, text: str) -> None:
+    """Replace a file in one step, so that the reloader never sees it empty."""
+    path.with_suffix(".new").write_text(text)
+    path.with_suffix(".new").replace(path)
 
 
 def test_an_editing_session(tmp_path: Path) -> None:
@@ -56,7 +62,7 @@ def test_an_editing_session(tmp_path: Path) -> None:
         process.stdin.write(key)
         process.stdin.flush()
 
-    (port,) = free_ports(1)
+    port = base_port()
     command, endpoint = [sys.executable, "-m", "replog"], f"127.0.0.1:{port}"
     options = ["--state-machine", "app:App", "--replicas", "1", "--base-port", str(port), "--no-gateway", "--reload"]
     with (
@@ -71,16 +77,16 @@ def test_an_editing_session(tmp_path: Path) -> None:
             expect("NondeterminismWarning: app.py:15 calls time.sleep() in a command", "slow command: nap took")
             assert call("add") == 1
 
-            rules.write_text("STEP = 5")  # only a command imports it
+            save(rules, "STEP = 5")  # only a command imports it
             expect("rules.py changed", "starting", "HEALTHY")
             assert call("add") == 6
 
-            app.write_text("class App(")
+            save(app, "class App(")
             expect("syntax error", "waiting for the next change")
-            app.write_text(APP.format(version="", row="str"))
+            save(app, APP.format(version="", row="str"))
             expect("cannot start", "totals", "press e")
 
-            app.write_text(APP.format(version=", version=2", row="int"))
+            save(app, APP.format(version=", version=2", row="int"))
             expect("version 2 is not active yet")
             press(b"a")
             with replog.blocking.connect([endpoint]) as client:

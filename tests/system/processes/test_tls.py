@@ -83,7 +83,7 @@ async def test_the_ca_is_rotated_under_load(tmp_path: Path) -> None:
             await the_load.goes_on()
             with pytest.raises(Unavailable, match="authority"):
                 async with connect(cluster.endpoints, tls=TlsOptions.in_folder(old)) as client:
-                    await client.query(b"total", timeout=0.5)
+                    await client.query(b"total", timeout=5)  # long enough for a handshake with a busy node
         assert dict(cluster.pids) == pids
         await check(cluster, the_load)
         assert json.dumps("tls_reload_failed") not in json.dumps(

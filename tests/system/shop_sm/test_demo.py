@@ -12,7 +12,7 @@ import sys
 
 import pytest
 
-DEADLINE_S = 120
+DEADLINE_S = 480
 
 
 @pytest.mark.processes

@@ -22,6 +22,7 @@ from shop_sm.cli.audit import audit_all
 from shop_sm.commands import ShipOrder
 from shop_sm.tools.cdnow_dataset import Import, read_purchases, sample_file, totals_of
 from shop_sm.tools.cdnow_import import Loader
+from tests.system.processes.load import settled
 
 pytestmark = pytest.mark.processes
 
@@ -96,6 +97,7 @@ async def test_a_load_resumed_after_sigint_and_sigkill_gives_exact_totals() -> N
         (row,) = totals.currencies
         assert (row.orders, totals.customer_count) == (known.orders, known.customers)
         assert (row.units, row.revenue_minor) == (known.units, known.revenue_minor)
+        await settled(cluster)
         assert (await run_shop(cluster, "audit"))[0] == 0
 
 
@@ -107,6 +109,7 @@ async def test_an_audit_compares_all_replicas_and_names_an_unreachable_one() -> 
     """
     async with local_cluster(state_machine="shop_sm:Shop") as cluster:
         await load_first(cluster, 300)
+        await settled(cluster)
         code, fields = await run_shop(cluster, "audit")
         assert (code, fields["ok"], fields["disagreements"], fields["unreachable"]) == (0, True, [], {})
         assert [replica["node"] for replica in fields["replicas"]] == ["n1", "n2", "n3"]
@@ -115,11 +118,14 @@ async def test_an_audit_compares_all_replicas_and_names_an_unreachable_one() -> 
 
         cluster.kill("n2")
         await cluster.wait_ended("n2")
-        code, fields = await run_shop(cluster, "audit", "--timeout", 3)
+        slot = None
+        while slot != (slot := (await settled(cluster))[0].applied_through):  # an election adds a slot
+            code, fields = await run_shop(cluster, "audit", "--timeout", DEADLINE_S)
+            through_n1 = await audit_all([cluster.endpoint("n1")], DEADLINE_S)
         assert (code, fields["ok"]) == (3, True)
         assert [replica["node"] for replica in fields["replicas"]] == ["n1", "n3"]
         assert list(fields["unreachable"]) == [cluster.endpoint("n2")]
-        assert (await audit_all([cluster.endpoint("n1")], 3.0)).fields() | {"schema": 1} == fields
+        assert through_n1.fields() | {"schema": 1} == fields
 
 
 async def test_an_audit_of_a_shop_that_loses_stock_exits_with_1() -> None:
@@ -133,6 +139,7 @@ async def test_an_audit_of_a_shop_that_loses_stock_exits_with_1() -> None:
             await client.pay_order("o-1", 500, "USD", "payment-1")
             assert (await audit_all(cluster.endpoints, 10.0)).is_consistent
             await client.run_batch([ShipOrder("o-1")])
+        await settled(cluster)
         code, fields = await run_shop(cluster, "audit")
         assert (code, fields["ok"]) == (1, False)
         for replica in fields["replicas"]:

@@ -41,7 +41,7 @@ async def test_killing_processes_mid_purchase_gives_one_order_and_one_capture() 
             order = await buy_while_killing_processes(shopper, web, cluster)
             totals = (await ShopClient(log).totals()).currencies[0]
             assert totals.orders == totals.by_status[Status.PAID] == 1
-            with trio.fail_after(15):
+            with trio.fail_after(PATIENCE_S):
                 while not captured(web.payments):  # noqa: ASYNC110 - another process takes it
                     await trio.sleep(0.1)
             assert len(captured(web.payments)) == 1
@@ -86,7 +86,7 @@ def check_malformed_requests(port: int) -> None:
     """Check that malformed HTTP and oversized request heads also get a problem document."""
     flood = b"GET / HTTP/1.1\r\n" + b"".join(b"x-%d: %s\r\n" % (number, b"a" * 100) for number in range(2_000))
     for sent, status in [(b"what is this?\r\n\r\n", b"400"), (flood, b"431"), (b"GET /" + b"a" * 99_999, b"431")]:
-        with socket.create_connection(("127.0.0.1", port), timeout=5) as connection:
+        with socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_S) as connection:
             connection.sendall(sent)
             answer = connection.recv(65_536)
             assert answer.startswith(b"HTTP/1.1 " + status), (sent[:20], answer)

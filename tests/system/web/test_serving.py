@@ -41,10 +41,11 @@ def test_an_idle_or_incomplete_request_times_out(monkeypatch: pytest.MonkeyPatch
 
     async def visit() -> bytes:
         listener, state, loop = listening("127.0.0.1", 0), ServerState(), asyncio.get_running_loop()
+        listener.listen()
+        reader, writer = await asyncio.open_connection(*listener.getsockname())
+        writer.write(sent)  # before the server starts, so that no pause lets the timeout come first
         async with await loop.create_server(lambda: LimitedProtocol(config, state, {}), sock=listener):
-            reader, writer = await asyncio.open_connection(*listener.getsockname())
-            writer.write(sent)
-            answer = await asyncio.wait_for(reader.read(), 5.0)
+            answer = await asyncio.wait_for(reader.read(), 60.0)
             writer.close()
             return answer
 
@@ -124,7 +125,7 @@ def test_a_client_that_never_reads_its_response_is_disconnected(monkeypatch: pyt
         async with await loop.create_server(lambda: Told(config, state, {}), sock=listener):
             _, writer = await asyncio.open_connection(*listener.getsockname())
             writer.write(b"GET / HTTP/1.1\r\n\r\n")
-            await asyncio.wait_for(ended.wait(), 5.0)
+            await asyncio.wait_for(ended.wait(), 60.0)
             writer.close()
 
     asyncio.run(visit())

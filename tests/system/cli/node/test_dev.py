@@ -22,31 +22,12 @@ from replog.local_cluster.workdir import machine_in
 from replog.paxos.ballot import NodeId
 from replog.storage.datadir.layout import REJOIN_FILE, DirectoryLock, read_identity
 from tests.polling import wait_until
+from tests.ports import base_port
 from tests.unit.cli.conftest import Replog
 
 pytestmark = pytest.mark.processes
 
 DEADLINE_S = 60
-
-
-def free_ports(count: int) -> int:
-    """Return the first of ``count`` consecutive free ports.
-
-    The search starts at an offset that depends on the process id. It stays below the range that ``replog.ports``
-    assigns to concurrent tests.
-    """
-    for base in range(3_000 + 3 * (os.getpid() % 1_000), 7_000, count):
-        sockets = [socket.socket() for _ in range(count)]
-        try:
-            for offset, probe in enumerate(sockets):
-                probe.bind(("127.0.0.1", base + offset))
-        except OSError:
-            continue
-        finally:
-            for probe in sockets:
-                probe.close()
-        return base
-    raise AssertionError("no free ports")
 
 
 class Dev:
@@ -109,7 +90,7 @@ def test_dev_starts_a_cluster_restarts_a_killed_replica_and_stops(replog: Replog
 
     The replicas ignore ``REPLOG_DATA_DIR`` and ``REPLOG_BIND`` in the environment.
     """
-    base = free_ports(3)
+    base = base_port(3)
     with dev("--base-port", base, TMPDIR=str(tmp_path), REPLOG_DATA_DIR="elsewhere", REPLOG_BIND="h:1") as cluster:
         first = cluster.wait_until(healthy)
         assert first["endpoints"] == [f"127.0.0.1:{base + offset}" for offset in range(3)]
@@ -133,7 +114,7 @@ def test_dev_starts_a_cluster_restarts_a_killed_replica_and_stops(replog: Replog
 
 def test_an_explicit_data_directory_is_kept_and_reused(replog: Replog, tmp_path: Path) -> None:
     """A second run on the same relative ``--data-dir`` keeps the log, the cluster id and the state machine."""
-    base = free_ports(1)
+    base = base_port()
     words = ("--replicas", 1, "--base-port", base, "--data-dir", os.path.relpath(tmp_path / "data"))
     with dev(*words, "--state-machine", "tests.unit.node.machines:Ledger") as cluster:
         first = cluster.wait_until(healthy)
@@ -153,7 +134,7 @@ def test_an_explicit_data_directory_is_kept_and_reused(replog: Replog, tmp_path:
 
 def test_replicas_can_be_added_and_removed_at_runtime(replog: Replog, tmp_path: Path) -> None:
     """The ``+`` and ``-`` keys and ``replog member`` change the cluster. A removed node's process and data go away."""
-    base = free_ports(3)
+    base = base_port(3)
     with dev("--replicas", 1, "--base-port", base, "--data-dir", tmp_path) as cluster:
         cluster.wait_until(healthy)
         cluster.press("++")
@@ -259,10 +240,10 @@ def test_an_empty_or_corrupt_cluster_id_file_is_rewritten(tmp_path: Path) -> Non
 
 def test_a_second_dev_on_one_directory_is_refused_before_it_writes(replog: Replog, tmp_path: Path) -> None:
     """A second ``replog dev`` on the same directory is refused before it overwrites the first one's configuration."""
-    with dev("--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path) as cluster:
+    with dev("--replicas", 1, "--base-port", base_port(), "--data-dir", tmp_path) as cluster:
         cluster.wait_until(healthy)
         before = (tmp_path / "n1.toml").read_text()
-        second = replog("dev", "--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path)
+        second = replog("dev", "--replicas", 1, "--base-port", base_port(), "--data-dir", tmp_path)
         assert (second.code, (tmp_path / "n1.toml").read_text()) == (4, before), second.err
         assert f"is held by another process (id {cluster.process.pid})" in second.err
         assert cluster.stop() == 0
@@ -270,7 +251,7 @@ def test_a_second_dev_on_one_directory_is_refused_before_it_writes(replog: Replo
 
 def test_output_to_a_pipe_is_plain_text(tmp_path: Path) -> None:
     """On a pipe, the output has the endpoints, data directory, usage hints and verdict, without escape codes."""
-    base = free_ports(1)
+    base = base_port()
     words = [sys.executable, "-m", "replog", "dev", "--replicas", "1", "--base-port", str(base)]
     with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
         try:
@@ -347,7 +328,7 @@ def test_symbolic_links_in_the_directory_are_refused(replog: Replog, tmp_path: P
     folder = tmp_path / "data"
     folder.mkdir()
     (folder / name).symlink_to(elsewhere)
-    refused = replog("dev", "--replicas", 1, "--base-port", free_ports(1), "--data-dir", folder)
+    refused = replog("dev", "--replicas", 1, "--base-port", base_port(), "--data-dir", folder)
     assert (refused.code, "is a symbolic link" in refused.err) == (2, True), refused.err
     assert not elsewhere.exists()
     assert [path.name for path in folder.iterdir()] == [name]
@@ -356,14 +337,14 @@ def test_symbolic_links_in_the_directory_are_refused(replog: Replog, tmp_path: P
 def test_a_world_writable_directory_is_refused(replog: Replog, tmp_path: Path) -> None:
     """A world-writable directory is refused, because another user could add a symbolic link after the check."""
     tmp_path.chmod(0o777)
-    refused = replog("dev", "--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path)
+    refused = replog("dev", "--replicas", 1, "--base-port", base_port(), "--data-dir", tmp_path)
     assert (refused.code, "is world-writable" in refused.err) == (2, True), refused.err
     assert list(tmp_path.iterdir()) == []
 
 
 def test_a_path_that_is_not_valid_utf8_is_refused(replog: Replog, tmp_path: Path) -> None:
     """A path that is not valid UTF-8 is refused, because the replicas' configuration files could not contain it."""
-    refused = replog("dev", "--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path / "d\udcff")
+    refused = replog("dev", "--replicas", 1, "--base-port", base_port(), "--data-dir", tmp_path / "d\udcff")
     assert (refused.code, "UTF-8" in refused.err) == (2, True), refused.err
 
 
@@ -371,7 +352,7 @@ def test_an_existing_cluster_ignores_the_replicas_option(replog: Replog, tmp_pat
     """An existing cluster keeps its members regardless of ``--replicas``, and the message gives the real count."""
     LocalCluster(tmp_path, {NodeId(1): "127.0.0.1:1"}, "shop_sm:Shop", {})._format()
     lock = DirectoryLock(tmp_path)  # so that nothing is started
-    said = replog("dev", "--replicas", 5, "--base-port", free_ports(5), "--data-dir", tmp_path).err
+    said = replog("dev", "--replicas", 5, "--base-port", base_port(5), "--data-dir", tmp_path).err
     lock.release()
     assert "starting 1 replica ..." in said
 
@@ -379,7 +360,7 @@ def test_an_existing_cluster_ignores_the_replicas_option(replog: Replog, tmp_pat
 def test_the_directory_name_may_contain_special_characters(tmp_path: Path) -> None:
     """The directory name may contain emoji, quotes, backslashes and control characters."""
     with dev(
-        "--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path / "\U0001f375 \x7f'\"\\ [x]"
+        "--replicas", 1, "--base-port", base_port(), "--data-dir", tmp_path / "\U0001f375 \x7f'\"\\ [x]"
     ) as cluster:
         cluster.wait_until(healthy)
         assert cluster.stop() == 0

@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.cli.node.test_dev import dev, free_ports, healthy
+from tests.ports import base_port
+from tests.system.cli.node.test_dev import dev, healthy
 from tests.unit.cli.conftest import Replog
 
 
 @pytest.mark.processes
 def test_dev_prints_the_failing_source_line(replog: Replog) -> None:
-    words = ("--replicas", 1, "--base-port", free_ports(1), "--state-machine", "tests.unit.node.machines:Ledger")
+    words = ("--replicas", 1, "--base-port", base_port(), "--state-machine", "tests.unit.node.machines:Ledger")
     with dev(*words, PYTHONPATH=str(Path(__file__).parents[4])) as cluster:
         (endpoint,) = cluster.wait_until(healthy)["endpoints"]
         assert replog("submit", "--endpoints", endpoint, "!secret").code != 0

@@ -15,6 +15,7 @@ from .calls.methods import decode_request
 from .context import Frame
 from .tables.index import COPY, Duplicate
 from .tables.table import Table
+from .versions.round_trip_check import overwrite_refusal
 
 _ADVICE_ATTRIBUTE: Final = "_replog_repair_with"
 
@@ -73,6 +74,9 @@ class ServiceRepairer:
         """Store or delete a row with its index entries."""
         table = self._table(repair.table, [repair.key])
         key = _key_of(table, repair.key)
+        stored = self._frame.state.get(repair.key)
+        if repair.row is not None and (refusal := overwrite_refusal(self._frame, table, stored)):
+            raise RepairRefused(refusal)
         if repair.entries is not None:
             self._remove_undecoded(table, repair.key, repair.entries)
         try:
@@ -92,6 +96,8 @@ class ServiceRepairer:
                 continue
             if etag_of(old) != etag:
                 raise refusal_of_row(at, "the table's row with this key has changed since the file was checked")
+            if refusal := overwrite_refusal(frame, table, old):
+                raise refusal_of_row(at, refusal)
             _key_of(table, stored_key)
             if not is_decoded_by_write:
                 table._decode_row(data)  # malformed bytes must fail the import, and not every later read

@@ -52,8 +52,8 @@ INNER_LAYERS = {
     ),
     "replog.service": (
         ("context",), ("values",), ("tables", "calls"), ("class_members",), ("handlers",),
-        ("schema", "table_repair", "idempotency"),
-        ("versions",), ("timer_calls",), ("tools",), ("service",),
+        ("schema", "idempotency"),
+        ("versions",), ("timer_calls", "table_repair"), ("tools",), ("service",),
     ),
     "replog.service.tools": (("json",), ("queries", "replay", "schema_report")),
     "replog.recipes": (("job", "leases", "retries"), ("clients",), ("parts",)),

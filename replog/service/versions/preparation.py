@@ -7,7 +7,7 @@ operator can abort the activation at any point. The steps go through these key r
 2. The rows of each table that the new version converts, indexes or declares anew. Each row is converted on trial and
    read back, its index entries are built (``upcoming_indexes``), and each unique index is checked for its value.
 3. The entries of each index that seems to be unchanged. An entry without its row makes the migration rebuild the index.
-4. The pending timers of each command whose parameters change.
+4. The pending timers of each command whose parameters change. Rows in their arguments are converted on trial.
 5. The *suspects*: the rows and timers that have failed one of these checks.
 
 A command of the old version runs the same checks on the rows and timers that it writes. A failed check never fails the
@@ -26,6 +26,7 @@ from replog.apply.deploys.versions import CLUSTER_VERSION_12, Versions
 from replog.apply.repairs import timer_etag
 from replog.apply.timers.timer_table import Timer
 from replog.errors import SchemaChanged, error_text
+from replog.service.calls.methods import decode_request
 from replog.service.class_members import Layout
 from replog.service.context import Frame
 from replog.service.schema.deploy_check import ChangedCommands
@@ -35,6 +36,7 @@ from replog.service.values import keys
 from replog.state_machine import VALUE_BYTES_MAX
 
 from . import migration
+from .converted_methods import ConvertedMethod
 from .migration import KeyRange
 from .upcoming_indexes import REFUSED, UpcomingIndexes
 
@@ -166,9 +168,25 @@ class Preparation:
 
     def _check_timer(self, frame: Frame, name: bytes, payload: bytes) -> str:
         """Return why the new version would break a timer, and list it as a suspect. Return "" if it would not."""
-        if reason := self._commands.timer_problem(frame.state.versions, name, payload):
+        if reason := self._commands.timer_problem(frame.state.versions, name, payload) or self._try_arguments(payload):
             _add_suspect(frame, _SUSPECT_TIMER, name)
         return reason
+
+    def _try_arguments(self, payload: bytes) -> str:
+        """Convert the rows in a timer's arguments, as the new version does when it fires. Return the problem, or ""."""
+        method = None
+        try:
+            request = decode_request(payload)
+            if isinstance(form := self._after.timer_method(request, self._new), ConvertedMethod):
+                form.structure(request.arguments)  # a timer that the old types cannot read is broken already
+                method = form.converting
+                method.structure(decode_request(payload).arguments)
+        except _TRANSIENT_ERRORS:
+            raise
+        except Exception as error:
+            if method is not None:
+                return f"it calls {method.name}, and up= fails for an argument: {error_text(error).decode()}"
+        return ""
 
     # --- suspects ---
 

@@ -6,7 +6,8 @@ not bring it back. The declarations look the same for a renamed field and a remo
 
 So from cluster version 12 on, a command that stores a converted row fails if a value does not survive the round trip.
 The values are the rows that it replaces, and those that it may have copied: the rows that it has read, and the rows in
-its arguments. A command that only reads or deletes is never refused.
+its arguments. A command that only reads or deletes is never refused. An operator's repair or import is refused if the
+row that it replaces does not survive.
 """
 
 from __future__ import annotations
@@ -47,6 +48,17 @@ def round_trip(table: Table[Any, Any], data: bytes, version: int) -> Literal["ke
         raise
     except Exception:
         return "changed"
+
+
+def overwrite_refusal(frame: Frame, table: Table[Any, Any], data: bytes | None) -> str:
+    """Return why an operator's repair or import must not replace the stored row ``data``, or "" if it may."""
+    is_checked = table._awaits_activation(frame.version) and frame.state.versions.cluster >= CLUSTER_VERSION_12
+    if data is None or not is_checked or round_trip(table, data, frame.version) != "changed":
+        return ""
+    return (
+        f"the stored row has a value that down= does not restore, so a rollback from version {frame.layout.version} "
+        "would lose it; activate that version first, or delete the row"
+    )
 
 
 def check_round_trips(frame: Frame, method: Method, request: bytes) -> None:

@@ -7,7 +7,9 @@ import pytest
 
 import replog
 from replog import testing
+from replog.apply.repairs import RowImport
 from replog.testing import Sandbox
+from tests.unit.service.billing import operator
 
 
 @dataclass(frozen=True)
@@ -122,6 +124,37 @@ def test_a_timer_that_would_lose_a_value_waits_and_runs_after_a_rollback():
     assert (dict(sandbox.rows(Old.rows)), sandbox._applier.timers_pending) == ({NOTED: Noted(2, "called")}, 0)
 
 
-def test_cluster_version_11_keeps_its_results(monkeypatch):
+def test_a_timer_whose_argument_up_cannot_convert_stops_the_activation():
+    sandbox = Sandbox(Old())
+    for key, row in enumerate([Noted(1, "call first"), Noted(0, "")]):
+        sandbox.call(Old.put_later, key, row)
+    with pytest.raises(replog.CommandFailed, match=r"1 row or timer.* calls put.*never visited"):
+        sandbox.upgrade(New())
+    sandbox.restart(Old())
+    sandbox.advance(timedelta(2))
+    assert len(sandbox.rows(Old.rows)) == 2
+
+
+async def overwrite(repairs, key, how):
+    repair = (await repairs.plan_row("rows", str(key), '{"visits": 5}')).repair
+    batch = RowImport("rows", [(repair.key, repair.row, repair.etag)], repair.version)
+    await repairs.submit(repair if how == "set" else batch, "")
+
+
+@pytest.mark.parametrize("how", ["set", "import"])
+async def test_an_operator_cannot_overwrite_a_value_that_a_rollback_needs(how):
+    sandbox = deployed()
+    before, (_, repairs) = sandbox.rows(b""), operator(sandbox)
+    with pytest.raises(replog.Refused, match="down="):
+        await overwrite(repairs, NOTED, how)
+    assert sandbox.rows(b"") == before
+    for key in (PLAIN, UNREADABLE, 9):
+        await overwrite(repairs, key, how)
+    sandbox.upgrade()
+    await overwrite(repairs, NOTED, how)
+
+
+async def test_cluster_version_11_keeps_its_results(monkeypatch):
     monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 11)
     deployed().call(New.visit, NOTED)
+    await overwrite(operator(deployed())[1], NOTED, "set")

@@ -27,6 +27,7 @@ from replog.service.values import constraints, keys
 from replog.service.values.codec_rules import Mode, in_mode
 from replog.service.values.record_codecs import Keyed, Record
 from replog.service.values.value_codecs import STR, Fixed, Items, Nullable, Pairs, Shape, Union, pack
+from replog.service.versions.round_trip_check import overwrite_refusal
 from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
 from .key_ranges import RowFilter, key_range
@@ -274,6 +275,8 @@ class _Checker:
         old = self._frame.state.get(stored_key)
         if old is not None and (old == data or self._rewritten(stored_key, old) == data):
             return CheckedRow(at, stored_key, None, "", [], 0.0)
+        if refusal := overwrite_refusal(self._frame, table, old):
+            raise JsonError(f"cannot be stored yet: {refusal}", "row")
         etag, padded = etag_of(old), self._padded(key) if old is None else None
         claims = [self._claim(index, position, stored_key) for index, position in positions]
         return CheckedRow(at, stored_key, data, etag, claims, perf_counter() - began_s, padded)

@@ -14,6 +14,7 @@ import random
 import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import copy_context
 from functools import partial
 from typing import Any, TypeVar
@@ -121,7 +122,7 @@ class Node:
         self._failure: BaseException | None = None
         self._is_inside = self._has_ended = False
         self._turn_lock = threading.Lock()
-        """Held during a turn, and while the embedding program reads the state."""
+        """Held during a turn, and while the embedding program or monitoring reads the state."""
         self.on_changed: Callable[[], None] | None = None
         """Called after each turn, and when the node fails. The embedding program sets it."""
         self.is_forked_off = False
@@ -352,6 +353,13 @@ class Node:
             self._is_inside = False
             if self.is_forked_off:
                 end_child()
+
+    def state_lock(self) -> AbstractContextManager[object]:
+        """Return the lock that the node's loop must hold to read the state. Inside a turn, it holds that already.
+
+        Even a read needs it, because a scan sorts the write buffer, and an embedding program reads in its own thread.
+        """
+        return nullcontext() if self._is_inside else self._turn_lock
 
     # --- turns ---
 

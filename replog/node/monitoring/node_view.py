@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
 from typing import Protocol
 
 from replog.node.driver.driver import Driver
@@ -55,3 +56,5 @@ class NodeView(Protocol):
     def uptime_s(self) -> float: ...
 
     def status(self) -> NodeStatus: ...
+
+    def state_lock(self) -> AbstractContextManager[object]: ...

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from contextvars import Context
 from typing import Final, NamedTuple
 
@@ -29,14 +30,12 @@ def read_queues(node: NodeView) -> dict[str, QueueGauges]:
     """
     if not node.applier.is_service or node.applier.is_stateless or node.driver.jobs.is_installing:
         return {}
-    view = Reader(node.state_store)
     try:
-        reply = Context().run(node.machine.query, view, _REQUEST)
+        with node.state_lock(), closing(Reader(node.state_store)) as view:
+            reply = Context().run(node.machine.query, view, _REQUEST)
+        return msgspec.msgpack.decode(reply, type=dict[str, QueueGauges])
     except Exception:  # monitoring must go on, and the code that needs these rows reports the error
         return {}
-    finally:
-        view.close()
-    return msgspec.msgpack.decode(reply, type=dict[str, QueueGauges])
 
 
 def dead_job_warnings(node: NodeView) -> Iterator[str]:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import replog
+from replog.apply.idempotency_table import SUPPORT_QUERY
 from replog.client.admin.status_poll import poll_cluster
 from replog.node.monitoring.status_provider import metrics
 from replog.recipes import Queue
+from replog.storage.state.memory_store import MemoryStateStore
 from tests.unit.node.in_process_cluster import eventually, running_cluster
 
 
@@ -37,3 +40,23 @@ async def test_the_metrics_and_the_status_show_dead_and_waiting_jobs(tmp_path: P
         observation = await poll_cluster([cluster.members[0].address], timeout_s=30)
     warnings = [warning for status in observation.statuses.values() for warning in status.warnings if "dead" in warning]
     assert [warning.partition(".")[0] for warning in warnings] == ["the queue mail has 1 dead job"]
+
+
+async def test_no_other_thread_reads_the_state_while_monitoring_does(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A scan sorts the write buffer. Two scans at once can corrupt it, so that a later command misses rows."""
+    async with running_cluster(tmp_path, count=1, machine=lambda _: App()) as cluster, cluster.client() as client:
+        await client.call(App.mail.push, "a")
+        node, window, was_admitted = cluster.members[0].node, MemoryStateStore.window, []
+
+        def window_during_a_stale_read(store: MemoryStateStore, *arguments: Any) -> Any:
+            was_admitted.append(node.query_between_turns(SUPPORT_QUERY) is not None)
+            return window(store, *arguments)
+
+        await eventually(lambda: node.query_between_turns(SUPPORT_QUERY) is not None)
+        with monkeypatch.context() as patched:
+            patched.setattr(MemoryStateStore, "window", window_during_a_stale_read)
+            metrics(node)
+            node.status()
+        assert set(was_admitted) == {False}

@@ -1,6 +1,6 @@
 """``replog debug bundle``: collect diagnostics from all nodes in one file.
 
-The bundle never contains commands, replies or application state, and it never overwrites an existing file.
+The bundle never contains commands, replies or rows, and it never overwrites an existing file.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ def bundle(
 ) -> None:
     """Collect diagnostics from all nodes in one file: status, settings, events, metrics and ten minutes of history.
 
-    The file contains addresses, paths and counts, but no commands, replies or application state. Read it with `zcat
-    FILE`.
+    The file contains addresses, paths and counts, but no commands, replies or rows. The text of a paused migration or
+    an index mismatch can name a row's key and quote an exception. Read the file with `zcat FILE`.
 
     Example: `replog debug bundle incident.json.gz`
 

@@ -95,7 +95,7 @@ class Shop(replog.Service):
     shipments = Queue[Bill, str](attempts_max=ATTEMPTS, time_limit=timedelta(minutes=1))
     refunds = Queue[Refund](attempts_max=ATTEMPTS, time_limit=timedelta(minutes=1))
     receipts = Queue[Receipt](attempts_max=ATTEMPTS, time_limit=timedelta(minutes=1))
-    reports = Queue[str]()
+    reports = Queue[str](attempts_max=ATTEMPTS, time_limit=timedelta(minutes=1))
 
     # --- products ---
 

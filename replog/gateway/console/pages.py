@@ -22,7 +22,7 @@ from replog.errors import ClusterReplaced, CommandFailed, ConfigError, ReplogErr
 from replog.gateway.callers import caller_of
 from replog.gateway.connection import ClusterConnection
 from replog.gateway.problems import Kind, Problem, problem_of
-from replog.service.tools.queries.data_queries import AskTimerCalls, TimerCall
+from replog.service.tools.queries.data_queries import AskRowErrors, AskTimerCalls, TimerCall
 from replog.service.tools.queries.gateway_queries import Names, is_reachable_table
 
 from .form_fields import form_fields
@@ -206,7 +206,10 @@ async def _jobs(reader: DataReader, parameters: _Parameters) -> dict[str, Any]:
         raise ConfigError(f"state must be one of {', '.join(_JOB_FILTERS)}, not {state!r:.100}.")
     wanted = None if state is None else _JOB_FILTERS[state]
     page = await reader.scan(queue + _JOBS, wanted, after=parameters.get("after"), limit=PAGE_ROWS)
-    return {"queue": queue, "state": state, "counts": await _job_counts(reader, queue), "page": page}
+    failed = [row.key_text for row in page.rows if not row.error and row.row.get("failed_handler")]
+    errors = await reader.ask(AskRowErrors(queue + _JOBS, failed), list[str]) if failed else []
+    counts, exceptions = await _job_counts(reader, queue), dict(zip(failed, errors, strict=True))
+    return {"queue": queue, "state": state, "counts": counts, "page": page, "exceptions": exceptions}
 
 
 async def _locks(reader: DataReader, parameters: _Parameters) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
+from replog.apply.deploys.versions import CLUSTER_VERSION_12
 from replog.apply.execution.method_counters import MethodCounts
 from replog.net.link import Link
 from replog.net.tls.credentials import Credentials
@@ -118,8 +119,18 @@ def _jobs(scrape: Scrape) -> dict[str, One]:
 
 
 def _ready_ages(scrape: Scrape) -> dict[str, One]:
-    now_ms = scrape.driver.times.time_ms
-    return {name: max(0, now_ms - (one.ready_since_ms or now_ms)) / 1000 for name, one in scrape.queues.items()}
+    """Return the age of each queue's oldest ready job.
+
+    A job that became ready below cluster version 12 has no time. It has waited at least since this node started or last
+    saw a version activated.
+    """
+    now_ms, has_times = scrape.driver.times.time_ms, scrape.applier.versions.cluster >= CLUSTER_VERSION_12
+    activated_ms = scrape.event_times_ms.get("versions_activated", now_ms - int(scrape.uptime_s * 1000))
+    ages: dict[str, One] = {}
+    for name, one in scrape.queues.items():
+        since_ms = one.ready_since_ms or (activated_ms if has_times and one.counts["ready"] else now_ms)
+        ages[name] = max(0, now_ms - since_ms) / 1000
+    return ages
 
 
 def _members(scrape: Scrape) -> dict[str, One]:

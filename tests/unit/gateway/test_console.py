@@ -13,6 +13,7 @@ import pytest
 
 import replog
 from replog.gateway import Caller, Gateway
+from replog.recipes import Job, Queue
 from replog.testing import Sandbox
 
 from .console_service import MARKUP, Billing, fill
@@ -155,6 +156,22 @@ def test_the_page_of_a_queue_with_dead_jobs_leads_to_the_bulk_commands(site: Sit
     for method in ("requeue_dead", "discard_dead"):
         (link,) = site.get("jobs?queue=mail").links(f"method?name=mail.{method}")
         assert site.get(link).status == 200
+
+
+def test_a_job_shows_the_exception_of_its_handler() -> None:
+    class App(replog.Service):
+        mail = Queue[str]()
+
+        @mail.on_done
+        def sent(self, job: Job[str]) -> None:
+            raise ValueError(job.value)
+
+    site = Site()
+    site.sandbox = Sandbox(App())
+    site.sandbox.call(App.mail.push, "<b>")
+    site.sandbox.call(App.mail.ack, 1, site.sandbox.call(App.mail.take).attempt)
+    page = site.get("jobs?queue=mail")
+    assert (page.rows[0][-1], "ValueError: <b>" in page.html) == ("on_done raised ValueError: <b>", False)
 
 
 def test_a_lock_shows_its_holder_lease_and_waiters(site: Site) -> None:

@@ -62,6 +62,13 @@ class AskRow(msgspec.Struct, frozen=True, tag=True):
     key: str
 
 
+class AskRowErrors(msgspec.Struct, frozen=True, tag=True):
+    """Asks for the error text that the node keeps for each of these rows, or "". See ``apply.row_errors``."""
+
+    table: str
+    keys: Annotated[list[str], msgspec.Meta(max_length=PAGE_ROWS_MAX)]
+
+
 class AskPrefix(msgspec.Struct, frozen=True, tag=True):
     """Asks for the stored prefix of a table's keys, or of those that start with ``prefix``."""
 
@@ -100,7 +107,18 @@ class AskMethods(msgspec.Struct, frozen=True, tag=True):
     """Asks for the names of the service's methods, including the internal ones."""
 
 
-Question = AskMethods | AskTables | AskPage | AskRow | AskPrefix | AskDecoded | AskPlan | AskImport | AskTimerCalls
+Question = (
+    AskMethods
+    | AskTables
+    | AskPage
+    | AskRow
+    | AskRowErrors
+    | AskPrefix
+    | AskDecoded
+    | AskPlan
+    | AskImport
+    | AskTimerCalls
+)
 
 
 class Outcome(msgspec.Struct, Generic[_T], frozen=True):
@@ -207,6 +225,9 @@ def _result(frame: Frame, question: Question) -> Any:
             table = _table(frame, question.table)
             stored_key = _stored_key(table, question.key)
             return _row(table, stored_key, frame.state.get(stored_key))
+        case AskRowErrors():
+            table = _table(frame, question.table)
+            return [frame.state.row_error(_stored_key(table, key)) for key in question.keys]
         case AskPrefix():
             return key_range(frame, _table(frame, question.table), None, RowFilter(prefix=question.prefix)).prefix
         case AskDecoded():

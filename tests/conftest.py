@@ -33,6 +33,10 @@ def pytest_configure(config: pytest.Config) -> None:
     junkdrawer._gc_initialized = True
 
 
+def pytest_collection_finish() -> None:
+    isolation.fix_hypothesis_constants()
+
+
 @pytest.fixture(autouse=True, scope="module")
 def _isolated_file() -> None:
     """Start each file as if it ran alone, whichever files its worker has run before."""

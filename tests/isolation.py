@@ -5,9 +5,11 @@ from __future__ import annotations
 import gc
 import os
 import signal
-from types import FrameType
+import sys
+from types import FrameType, ModuleType
 
 import structlog
+from hypothesis.internal.conjecture import providers
 
 VARIABLE_PREFIXES = ("REPLOG_", "OTEL_")
 VARIABLES = (
@@ -57,6 +59,17 @@ def reset_environment() -> None:
     if exempt != "*":
         os.environ.update(dict.fromkeys(("no_proxy", "NO_PROXY"), f"{exempt},{LOOPBACK}".lstrip(",")))
     os.umask(0o022)
+
+
+def fix_hypothesis_constants() -> None:
+    """Let hypothesis take constants only from the modules that are imported now, which are the same in every worker.
+
+    It mixes the constants of imported modules into its examples. A lazy import in an earlier test would change all
+    later examples, even in a derandomized run.
+    """
+    imported = {vars(module).get("__file__") for module in sys.modules.copy().values() if type(module) is ModuleType}
+    is_local = providers.is_local_module_file
+    providers.is_local_module_file = lambda path: path in imported and is_local(path)
 
 
 def reset_logging() -> None:

@@ -79,7 +79,9 @@ def test_the_shop_upgrades_under_load_and_keeps_exact_totals(
         assert shop(old, "order", "show", "#1")["total_minor"] == 375
         assert isinstance(submit(commands.SignUp("twin", "OLD@example.org", "$argon2id$")), results.NameTaken)
         load_history(TODAY, 60)
-        restart(cluster.status(TODAY)["leader"], is_killed=True)
+        while not (leader := cluster.status(TODAY)["leader"]):
+            wait_for_progress()
+        restart(leader, is_killed=True)
 
         stop_file.touch()
         assert [process.wait(WAIT_S_MAX) for process in shoppers.values()] == [0, 0]

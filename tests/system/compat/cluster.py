@@ -31,6 +31,8 @@ class Cluster:
         """The class that ``configure`` names."""
         self.program: tuple[object, ...] = ("-m", "replog")
         """The arguments that make Python run a node's ``replog`` command."""
+        self.settings = ""
+        """More TOML tables for every node's configuration file."""
         self._cleanup = ExitStack()
         self._nodes: dict[str, subprocess.Popen[str]] = {}
         self.addresses = {f"n{number}": self.reserve_address() for number in range(1, size + 1)}
@@ -73,9 +75,8 @@ class Cluster:
         for node in self.addresses:
             config = self.folder / f"{node}.toml"
             admin = f'[admin]\naddress = "{admin_address}"\n' if admin_address and node == "n1" else ""
-            config.write_text(
-                f'data_dir = "{node}"\nstate_machine = "{self.state_machine}"\n[members]\n{members}{admin}'
-            )
+            tables = f"[members]\n{members}{admin}{self.settings}"
+            config.write_text(f'data_dir = "{node}"\nstate_machine = "{self.state_machine}"\n{tables}')
 
     def stop_node(self, node: str, *, is_killed: bool = False) -> None:
         """Stop one node with SIGTERM and check that it exits cleanly, or kill it."""

@@ -119,6 +119,7 @@ def describe_outputs(tree: Tree, interface: Interface, folder: Path, *, has_http
 
         found |= json_keys("`replog init`", cluster.init(tree))
         admin_address = cluster.reserve_address() if has_http else ""
+        cluster.settings = "[paxos]\nelection_rounds = 30\n"  # `replog status` fails during an election
         cluster.start(tree, admin_address=admin_address)
         values["follower"] = "n2" if cluster.status(tree)["leader"] == "n1" else "n1"
         run_all(WHILE_RUNNING)

@@ -22,9 +22,12 @@ from tests.unit.cli.conftest import CommandResult, Replog
 from tests.unit.cli.conftest import replog as replog
 from tests.unit.storage.log.test_corruption import flip, tamper
 
-from .load import DEADLINE_S, MACHINE
+from .load import DEADLINE_S, MACHINE, STABLE_LEADER
 
 pytestmark = pytest.mark.processes
+
+stable_cluster = partial(local_cluster, state_machine=MACHINE, settings=STABLE_LEADER)
+"""During an election, a command may time out or report another problem than the one under test."""
 
 
 class Operator:
@@ -57,7 +60,7 @@ class Operator:
 
 async def test_member_commands_replace_a_voter_with_a_learner(tmp_path: Path, replog: Replog) -> None:
     """A learner replaces a voter. A dry run changes nothing, and a repeated command succeeds without a new change."""
-    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+    async with stable_cluster(data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         listed = await operator.fields("member", "list")
         assert (listed["version"], listed["voters"], listed["next_node"]) == (1, ["n1", "n2", "n3"], "n4")
@@ -85,7 +88,7 @@ async def test_member_commands_replace_a_voter_with_a_learner(tmp_path: Path, re
 
 async def test_a_refused_change_has_an_exit_code_and_a_message(tmp_path: Path, replog: Replog) -> None:
     """A refused change exits with 4 and invalid arguments exit with 2. Neither changes the membership."""
-    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+    async with stable_cluster(data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         calls = [
             (["remove", "n3", "--if-version", "7"], 4, "version 1, not 7"),
@@ -110,7 +113,7 @@ async def test_a_refused_change_has_an_exit_code_and_a_message(tmp_path: Path, r
 
 async def test_a_removal_that_would_lose_the_quorum_is_refused(tmp_path: Path, replog: Replog) -> None:
     """A removal that would leave no quorum is refused, even as a dry run. Removing the dead node is allowed."""
-    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+    async with stable_cluster(data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         leader = await cluster.leader()
         dead, other = [name for name in cluster.nodes if name != leader]
@@ -145,7 +148,7 @@ async def test_concurrent_membership_changes_all_succeed(tmp_path: Path) -> None
 
 async def test_repeating_join_resumes_it(tmp_path: Path, replog: Replog) -> None:
     """Repeating ``replog join`` resumes it at each step, from an empty directory to replacing a voter."""
-    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+    async with stable_cluster(data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         address = f"127.0.0.1:{reserved_ports(1)[0]}"
         mistyped = f"127.0.0.1:{reserved_ports(1)[0]}"
@@ -192,7 +195,7 @@ async def test_a_killed_member_command_can_be_repeated_safely(tmp_path: Path, re
 
 async def test_repeating_rejoin_resumes_it(tmp_path: Path, replog: Replog) -> None:
     """``rejoin`` gives a node with a corrupt promise a new id and can be repeated. An intact node keeps its id."""
-    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+    async with stable_cluster(data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         words = ("rejoin", str(cluster.data_dir("n3")))
         sound = await operator.fields(*words)
@@ -214,7 +217,7 @@ async def test_rejoin_with_a_witness_keeps_the_old_voter_until_replaced(tmp_path
     Removing it earlier would leave two voters, one of them a witness (M10). The command does not list the old id as
     safe to wipe, because the new id uses its directory.
     """
-    async with local_cluster(state_machine=MACHINE, replicas=2, data_dir=tmp_path) as cluster:
+    async with stable_cluster(replicas=2, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         await cluster.join(is_witness=True)
         words = ("rejoin", str(cluster.data_dir("n2")))
@@ -235,7 +238,7 @@ async def test_rejoin_with_tls_says_that_the_new_id_needs_a_certificate(
     tmp_path: Path, replog: Replog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With TLS, a new node id needs a new certificate. ``rejoin`` says so before it reports the new id."""
-    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path / "data", tls=True) as cluster:
+    async with stable_cluster(data_dir=tmp_path / "data", tls=True) as cluster:
         monkeypatch.setenv("REPLOG_TLS", cluster.variables["REPLOG_TLS"])
         operator = Operator(cluster, replog)
         await cluster.stop("n3")
@@ -277,7 +280,7 @@ async def test_join_and_rejoin_refuse_a_foreign_directory(tmp_path: Path, replog
 
 async def test_set_address_swaps_the_addresses_of_two_members(tmp_path: Path, replog: Replog) -> None:
     """One ``set-address`` command can swap two addresses. Moving one member at a time would make them collide."""
-    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+    async with stable_cluster(data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         n2, n3 = cluster.endpoint("n2"), cluster.endpoint("n3")
         swapped = await operator.fields("member", "set-address", f"n2={n3}", f"n3={n2}", "--unchecked")
@@ -291,7 +294,7 @@ async def test_a_wiped_node_joins_at_its_old_address_under_a_new_id(tmp_path: Pa
 
     A join that is refused because its address is in use leaves the directory empty.
     """
-    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+    async with stable_cluster(data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         other_name = cluster.endpoint("n2").replace("127.0.0.1", "localhost")
         taken = await operator("join", str(tmp_path / "new"), "--address", other_name, "--learner")
@@ -316,7 +319,7 @@ async def test_rejoin_gives_a_reformatted_directory_a_new_id(tmp_path: Path, rep
     The directory itself shows no sign of data loss. The peers were restarted, so they no longer know how far its log
     reached.
     """
-    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+    async with stable_cluster(data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         cluster_id = (await operator.fields("status"))["cluster_id"]
         for name in cluster.nodes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+import trio
 
 from replog import LocalCluster
 
@@ -15,6 +16,10 @@ pytestmark = [pytest.mark.processes, pytest.mark.network_namespace]
 
 COMMANDS_DURING_CUT = 3_000
 LEADER_CHANGES_MAX = 3
+SETTINGS = {"paxos": {"election_rounds": 8}}
+"""With the default of three rounds, a busy machine causes elections of its own."""
+CUT_S_MIN = 8.0
+"""Ten election timeouts, so that repeated elections exceed the limit."""
 
 BOTH_WAYS_LEADER_ONE = (("leader", "one"), ("one", "leader"))
 BOTH_WAYS_LEADER_OTHER = (("leader", "other"), ("other", "leader"))
@@ -45,7 +50,7 @@ def test_commands_commit_while_a_quorum_is_reachable(tmp_path: Path, network: Ne
     """No command is lost or applied twice, the leader changes at most three times, and the replicas converge."""
 
     async def program() -> None:
-        async with namespace_cluster(tmp_path, network) as cluster:
+        async with namespace_cluster(tmp_path, network, SETTINGS) as cluster:
             async with load(cluster) as the_load:
                 leader = int((await cluster.leader())[1:])
                 one, other = (number for number in network.numbers if number != leader)
@@ -53,7 +58,9 @@ def test_commands_commit_while_a_quorum_is_reachable(tmp_path: Path, network: Ne
                 before = await elections(cluster)
                 for deaf, unheard in CUTS[cut]:
                     network.deafen(roles[deaf], to=roles[unheard])
+                heals_at_s = trio.current_time() + CUT_S_MIN
                 await the_load.goes_on(COMMANDS_DURING_CUT)
+                await trio.sleep_until(heals_at_s)
                 network.heal()
                 await the_load.goes_on(200)
                 assert await elections(cluster) - before <= LEADER_CHANGES_MAX

@@ -95,7 +95,7 @@ def test_dev_starts_a_cluster_restarts_a_killed_replica_and_stops(replog: Replog
         first = cluster.wait_until(healthy)
         assert first["endpoints"] == [f"127.0.0.1:{base + offset}" for offset in range(3)]
         assert sorted(first["pids"]) == ["n1", "n2", "n3"]
-        assert replog("status", "--endpoints", first["endpoints"][1], "--json").fields["verdict"] == "healthy"
+        wait_until(lambda: healthy(replog("status", "--endpoints", first["endpoints"][1], "--json").fields))
         os.kill(first["pids"][first["leader"]], signal.SIGKILL)
         killed = cluster.wait_until(
             lambda fields: fields["remarks"] and fields["can_write"] and fields["leader"] != first["leader"]

@@ -55,6 +55,10 @@ READS_PER_CHECKPOINT: Final = 32
 _SMALL_WINDOW_ROWS: Final = 100
 """Windows grow slowly up to this size, so that a query of a few hundred large rows can pause. Then they double."""
 _WINDOW_ROWS_MAX: Final = 4096
+_FIRST_WINDOW_ROWS: Final = 4
+"""How many rows ``first_row`` reads at once. The rows that its previous calls have found may be deleted by now."""
+_SEARCHED_WRITES_MAX: Final = 32
+"""A scan looks through this many writes of its command. If none is in its range, it need not sort and merge them."""
 SMALL_VALUE_BYTES = 1024
 """Values up to this size are limited only by the number of writes. Larger ones count towards a byte limit."""
 
@@ -170,16 +174,26 @@ class Reader:
     ) -> list[tuple[bytes, bytes]]:
         """Return the first ``count`` rows of a scan, usually from one read of the store. For library code only."""
         found: list[tuple[bytes, bytes]] = []
-        for rows in self._windows(self._scan_source(), *scan_range(prefix, start, stop), is_reverse, count):
+        first, last = scan_range(prefix, start, stop)
+        for rows in self._windows(self._scan_source(first, last), first, last, is_reverse, count):
             found += rows
             if len(found) >= count:
                 break
         return found[:count]
 
+    def first_row(self, prefix: bytes, start: bytes | None, stop: bytes | None) -> tuple[bytes, bytes] | None:
+        """Return the first row of a scan, or None. For library code only."""
+        first, last = scan_range(prefix, start, stop)
+        for rows in self._windows(self._scan_source(first, last), first, last, False, _FIRST_WINDOW_ROWS):
+            if rows:
+                return rows[0]
+        return None
+
     def count(self, prefix: bytes, start: bytes | None = None, stop: bytes | None = None) -> int:
         """Return the number of rows that a scan has. It verifies their checksums. For library code only."""
-        read = self._store.key_window if self.is_local else self._scan_source()
-        return sum(map(len, self._windows(read, *scan_range(prefix, start, stop), False, READS_PER_CHECKPOINT)))
+        first, last = scan_range(prefix, start, stop)
+        read = self._store.key_window if self.is_local else self._scan_source(first, last)
+        return sum(map(len, self._windows(read, first, last, False, READS_PER_CHECKPOINT)))
 
     def _windows(
         self, read: _Window, start: bytes, stop: bytes | None, is_reverse: bool, count: int
@@ -193,7 +207,7 @@ class Reader:
             start, stop = (start, bound) if is_reverse else (bound + b"\0", stop)
             count += 1 + count // 4 if count < _SMALL_WINDOW_ROWS else count
 
-    def _scan_source(self) -> _Window:
+    def _scan_source(self, first: bytes, last: bytes | None) -> _Window:
         return self._store.window
 
     def timer_payloads(self, prefix: bytes) -> Iterator[bytes]:
@@ -568,13 +582,17 @@ class StagedState(Reader):
     ) -> Rows:
         """Iterate over a range of keys, including this command's own writes. See ``StateView.scan``."""
         first, last = self._range(prefix, start, stop)
-        return self._scan(self._scan_source(), first, last, is_reverse)
+        return self._scan(self._scan_source(first, last), first, last, is_reverse)
 
-    def _scan_source(self) -> _Window:
-        """Return the function that reads the store with the command's writes so far."""
+    def _scan_source(self, first: bytes, last: bytes | None) -> _Window:
+        """Return the function that reads a key range of the store with the command's writes so far."""
         self.needs_cleanup = True  # set first, so that ``forget`` runs even if the rest of this method raises
-        if not len(self.staged):
-            return self._store.window
+        if len(self.staged) <= _SEARCHED_WRITES_MAX:
+            for key in self.staged:
+                if first <= key and (last is None or key < last):
+                    break
+            else:
+                return self._store.window
         self._own, self._usual_writes = self._own or Generation(self.staged), 0
         return partial(merge_buffered, self._store.window, (self._own.open_generation_view(),))
 

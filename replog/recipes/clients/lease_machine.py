@@ -189,6 +189,16 @@ class LeaseMachine:
         """Note that another command has asked for this lease at ``sent_s``. Call this before ``acquire``."""
         self._asks.count, self._first_answer = 1, (sent_s, read_answer)
 
+    def accept_first_answer(self) -> bool:
+        """Return whether the command of ``on_asked`` has granted the lease, so that ``acquire`` need not run."""
+        if self._first_answer is None:
+            return False
+        (asked_s, read_answer), self._first_answer = self._first_answer, None
+        if not isinstance(answer := read_answer(), Granted) or not self._is_in_time(asked_s, answer):
+            return False
+        self._extend(asked_s, answer)
+        return True
+
     def acquire(self, timeout_s: float = math.inf) -> Steps[bool]:
         """Ask for the lease and wait in line. Return False if it was not granted within ``timeout_s``.
 
@@ -201,11 +211,8 @@ class LeaseMachine:
         requests, is_once = self._requests, timeout_s == 0
         until_s = math.inf if is_once else self._now_s() + timeout_s
         late_replies = 0
-        if self._first_answer is not None:
-            asked_s, first = self._first_answer[0], self._first_answer[1]()
-            if isinstance(first, Granted) and self._is_in_time(asked_s, first):
-                self._extend(asked_s, first)
-                return True
+        if self.accept_first_answer():
+            return True
         while sent := (yield from self._call(requests.ask, until_s, self._asks, is_once=is_once)):
             sent_s, reply = sent
             if (answer := requests.read_answer(reply)) is not None:

@@ -49,6 +49,8 @@ class TaskDriver:
         try:
             if stop is None:
                 is_granted = await self._run(machine.acquire(timeout_s))
+            elif machine.accept_first_answer():  # nothing waits, so ``stop`` has nothing to cancel
+                is_granted = not stop.is_set
             else:
                 with anyio.CancelScope() as scope, stop.calling(_from_any_thread(scope.cancel)):
                     is_granted = await self._run(machine.acquire(timeout_s)) and not stop.is_set

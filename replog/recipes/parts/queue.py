@@ -469,16 +469,17 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         grants: list[Grant] = []
         size = 0
         for taker in takers[:AHEAD_MAX]:
-            if size >= BATCH_BYTES_MAX or (grant := self._grant_job(taker, worker)) is None:
+            # A worker names these takers in no earlier command, and a repeat of this one would not end the job.
+            if size >= BATCH_BYTES_MAX or (grant := self._grant_job(taker, worker, is_new=is_ended)) is None:
                 break
             grants.append(grant)
             size += len(grant.row)
         return is_ended, grants
 
-    def _grant_job(self, taker: str, worker: str) -> Grant | None:
+    def _grant_job(self, taker: str, worker: str, *, is_new: bool = False) -> Grant | None:
         worker = worker[:WORKER_LENGTH_MAX]
         if type(self).take is Queue.take:
-            job = self._take(taker, worker, restarts=True)
+            job = self._take(taker, worker, restarts=True, is_new=is_new)
         elif job := self.take(taker):  # a subclass decides what its workers get
             job = self._jobs[job.id] = attrs.evolve(self._jobs[job.id], worker=worker)
         return None if job is None else Grant(job.id, job.attempt, self._term(job), self._row_for_worker(job))
@@ -664,13 +665,13 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     # --- leases ---
 
-    def _take(self, taker: str, worker: str, *, restarts: bool = False) -> Job[T] | None:
+    def _take(self, taker: str, worker: str, *, restarts: bool = False, is_new: bool = False) -> Job[T] | None:
         """Lease the first ready job, or the job that this ``taker`` already has.
 
         A worker repeats the call if the reply was lost. With ``restarts``, that starts the job's time limit again,
-        because the worker has not begun the job.
+        because the worker has not begun the job. ``is_new`` says that this call is no repeat.
         """
-        if job := self._last_taken_by(taker):
+        if not is_new and (job := self._last_taken_by(taker)):
             if job.state == "taken":
                 return self._prolong(job, None if restarts else job.started)
             self._undo_take(job)  # the lease of an earlier call has expired
@@ -760,7 +761,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     def _last_taken_by(self, taker: str) -> Job[T] | None:
         """Return the job that a ``take`` with this id has leased, unless its worker has reported on it."""
-        return next((job for _, job in self._by_taker.find(taker)), None) if taker else None
+        return self._by_taker._first(self._by_taker._position(taker)) if taker else None
 
     def _first_decodable(self) -> Job[T] | None:
         """Return the first ready job. Move undecodable ones before it to the dead-letter list, up to a limit."""
@@ -774,7 +775,12 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def _first_ready(self) -> Job[T] | None:
         if not self._counts.get("ready"):
             return None
-        oldest = next((job for _, job in self._by_state.find("ready")), None)
+        if has_cluster_version(CLUSTER_VERSION_12):
+            # The index lists the moved jobs just before the other ready ones, so one lookup shows that there are none.
+            first = self._by_state._first(*self._by_state._range(_MOVED_BACK, "taken", None))
+            if first is None or first._place is None:
+                return first
+        oldest = self._by_state._first(self._by_state._position("ready"))
         for (last_id, _), moved_id in self._moved_back.scan():
             return oldest if oldest is not None and oldest.id <= last_id else self._jobs[moved_id]
         return oldest
@@ -813,10 +819,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """
         job = new or old
         assert job is not None
-        if new is None:
-            del self._jobs[job.id]
-        else:
-            self._jobs[job.id] = new
+        self._jobs.replace(job.id, old, new)
         if new is not None and new.until is not None:
             self.at(new.until, self._wake, job.id)
         elif old is not None and old.until is not None:

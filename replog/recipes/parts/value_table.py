@@ -13,7 +13,7 @@ from typing import Any
 
 import attrs
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.service.context import Frame, current_frame, has_cluster_version
 from replog.service.tables.table import K, Table, V
 from replog.service.values.codec_rules import Mode, in_mode, mode
@@ -37,6 +37,12 @@ class ValueTable(Table[K, V]):
         """A codec for the row's other fields. It has an int as a placeholder for ``value``."""
         row_class: Any = self._codec.row.classes[0]
         return self._resolver.shape(row_class[int], f"the row of the table {self.name}")
+
+    @cached_property
+    def _is_simple(self) -> bool:
+        """Whether a row can neither be changed in place nor be nested too deeply to decode."""
+        is_recursive = any(shape in part.walk() for shape in self._codec.row.walk() for part in shape.parts)
+        return not (self._codec.is_mutable or is_recursive)
 
     def _decode_row(self, data: bytes) -> V:
         token = mode.set(Mode.NO_RESTORING)  # a job is input to a worker, which must not get an invalid one
@@ -76,3 +82,18 @@ class ValueTable(Table[K, V]):
             self._write(current_frame("a table"), self._stored_key(key), pack((row.value.row_version, plain)))
         else:
             super().__setitem__(key, row)
+
+    def replace(self, key: K, old: V | None, new: Any) -> None:
+        """Store ``new``, or delete the row if it is None. ``old`` must be the row that is stored now, or None.
+
+        The indexes get these two rows, which saves decoding them. So no index may read a field that storing changes.
+        """
+        frame = current_frame("a table")
+        is_decoded = new is None or type(new.value) is not Undecodable
+        if self._is_simple and is_decoded and frame.state.versions.cluster >= CLUSTER_VERSION_12:
+            data = None if new is None else self._encode_row(new, frame.version)
+            self._write(frame, self._stored_key(key), data, old, new)
+        elif new is None:
+            del self[key]
+        else:
+            self[key] = new

@@ -241,6 +241,16 @@ class Index(Generic[K, V, _I]):
         scan = frame.index_scans = frame.index_scans + 1
         return table._lend_all(frame, _rows_at_start(frame, scan, stored_keys))  # type: ignore[no-any-return]
 
+    def _first(self, prefix: bytes, start: bytes | None = None, stop: bytes | None = None) -> V | None:
+        """Return the first row of ``_rows``, or None. Usually this opens no scan, which later writes must maintain."""
+        frame, table = self._frame_and_table()
+        if frame.layout.version == 1 or self._source(frame) == b"":
+            if (entry := frame.state.first_row(prefix, start, stop)) is None:
+                return None
+            if (data := frame.state.get(stored_key := table._prefix + entry[1])) is not None:
+                return table._lend(frame, stored_key, data)  # type: ignore[no-any-return]
+        return next((row for _, row in self._rows(prefix, start, stop, False)), None)
+
     def _source(self, frame: Frame) -> bytes | None:
         """Return the key prefix of the copy that lookups must read: ``b""``, or ``COPY`` while the index is rebuilt.
 

@@ -345,8 +345,13 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             raise KeyError(key)
         self._write(frame, stored_key, None)
 
-    def _write(self, frame: Frame, stored_key: bytes, data: bytes | None) -> None:
-        """Store or delete a row with its index entries. Nothing is written if an index refuses the row."""
+    def _write(
+        self, frame: Frame, stored_key: bytes, data: bytes | None, old_row: V | None = None, new_row: V | None = None
+    ) -> None:
+        """Store or delete a row with its index entries. Nothing is written if an index refuses the row.
+
+        The indexes need the replaced and the new row. Each is decoded, unless the caller passes an equivalent one.
+        """
         if frame.time_ms is None:
             raise TypeError(f"a query cannot write to the table {self.name}; make the method a @replog.command")
         is_indexed = self.name not in frame.layout.unindexed
@@ -357,8 +362,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
                 frame.replaced_rows.setdefault(stored_key, {}).setdefault(frame.index_scans, replaced)
             # Index the new row as it will be read back, so that a later write finds its entries again. The given row
             # can differ: it may have an int for a float, or a time zone where only the offset is stored.
-            old = [] if replaced is None else [self._decode_row(replaced)]
-            new = [] if data is None else [self._decode_row(data)]
+            old = [] if replaced is None else [self._decode_row(replaced) if old_row is None else old_row]
+            new = [] if data is None else [self._decode_row(data) if new_row is None else new_row]
             # ``indexes_of`` is called only to refuse a table of another service.
             for index in frame.layout.by_table.get(self.name) or frame.layout.indexes_of(self, frame.version):
                 if index._since <= frame.version:

@@ -54,14 +54,14 @@ def encode(value: Any) -> bytes:
     if type(value) is int and 0 < value < 10**20:  # the usual case of ``_number``
         digits = b"%d" % value
         return _HEADS[len(digits)] + digits.rstrip(b"0") + _END
+    if value is None:
+        return _NONE
     if isinstance(value, (int, float, Decimal)):
         return _number(value)
     if isinstance(value, tuple):
         return _TUPLE + b"".join(map(encode, value)) + _END
     if isinstance(value, bytes):
         return _BYTES + value.replace(b"\x00", _ESCAPED_ZERO) + _TERMINATOR
-    if value is None:
-        return _NONE
     if isinstance(value, UUID):
         return _UUID + value.bytes
     if isinstance(value, datetime):

@@ -49,7 +49,7 @@ def representative(value: Any) -> Any:
 
     This also applies inside tuples and lists. Timer names and idempotency hashes use it, so that equal calls match.
     """
-    if isinstance(value, enum.Enum):
+    if type(value) in (int, str) or isinstance(value, enum.Enum):
         return value
     if type(value) in (tuple, list):
         return type(value)(map(representative, value))

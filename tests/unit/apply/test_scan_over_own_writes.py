@@ -48,6 +48,9 @@ def test_a_scan_merges_staged_writes_with_stored_rows(is_reverse: bool) -> None:
                 state.delete(key)
                 expected.pop(key, None)
         assert list(state.scan(is_reverse=is_reverse)) == sorted(expected.items(), reverse=is_reverse), cases
+        inner = sorted((key, value) for key, value in expected.items() if b"b" <= key < b"d")
+        assert list(state.scan(start=b"b", stop=b"d")) == inner, cases
+        assert state.first_row(b"", b"b", b"d") == min(inner, default=None), cases
 
 
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
@@ -145,6 +148,7 @@ def compare_with_dictionary(store: StateStore, steps: list[tuple[str, int, int]]
             rows, expected = opened[first % len(opened)]
             assert list(itertools.islice(rows, first)) == expected[:first]
             del expected[:first]
+        assert state.first_row(b"", None, None) == min(model.items(), default=None)
         assert list(state.scan()) == sorted(model.items())
     for rows, expected in opened:
         assert list(rows) == expected

@@ -1485,8 +1485,8 @@ MUTANTS = (
         (
             Change(
                 "apply/execution/state_access.py",
-                "        if not len(self.staged):\n",
-                "        if True:\n",
+                "if first <= key and (last is None or key < last):",
+                "if False:",
             ),
         ),
     ),

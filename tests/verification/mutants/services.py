@@ -73,7 +73,7 @@ MUTANTS = (
     _mutant(
         "a count misses the command's own writes",
         STATE,
-        "if self.is_local else self._scan_source()",
+        "if self.is_local else self._scan_source(first, last)",
         "",
         MODEL,
     ),

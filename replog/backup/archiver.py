@@ -252,6 +252,7 @@ class Archiver:
 
         Raise ``Refused`` if the cluster is behind the archive, which means that it was recreated. Report a stall if the
         cluster's log grows while the archiver receives nothing. Repeat the progress report for nodes that missed it.
+        Until a segment is shipped, that report announces the archiver, so that an erasure waits for it.
         """
         standstill, reported_at_s = StallDetector(), trio.current_time()
         while True:
@@ -267,7 +268,7 @@ class Archiver:
                     f"received nothing after slot {through:,} for {_COMPARE_AGAIN_S:.0f} s, although the cluster is at "
                     f"slot {position:,}; run `replog status` to check the connections between the nodes"
                 )
-            if trio.current_time() >= reported_at_s + _REPORT_AGAIN_S:
+            if not self._shipped_through or trio.current_time() >= reported_at_s + _REPORT_AGAIN_S:
                 reported_at_s = trio.current_time()
                 await self._report_progress()
             await trio.sleep(_COMPARE_AGAIN_S)
@@ -447,7 +448,7 @@ class Archiver:
             await self._report_progress()
 
     async def _report_progress(self) -> None:
-        if self._is_same_log and self._shipped_through:
+        if self._is_same_log:
             with suppress(ReplogError):
                 await report_backup_progress(self._members, self._cluster_id, archived_through=self._shipped_through)
 

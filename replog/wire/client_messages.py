@@ -171,6 +171,8 @@ class FetchState(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=28)
 class NoteSafe(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=29):
     """Reports backup and archive progress to a node, which shows it in its status. The reply is ``Pong``.
 
+    A report without any update announces an archiver that has not shipped a segment yet.
+
     Attributes:
         backup_time_ms: The Unix time of a successful backup, or 0 for no update. The node records its own time instead.
         archived_through: The last archived slot, or 0 for no update.

@@ -34,7 +34,9 @@ class ErasureReport(msgspec.Struct, frozen=True):
         accepted_through: The highest slot in the node's log, whether it is chosen or not.
         mark: The newest ``Erase`` entry that the node has applied.
         erased_through: For the ``log`` and the ``state``, the slot up to which this process has erased that store.
-        other_files: The entries of the data directory that replog did not write, and so does not erase.
+        other_files: The first entries of the data directory that replog did not write, and that may hold deleted data.
+        unchecked_files: The file system's own entries there, such as its snapshots.
+        has_new_archiver: Whether an archiver has announced itself, which it does until it has shipped a segment.
     """
 
     incarnation: str
@@ -42,3 +44,5 @@ class ErasureReport(msgspec.Struct, frozen=True):
     mark: ErasureMark | None
     erased_through: dict[str, int]
     other_files: list[str]
+    unchecked_files: list[str] = []
+    has_new_archiver: bool = False

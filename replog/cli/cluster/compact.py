@@ -124,8 +124,7 @@ async def _erase(
         print_json(erasure_fields(erasure, jobs.by_queue))
     else:
         print_erasure(erasure, jobs.by_queue)
-    if erasure.is_complete:
-        warn_of_history(erasure)
+    warn_of_history(erasure)  # an incomplete erasure has deleted the log of the other members too
     return ExitCode.OK if erasure.is_complete else ExitCode.REFUSED
 
 

@@ -54,7 +54,7 @@ def erasure_fields(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> di
         "sessions_expire": time_text(mark.sessions_expire_ms) if mark.sessions else None,
         "timers": mark.timers,
         "jobs": jobs,
-        "other_files": erasure.other_files,
+        "unchecked_files": erasure.unchecked_files,
         "removed_members": erasure.removed,
     }
     return {
@@ -107,7 +107,7 @@ def _left(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> Iterator[st
         if count:
             name = shown(queue)
             yield f"jobs in {name}: {count:,}; a worker finishes them, or remove one with `replog call {name}.discard`"
-    for node, files in erasure.other_files.items():
-        yield f"files in the data directory of {node} that replog did not write: {', '.join(map(shown, files))}"
+    for node, files in erasure.unchecked_files.items():
+        yield f"the file system's own entries on {node}, which replog cannot check: {', '.join(map(shown, files))}"
     if erasure.removed:
         yield f"the data directories of removed members, unless you have destroyed them: {', '.join(erasure.removed)}"

@@ -6,7 +6,7 @@
 3. Wait until the state on every member's disk, and the archive, include it. From then on no member needs the earlier
    slots, and no member can open a snapshot that lacks a deletion.
 4. Have each member delete those slots and copy its two stores into new files. A step counts only when the member
-   reports it as done for that slot.
+   reports it as done for that slot. A member whose data directory has foreign files is not done.
 5. Confirm the membership with the leader, and repeat from step 3 for members that have joined meanwhile.
 
 The nodes keep no plan. An interrupted erasure has harmed nothing, and another one starts from the beginning.
@@ -44,13 +44,13 @@ class ErasureResult:
 
     Attributes:
         mark: The slot of the erasure, and the records that outlived it.
-        other_files: For each member that has any, the entries of its data directory that replog did not write.
+        unchecked_files: For each member that has any, the file system's own entries in its data directory.
         removed: The most recent former members. Their directories are not erased.
     """
 
     mark: ErasureMark
     nodes: list[CompactionResult]
-    other_files: dict[str, list[str]]
+    unchecked_files: dict[str, list[str]]
     removed: list[str]
 
     @property
@@ -105,7 +105,7 @@ class _Erasure:
         self._mark: ErasureMark | None = None
         self._erased: dict[str, str] = {}
         """The id of the data directory that was erased, for each member that is done."""
-        self._other_files: dict[str, list[str]] = {}
+        self._unchecked_files: dict[str, list[str]] = {}
 
     async def run(self, erase_node: EraseNode, before_mark: Callable[[], Awaitable[object]]) -> ErasureResult:
         await self._wait(self._find_highest_slot)
@@ -123,8 +123,8 @@ class _Erasure:
             if any(result.problems for result in results):
                 break
             await self._wait(self._confirm_members)
-        other_files = {name: files for name, files in self._other_files.items() if files}
-        return ErasureResult(mark=mark, nodes=results, other_files=other_files, removed=self._newest.removed)
+        unchecked = {name: files for name, files in self._unchecked_files.items() if files}
+        return ErasureResult(mark=mark, nodes=results, unchecked_files=unchecked, removed=self._newest.removed)
 
     async def _wait(self, step: Callable[[], Awaitable[_Wait]]) -> None:
         """Poll the members and try ``step`` until it is done. Raise ``Refused`` if it makes no progress in time."""
@@ -218,15 +218,18 @@ class _Erasure:
             for status in behind
         ]
         archived_through = _archive_position(self._statuses) if self._needs_archive else 0
-        if 0 < archived_through < slot:
-            reasons.append(
-                f"the archive ends at slot {archived_through:,}, and must reach slot {slot:,}; check `replog archive`, "
-                "or pass --abandon-archive if it is no longer in use"
-            )
+        has_archiver = archived_through > 0
         if not reasons:  # these members are erased next, so the list includes those that have joined meanwhile
             for name in pending:
                 report = await ask_erasure_report(*self._answering[name], timeout_s=self._request_timeout_s)
-                self._other_files[name] = report.other_files
+                self._unchecked_files[name] = report.unchecked_files
+                has_archiver |= report.has_new_archiver
+        if self._needs_archive and has_archiver and archived_through < slot:
+            position = f"ends at slot {archived_through:,}" if archived_through else "has no segment yet"
+            reasons.append(
+                f"the archive {position}, and must reach slot {slot:,}; check `replog archive`, or pass "
+                "--abandon-archive if it is no longer in use"
+            )
         positions = [min(slot, one.applied_through) + min(slot, one.durable_through) for one in self._statuses]
         return _Wait(reasons, sum(positions) + sum(one.fetched_bytes for one in behind) + archived_through)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, Literal
 
 import anyio
@@ -55,6 +55,7 @@ async def compact_node(
         before: The node's current status.
         timeout_s: How long the node may make no progress or not answer.
         erase_through: If not 0, a store is done only when the node reports that it has erased it up to this slot.
+            Foreign files in its data directory are then a problem too.
 
     Raises:
         NotAllowed: The client lacks the admin role.
@@ -71,7 +72,7 @@ async def compact_node(
     state_problem = await node.compact("state")
     if log_problem and not state_problem:
         log_problem = await node.compact("log")
-    return _result(before, node.status, list(filter(None, (log_problem, state_problem))))
+    return _result(before, node.status, list(filter(None, (log_problem, state_problem, node.files_problem))))
 
 
 def _result(before: NodeStatus, after: NodeStatus, problems: list[str]) -> CompactionResult:
@@ -97,6 +98,18 @@ class _Compactor:
     tls: TlsChoice
     erase_through: int
     is_stalled: bool = False
+    other_files: Sequence[str] = ()
+    """The foreign entries of the data directory at the last report, so also those made before a store was erased."""
+
+    @property
+    def files_problem(self) -> str:
+        """Why the foreign entries make the erasure fail, or "" if there are none."""
+        if not self.other_files:
+            return ""
+        return (
+            "its data directory has entries that replog did not write, and that may hold deleted data: "
+            f"{', '.join(self.other_files)}. Delete them, or move them out of the directory."
+        )
 
     async def compact(self, store: Store) -> str:
         """Compact one store. Return why that failed, or "" if it did not."""
@@ -140,6 +153,7 @@ class _Compactor:
         if not self.erase_through:
             return True
         report = await ask_erasure_report(self.address, self.first_status, timeout_s=self.timeout_s, tls=self.tls)
+        self.other_files = report.other_files
         return report.erased_through[store] >= self.erase_through
 
 

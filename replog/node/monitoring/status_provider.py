@@ -44,12 +44,15 @@ def encode_status_part(node: NodeView, part: str) -> bytes:
 
 
 def _erasure(node: NodeView) -> ErasureReport:
+    others = other_files(node.config.data_dir, attrs.fields_dict(type(node.config)))
     return ErasureReport(
         incarnation=node.identity.incarnation.hex(),
         accepted_through=max(node.log_store.last_slot, node.replica.watermark.log_through),  # or queued for the disk
         mark=read_mark(node.state_store),
         erased_through={"log": node.log_port.erased_through, "state": node.driver.jobs.compaction.erased_through},
-        other_files=[bytes(path).decode(errors="replace") for path in other_files(node.config.data_dir)],
+        other_files=others.suspect,
+        unchecked_files=others.unchecked,
+        has_new_archiver=node.driver.jobs.has_new_archiver,
     )
 
 

@@ -103,6 +103,8 @@ class StateJobs:
         self._on_flush_begun = on_flush_begun
         self._compact_log = compact_log
         self._on_swapped = on_swapped
+        self._archiver_announced_at: Slot | None = None
+        """The applied position when an archiver without a segment last announced itself."""
         self._job: Job | None = None
         """The job in flight."""
         self._next: Job | None = None
@@ -172,10 +174,20 @@ class StateJobs:
     def note_safe(self, safe: Safe) -> None:
         """Record backup and archive progress, to be persisted by the next flush.
 
-        The backup time is taken from this node's clock, because the client's clock may differ.
+        The backup time is taken from this node's clock, because the client's clock may differ. An empty report
+        announces a new archiver, which repeats it, so it is not persisted.
         """
+        if safe == Safe():
+            self._archiver_announced_at = self._position.applied_through
+            return
         backup_at_ms = self._turn_time_ms() if safe.backup_time_ms else 0
         self._position.applier.note_safe(Safe(backup_at_ms, safe.archived_through))
+
+    @property
+    def has_new_archiver(self) -> bool:
+        """Whether an archiver without a segment has announced itself, and the log still has the slots since then."""
+        announced_at = self._archiver_announced_at
+        return announced_at is not None and announced_at >= self._replica.compacted_through
 
     @property
     def backup_time_ms(self) -> int:

@@ -1,16 +1,26 @@
-"""Find the entries of a data directory that replog did not write, such as an operator's copy of the state."""
+"""Find the entries of a data directory that replog did not write, such as an operator's copy of the state.
+
+An erasure never deletes them, and cannot tell which values they hold. So every entry counts as a copy of deleted data,
+unless it is empty or has only settings, certificates and keys.
+"""
 
 from __future__ import annotations
 
+import os
+import re
+import tomllib
+from collections.abc import Collection
+from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-from replog.storage.files.file_systems import entries_of
+from replog.storage.files.file_systems import VOLUME_ENTRIES
 from replog.storage.lmdb.environment import DATA_FILE, READERS_FILE
 from replog.storage.log import file_defragmentation
 from replog.storage.log.journal.file import JOURNAL_FILE
 from replog.storage.state import compaction
 from replog.storage.state.environment import FRESH_FOLDER, INCOMING_FOLDER
+from replog.text_file_decoding import TextError, read_text
 
 from .bootstrap_marker import CANDIDATE_FILE
 from .cluster_fingerprint_file import GENESIS_FILE
@@ -30,14 +40,79 @@ _OWN_ENTRIES: Final = {
     STATE_FOLDER: {DATA_FILE, READERS_FILE, INCOMING_FOLDER, FRESH_FOLDER, compaction.COMPACTING_FOLDER},
 }
 _PARTIAL_FILES: Final = {f"{name}.partial" for name in (*_SMALL_FILES, JOURNAL_FILE)}
+_SALVAGE_FOLDERS: Final = ("lost+found", ".Trashes")
+"""The entries of a volume in which deleted files can reappear."""
+_PEM_SUFFIXES: Final = (".crt", ".cer", ".key", ".pem")
+_PEM_BLOCKS: Final = re.compile(
+    r"(?:\s*+-----BEGIN (CERTIFICATE|(?:[A-Z]+ )?PRIVATE KEY)-----[A-Za-z0-9+/=\s]++-----END \1-----)+\s*"
+)
+_SETUP_BYTES_MAX: Final = 2**18
+_SUSPECTS_MAX: Final = 20
+_VISITS_MAX: Final = 200
+"""The search runs on the event loop, so an entry with more files than this counts as suspect."""
 
 
-def other_files(path: Path) -> list[Path]:
-    """Return the foreign entries of the data directory ``path``, relative to it. Raises ``OSError``."""
-    return [
-        Path(folder, name)
-        for folder, own in _OWN_ENTRIES.items()
-        if (path / folder).is_dir()
-        for name in entries_of(path / folder)
-        if name not in own and name not in _PARTIAL_FILES
-    ]
+class OtherFiles(NamedTuple):
+    """The foreign entries that may hold an application's data, as paths relative to the data directory.
+
+    Attributes:
+        suspect: Those that an operator can remove. They make an erasure fail.
+        unchecked: Those of the file system: its snapshots, and a ``lost+found`` that only root can read.
+    """
+
+    suspect: list[str]
+    unchecked: list[str]
+
+
+def other_files(path: Path, settings: Collection[str]) -> OtherFiles:
+    """Find the foreign entries of the data directory ``path``. ``settings`` are the keys of a configuration file."""
+    found = OtherFiles([], [])
+    for folder in filter(lambda folder: os.path.lexists(path / folder), _OWN_ENTRIES):
+        try:
+            names = sorted(set(os.listdir(path / folder)) - _OWN_ENTRIES[folder] - _PARTIAL_FILES)
+        except OSError:
+            found.suspect.append(folder or ".")
+            continue
+        for name in names:
+            shown = bytes(Path(folder, name)).decode(errors="replace")
+            try:
+                if name in VOLUME_ENTRIES and name not in _SALVAGE_FOLDERS:
+                    found.unchecked.append(shown)
+                elif _may_hold_data(path / folder / name, settings):
+                    found.suspect.append(shown)
+            except OSError as error:
+                is_for_root = isinstance(error, PermissionError) and name in _SALVAGE_FOLDERS
+                (found.unchecked if is_for_root else found.suspect).append(shown)
+            if len(found.suspect) >= _SUSPECTS_MAX:
+                return found
+    return found
+
+
+def _may_hold_data(entry: Path, settings: Collection[str]) -> bool:
+    """Return whether a file, or any file in a directory, may hold data. Links are followed. Raises ``OSError``."""
+    waiting = [entry]
+    for _ in range(_VISITS_MAX):
+        if not waiting:
+            return False
+        path = waiting.pop()
+        if path.is_dir():
+            with os.scandir(path) as entries:
+                waiting += map(Path, islice(entries, _VISITS_MAX))
+        elif path.is_file() and path.stat().st_size and not _is_setup_file(path, settings):
+            return True
+    return True
+
+
+def _is_setup_file(path: Path, settings: Collection[str]) -> bool:
+    """Return whether a file has only a node's settings, or only certificates and keys. Raises ``OSError``."""
+    # Other files are not opened. One may be a link to LMDB's lock file, and closing it would drop this process's locks.
+    if path.suffix not in (".toml", *_PEM_SUFFIXES):
+        return False
+    try:
+        text = read_text(path, bytes_max=_SETUP_BYTES_MAX)
+        if path.suffix in _PEM_SUFFIXES:
+            return _PEM_BLOCKS.fullmatch(text) is not None
+        keys = tomllib.loads(text).keys()
+    except (TextError, tomllib.TOMLDecodeError, RecursionError):
+        return False
+    return bool(keys) and all(key in settings for key in keys)

@@ -6,6 +6,7 @@ import itertools
 import os
 import random
 import re
+import shutil
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -17,7 +18,8 @@ from replog import local_cluster
 from replog.backup.archiver import ArchiveOptions, Archiver, Segment
 from replog.backup.create import take_backup
 from replog.client import Client
-from replog.client.admin.requests import report_backup_progress
+from replog.client.admin.file_compaction import ask_erasure_report
+from replog.client.admin.requests import ask_status
 from replog.client.data.data_reader import DataReader
 from replog.local_cluster import LocalCluster
 from replog.storage.datadir.inspection import verify
@@ -99,6 +101,12 @@ async def wait_for_step(cluster: LocalCluster, name: str, step: str) -> None:
         await trio.sleep(0.01)
 
 
+async def wait_for_archiver(address: str) -> None:
+    status = await ask_status(address, timeout=240)
+    while not (await ask_erasure_report(address, status, timeout_s=240)).has_new_archiver:  # noqa: ASYNC110 - as above
+        await trio.sleep(0.05)
+
+
 async def check_erased(cluster: LocalCluster, run: Run, workload: Workload, gone: set[int], folder: Path) -> None:
     assert await workload.client.call(People.everybody) == workload.rows
     backup, _facts = await take_backup(cluster.endpoints, folder / "backups")
@@ -124,7 +132,7 @@ async def test_an_erasure_leaves_no_marker_although_a_node_is_killed(replog: Rep
         await workload.client.call(People.fail_later, kept[1], 10**6)
         await workload.client.call(People.mail.push, kept[2])
         ending_job = await workload.client.call(People.mail.push, "ends during the erasure")
-        (cluster.data_dir("n1") / "notes.txt").touch()
+        shutil.copy(folder / "nodes/n1.toml", cluster.data_dir("n1"))
         assert "log/journal" in places(cluster.data_dir("n1"), gone)
         assert (await DataReader(client, timeout_s=240).failed_timers()).count == 1
 
@@ -140,7 +148,7 @@ async def test_an_erasure_leaves_no_marker_although_a_node_is_killed(replog: Rep
         options = ArchiveOptions(segment_s=10**6)
         async with trio.open_nursery() as archiving:
             archiving.start_soon(Archiver(cluster.endpoints, quick_path / "log", options, segments.append, print).run)
-            await report_backup_progress(cluster.endpoints, (await client.status()).cluster_id, archived_through=1)
+            await wait_for_archiver(cluster.endpoints[0])
             async with trio.open_nursery() as killing:
                 killing.start_soon(end_a_job_during_the_erasure)
                 killing.start_soon(kill_during_the_erasure)
@@ -152,8 +160,13 @@ async def test_an_erasure_leaves_no_marker_although_a_node_is_killed(replog: Rep
         await check_erased(cluster, run, workload, gone, folder)
         left = done.fields["left"]
         assert (left["idempotency_keys"], left["sessions"], left["timers"], left["jobs"]) == (1, 1, 1, {"mail": 2})
-        assert (left["other_files"], "replog history" in done.err) == ({"n1": ["notes.txt"]}, True)
+        assert (left["unchecked_files"], "replog history" in done.err) == ({}, True)
         assert markers_in(" ".join(kept).encode()) <= markers_under(cluster.data_dir("n1"))["state/data.mdb"]
+
+        copy = shutil.copytree(cluster.data_dir("n1") / "state", cluster.data_dir("n1") / "state.old")
+        done = await run("compact", "--erase", "--abandon-archive", "--json", *PATIENT)
+        named = [node["node"] for node in done.fields["nodes"] if "state.old" in str(node["problems"])]
+        assert (done.code, done.fields["erased_through"], named, copy.exists()) == (4, None, ["n1"], True)
 
 
 @pytest.mark.long

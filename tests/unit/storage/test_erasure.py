@@ -254,11 +254,49 @@ def test_a_witness_loses_the_data_from_its_time_as_a_full_member(quick_path: Pat
         assert (dict(store.scan_records(b"")), markers_under(quick_path)) == (own, {})
 
 
-def test_only_foreign_files_are_listed(quick_path: Path) -> None:
+def test_only_foreign_entries_that_may_hold_data_are_suspect(quick_path: Path) -> None:
+    pem = b"-----BEGIN CERTIFICATE-----\r\nAAAA\r\n-----END CERTIFICATE-----\r\n"
+    harmless = {
+        "origin.partial": b"replog's own",
+        "empty/inside": b"",
+        "replica.toml": b'data_dir = "."\n[tls]\n',
+        "tls/ca.crt": pem * 2,
+        "tls/tls.key": pem.replace(b"CERTIFICATE", b"EC PRIVATE KEY"),
+    }
+    suspect = {
+        "backup.pem": pem.replace(b"CERTIFICATE", b"AGE ENCRYPTED FILE"),
+        "binary.toml": bytes(range(256)),
+        "customers.toml": b'data_dir = "."\nann = "ann@acme.test"\n',
+        "more.crt": pem + marker(1),
+        "node.log": marker(2),
+        "old/state/data.mdb": marker(3),
+        "log/data.mdb.copy": marker(4),
+        "state/lost+found/#12": marker(5),
+    }
     path = quick_path / "node"
     with opened(path, JOURNALED), closing(LmdbStateStore.open(path / "state")):
-        for name in ("lost+found", "state.old", "state/incoming"):
+        for name in ("lost+found", "state/incoming", ".snapshots", "cycle"):
             (path / name).mkdir()
-        for name in ("origin.partial", "log/data.mdb.copy"):
-            (path / name).touch()
-        assert list(map(str, other_files(path))) == ["state.old", "log/data.mdb.copy"]
+        for name, content in (harmless | suspect).items():
+            (path / name).parent.mkdir(parents=True, exist_ok=True)
+            (path / name).write_bytes(content)
+        for name, target in {"ca.crt": "tls/ca.crt", "dangling": "nowhere", "cycle/a": ".", "cycle/b": "."}.items():
+            (path / name).symlink_to(target)
+        found = other_files(path, ("data_dir", "tls"))
+    named = {name.removesuffix("/state/data.mdb").removesuffix("/#12") for name in suspect}
+    assert (set(found.suspect), found.unchecked) == ({*named, "cycle"}, [".snapshots"])
+
+
+def test_an_unreadable_entry_is_suspect_unless_it_is_lost_and_found(
+    quick_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_path: Path) -> None:
+        raise PermissionError
+
+    for name in ("lost+found", "state.old"):
+        (quick_path / name).mkdir()
+    with monkeypatch.context() as patch:
+        patch.setattr("os.scandir", refuse)
+        assert other_files(quick_path, ()) == (["state.old"], ["lost+found"])
+        patch.setattr("os.listdir", refuse)
+        assert other_files(quick_path, ()) == (["."], [])

@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from replog.service.values.record_codecs import Keyed, Record
-from replog.service.values.value_codecs import INT, Choice, Items, Nullable, Shape, Union
+from replog.service.values.value_codecs import INT, Choice, Dynamic, Items, Nullable, Shape, Union
 
 from . import json_form
 from .json_containers import form_of
@@ -126,6 +126,8 @@ def cell_reader(shape: Shape, style: CellStyle, spelling: Spelling | None = None
     read_text = _text_reader(shape if _is_mixed(shape) else _present(shape), style)
     if spelling and spelling.json_types:
         read_text = partial(_spelled_text, shape, style, spelling, read_text)
+    if style.decimal_mark == "," and _may_be_fraction(_present(shape)):
+        read_text = partial(_with_decimal_comma, read_text)
 
     def read(cell: str | None) -> Any:
         if cell:
@@ -188,8 +190,6 @@ def _text_reader(shape: Shape, style: CellStyle) -> Callable[[str], Any]:
         return lambda text: _duration(shape, text.strip(), style.decimal_mark)
     if isinstance(shape, Items):
         return partial(_items, shape, cell_reader(shape.parts[0], CellStyle(is_null_explicit=True)))
-    if isinstance(_present(shape), Union) and "number" in form.usual_types and style.decimal_mark == ",":
-        return partial(_with_decimal_comma, shape)
     if (form.usual_types | form.rare_types) - {"null"} == {"string"}:
         return convert if isinstance(shape, Choice) else lambda text: convert(text.strip())
     return partial(_from_json_text, shape)
@@ -215,11 +215,18 @@ def _number(text: str, decimal_mark: str) -> Any:
     raise JsonError(f"must be a number such as 1234{decimal_mark}5, not {shown(text)}{advice}")
 
 
-def _with_decimal_comma(shape: Shape, text: str) -> Any:
-    """Read a cell of a union that has a float."""
-    if _NUMBER.fullmatch(text.strip().replace(",", ".")):
-        return json_form.plain_from_json(shape, _number(text.strip(), ","))
-    return _from_json_text(shape, text)
+def _may_be_fraction(shape: Shape) -> bool:
+    """Return whether a shape is a union or ``Any`` in which ``1.5`` is a number. In ``Decimal | str`` it is text."""
+    if not isinstance(shape, (Union, Dynamic)):
+        return False
+    classes = {cls for part in shape.parts for cls in part.classes}
+    return "number" in form_of(shape).usual_types or (Decimal in classes and str not in classes)
+
+
+def _with_decimal_comma(read: Callable[[str], Any], text: str) -> Any:
+    """Read a cell that may be a number with a decimal comma. A number with a point is refused."""
+    with_point = text.strip().replace(",", ".")
+    return read(str(_number(text.strip(), ",")) if "." in with_point and _NUMBER.fullmatch(with_point) else text)
 
 
 def _iso_time(text: str) -> str:

@@ -33,7 +33,8 @@ class Cluster:
         self.accepted: dict[str, int] = {}
         self.erased: list[tuple[str, int]] = []
         self.on_erased: Callable[[str], object] = lambda _name: None
-        self.other_files: dict[str, list[str]] = {}
+        self.unchecked_files: dict[str, list[str]] = {}
+        self.knowing_archiver = set[str]()
         self.problems: dict[str, list[str]] = {}
         for name in ("ask_cluster", "ask_statuses"):
             monkeypatch.setattr(erasure, name, self._statuses)
@@ -55,7 +56,8 @@ class Cluster:
         return None if "n1" in self.down else self.slot
 
     async def _report(self, name: str, *_arguments: object, **_named: object) -> ErasureReport:
-        return ErasureReport(name, self.accepted.get(name, self.slot), self.mark, {}, self.other_files.get(name, []))
+        accepted, unchecked = self.accepted.get(name, self.slot), self.unchecked_files.get(name, [])
+        return ErasureReport(name, accepted, self.mark, {}, [], unchecked, name in self.knowing_archiver)
 
     async def _propose(self, *_arguments: object, **_named: object) -> None:
         self.slot += 1
@@ -116,6 +118,16 @@ async def test_an_archive_that_is_given_up_holds_nothing_up(
     assert (await cluster.erase(needs_archive=needs_archive)).is_complete
 
 
+async def test_an_archiver_without_a_segment_is_waited_for(cluster: Cluster, autojump_clock: MockClock) -> None:
+    cluster.knowing_archiver.add("n2")
+    with pytest.raises(Refused, match="no segment yet"):
+        await cluster.erase()
+    assert not cluster.erased
+    assert (await cluster.erase(needs_archive=False)).is_complete
+    cluster.changed["n3"] = {"archived_through": cluster.slot + 1}
+    assert (await cluster.erase()).is_complete
+
+
 async def test_members_that_join_or_change_their_directory_meanwhile_are_erased_too(
     cluster: Cluster, autojump_clock: MockClock
 ) -> None:
@@ -125,9 +137,9 @@ async def test_members_that_join_or_change_their_directory_meanwhile_are_erased_
             cluster.changed["n2"] = {"incarnation": "another"}
             cluster.down.add("n3")  # it is done, so it need not answer
 
-    cluster.on_erased, cluster.other_files = change, {"n3": ["notes"], "n4": ["state.old"]}
+    cluster.on_erased, cluster.unchecked_files = change, {"n3": [".zfs"], "n4": ["lost+found"]}
     result = await cluster.erase()
-    assert (result.is_complete, result.other_files) == (True, cluster.other_files)
+    assert (result.is_complete, result.unchecked_files) == (True, cluster.unchecked_files)
     assert [name for name, _slot in cluster.erased] == ["n2", "n3", "n1", "n2", "n4"]
 
 
@@ -139,9 +151,13 @@ async def test_success_needs_every_node_and_a_confirmed_membership(cluster: Clus
         await cluster.erase()
 
 
-@pytest.mark.parametrize("requests_needed", [3, 10**6])
-async def test_a_finished_compaction_counts_only_if_it_has_erased_the_slot(
-    requests_needed: int, cluster: Cluster, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("requests_needed", "copies"), [(3, []), (3, ["state.old"]), (10**6, [])])
+async def test_a_finished_compaction_counts_only_if_it_has_erased_the_slot_and_no_copy_is_left(
+    requests_needed: int,
+    copies: list[str],
+    cluster: Cluster,
+    autojump_clock: MockClock,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     status = evolve(cluster.status("n1"), compaction=CompactionStatus(ended={"log": 1, "state": 1}))
     steps: list[str] = []
@@ -151,7 +167,7 @@ async def test_a_finished_compaction_counts_only_if_it_has_erased_the_slot(
 
     async def report(*_arguments: object, **_named: object) -> ErasureReport:
         erased = {store: 7 if steps.count(store) >= requests_needed else 6 for store in ("log", "state")}
-        return ErasureReport("n1", 0, None, erased, [])
+        return ErasureReport("n1", 0, None, erased, copies if "state" in steps else [])
 
     async def ask_status(*_arguments: object, **_named: object) -> NodeStatus:
         return status
@@ -159,7 +175,8 @@ async def test_a_finished_compaction_counts_only_if_it_has_erased_the_slot(
     for name, function in (("request_compaction", request), ("ask_erasure_report", report), ("ask_status", ask_status)):
         monkeypatch.setattr(file_compaction, name, function)
     result = await compact_node("n1", status, timeout_s=5.0, erase_through=7)
-    assert (not result.problems, steps.count("state")) == ((True, 3) if requests_needed == 3 else (False, 0))
+    assert (not result.problems, steps.count("state")) == ((not copies, 3) if requests_needed == 3 else (False, 0))
+    assert all(name in result.problems[0] for name in copies)
 
 
 async def test_the_report_of_another_data_directory_at_the_same_address_does_not_count(

@@ -10,7 +10,7 @@ from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.apply.erasure_mark import read_mark
 from replog.apply.outcomes import Replies
 from replog.paxos.membership import Member, Membership
-from replog.wire.client_messages import Pong, RequestRefused
+from replog.wire.client_messages import NoteSafe, Pong, RequestRefused
 from replog.wire.erasure_messages import NOT_READY, EraseRequest
 from replog.wire.watch_messages import WatchChanges, WatchStart
 from tests.unit.node import drivers
@@ -58,6 +58,23 @@ def test_a_store_is_erased_only_after_the_state_on_disk_has_the_slot(step: str) 
     assert not is_begun(cluster, leader, EraseRequest(1, step, slot + 100))
     assert is_begun(cluster, leader, EraseRequest(1, step, slot))
     cluster.until(lambda: slot <= (leader.shrunk_through or leader.driver.jobs.compaction.erased_through))
+
+
+def test_a_new_archiver_is_known_until_the_log_has_lost_the_slots_since_its_announcement() -> None:
+    cluster, leader = started()
+    known = []
+    for report in (NoteSafe(1, backup_time_ms=1), NoteSafe(2)):
+        leader.request(report)
+        cluster.settle()
+        known.append(leader.driver.jobs.has_new_archiver)
+    assert known == [False, True]
+    slot = marked(cluster, leader)
+    cluster.until(lambda: leader.store.durable_through >= slot)
+    assert leader.driver.jobs.has_new_archiver
+    leader.is_compacting = True
+    leader.compact(slot)
+    cluster.settle()
+    assert not leader.driver.jobs.has_new_archiver
 
 
 def test_a_witness_keeps_the_slots_that_a_full_voter_lacks(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -31,6 +31,8 @@ _ROUNDED: Final = re.compile(r" *-?[0-9]([.,][0-9]+)?E\+[0-9]{2,} *")
 _ERROR_VALUE: Final = re.compile(
     r"#(REF|VALUE|DIV/0|NUM|NULL|SPILL|CALC|ERROR|BEZUG|WERT|ZAHL|VALEUR)!|#(NAME\?|N/A|NV)|Err:5[0-9]{2}|#{6,}"
 )
+_TOTAL: Final = re.compile(r" *(?=[A-Z])(?i:(grand |sub)?totals?|sum|summe|gesamt(summe|ergebnis)?):? *")
+"""How a spreadsheet labels the row below the data. Only the last row is checked, because this is a valid key too."""
 _MAY_BE_SPECIAL: Final = re.compile(r"['#\\]|E\+|Err:")
 
 
@@ -170,6 +172,8 @@ class CsvFile:
             known = closest(unknown[0], self._names) or f"; its fields are {', '.join(self._names)}."
             raise ConfigError(f"--column: the row has no field {shown(unknown[0])}{known}")
         advice = "check --key" if options.key else "name the key's column with --key HEADER"
+        if not any(map(self._find, [*self._names, *options.columns.values()])):
+            advice += ", and delete any title above the header"
         key = [self._column(name, advice) for name in options.key or [self._key_name]]
         fields = {name: self._column(header, "check --column") for name, header in options.columns.items()}
         self._ignored = {
@@ -205,6 +209,7 @@ class CsvFile:
         width, used, is_any_empty_null = len(self.header), set(self._used), self._options.null == QUOTED_EMPTY
         null = "" if is_any_empty_null else self._options.null or ""
         named_width = max([*used, *self._ignored]) + 1  # some programs end only the header with a separator
+        last_number, last_key = 0, ""
         for number, line in self._lines:
             record = cells, quoted, end = _split(number, line, self._lines, self._separator, is_padded=self._is_padded)
             if self._is_empty(record):
@@ -225,6 +230,10 @@ class CsvFile:
                 for at, cell in enumerate(cells)
             ]
             yield number, content
+            last_number, last_key = number, cells[self.columns.key[0]]
+        if self._is_suspect and _TOTAL.fullmatch(last_key):
+            text = f"{shown(last_key)} may label a row of totals; delete the row, or pass --verbatim if it is a key"
+            invalid.add(last_number, text, self.columns.key[0])
 
     def _is_empty(self, record: _Record) -> bool:
         """Return whether a row has no value. ``""`` is a value, unless the file puts quotes around every cell."""

@@ -30,6 +30,7 @@ QUOTED_EMPTY: Final = '""'
 _LIKE_JSON: Final = re.compile(r'[-0-9{\["]|true|false|null')
 _INTEGER: Final = re.compile(rf"[+-]?[0-9]{{1,{DIGITS_MAX}}}")
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,17})?")
+_GROUPED: Final = re.compile(r"^[+-]?[0-9]{1,3}[.,'\s][0-9]{3}(?![0-9])")
 _NOT_FINITE: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 _BOOLEANS: Final = dict.fromkeys(("true", "t", "yes", "1"), True) | dict.fromkeys(("false", "f", "no", "0"), False)
 _TIME: Final = re.compile(
@@ -211,7 +212,11 @@ def _number(text: str, decimal_mark: str) -> Any:
         return Decimal(with_point)
     if text.lower() in _NOT_FINITE or re.fullmatch("-?(Infinity|s?NaN[0-9]*)", text):
         return _NOT_FINITE.get(text.lower(), text)
-    advice = "; if the comma is the decimal mark, pass --decimal-mark ," if has_other_mark and "," in text else ""
+    advice = ""
+    if decimal_mark == "." and _NUMBER.fullmatch(text.replace(",", ".")):
+        advice = "; if the comma is the decimal mark, pass --decimal-mark ,"
+    elif _GROUPED.search(text):
+        advice = "; write it without thousands separators"
     raise JsonError(f"must be a number such as 1234{decimal_mark}5, not {shown(text)}{advice}")
 
 

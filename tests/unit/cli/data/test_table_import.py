@@ -24,13 +24,14 @@ import trio
 
 import replog
 from replog import testing
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_11
 from replog.apply.repairs import ABSENT_ETAG, RowImport, decode_repair
 from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.cli.app import build_app
 from replog.cli.support.export_formats import header_lines, row_lines
 from replog.cli_kit import run
 from replog.client.data import repair, table_import
+from replog.client.data.data_reader import DataReader
 from replog.service.tools.queries import import_check
 from replog.service.values.value_codecs import Mismatch, pack
 from replog.service.versions import migration
@@ -366,6 +367,9 @@ def test_an_ambiguous_or_damaged_cell_is_located(run_import: Import, hint: Any, 
         (INVOICES.replace("number", ""), "line 2, column 4"),
         ("key,amount\n", "--column customer=HEADER"),
         ("Invoices of 2030\n" + INVOICES, "line 1 must name the columns"),
+        ("Invoices of 2030,,,\n" + INVOICES, "delete any title"),
+        (INVOICES + '20,a,"1,234.50",\n', "without thousands separators"),
+        (INVOICES + '20,a,"1,234",\n', "--decimal-mark ,"),
         ((INVOICES + "20,é,1,\n").encode() + b"21,\xe9,1,\n", "line 10 is not valid utf-8"),
         (b"PK\x03\x04", "workbook"),
         ('[{"key": 1}]', "JSON array"),
@@ -379,6 +383,21 @@ def test_an_invalid_file_writes_nothing(run_import: Import, content: str | bytes
     done = run_import(client, "invoices", content)
     assert (done.code, client.batches) == (2, [])
     assert cause in done.err
+
+
+@pytest.mark.parametrize(
+    ("rows", "options", "code"),
+    [
+        ("a,1\nTotal,1\n,\n", "", 2),
+        ("a,1\nGRAND TOTAL:,1\n", "", 2),
+        ("a,1\nTotal,1\n", "--verbatim", 0),
+        ("Total,1\ntotal,1\n", "", 0),
+    ],
+)
+def test_a_last_row_of_totals_does_not_become_a_row(run_import: Import, rows: str, options: str, code: int) -> None:
+    target = service(str, int)
+    done = run_import(target, "rows", f"key,row\n{rows}", *options.split())
+    assert (done.code, len(state_of(target)), "line 3, column 1" in done.err) == (code, 2 - code, code == 2)
 
 
 def test_an_empty_cell_is_ambiguous_if_all_cells_have_quotes(run_import: Import) -> None:
@@ -628,6 +647,24 @@ def test_memory_does_not_grow_with_the_file(run_import: Import) -> None:
 
 
 # --- versions ---
+
+
+def test_an_import_waits_until_a_new_cluster_has_its_version(run_import: Import) -> None:
+    client, summary, log_times_ms = Client(billed()), DataReader.summary, [0, 1]
+
+    async def status(**_options: object) -> SimpleNamespace:
+        return SimpleNamespace(log_time_ms=log_times_ms.pop(0))
+
+    async def early_summary(reader: DataReader) -> Any:
+        found = await summary(reader)
+        return msgspec.structs.replace(found, cluster_version=BASE_CLUSTER_VERSION) if log_times_ms else found
+
+    client.status = status
+    with (
+        mock.patch.object(DataReader, "summary", early_summary),
+        mock.patch.object(repair.anyio, "move_on_after", return_value=trio.CancelScope()),
+    ):
+        assert run_import(client, "invoices", INVOICES).code == 0
 
 
 def test_below_cluster_version_12_an_import_is_refused_or_fails(run_import: Import) -> None:

@@ -723,6 +723,21 @@ def test_an_import_before_any_step_of_an_activation_leaves_the_indexes_right(
     assert seen == {1, 2}
 
 
+def test_a_row_that_down_cannot_restore_is_found_before_any_is_replaced(run_import: Import) -> None:
+    class Cents(replog.Service):
+        prices = replog.Table[str, int]()
+
+    class Euros(replog.Service, version=2):
+        prices = replog.Table[str, int]()
+        prices.migrate(to=2, old=int, up=lambda cents: cents // 100, down=lambda euros: 100 * euros)
+
+    assert run_import(target := Sandbox(Cents()), "prices", "key,row\npot,900\ntea,250\n").code == 0
+    target.restart(Euros())
+    before = state_of(target)
+    done = run_import(target, "prices", "key,row\npot,8\ntea,3\n", "--overwrite")
+    assert (done.code, "down=" in done.err, state_of(target)) == (2, True, before)
+
+
 def test_a_row_is_stored_for_the_active_version_and_only_without_loss(run_import: Import) -> None:
     class Cents(replog.Service, version=2, min_version=1):
         prices = replog.Table[str, int]()

@@ -145,16 +145,19 @@ async def test_an_erasure_leaves_no_marker_although_a_node_is_killed(replog: Rep
             await kill_and_start(cluster, "n1")
 
         segments: list[Segment] = []
-        options = ArchiveOptions(segment_s=10**6)
+        troubles: list[str] = []  # such as the outage; printed, they would end up in the command's output
+        archiver = Archiver(
+            cluster.endpoints, quick_path / "log", ArchiveOptions(segment_s=10**6), segments.append, troubles.append
+        )
         async with trio.open_nursery() as archiving:
-            archiving.start_soon(Archiver(cluster.endpoints, quick_path / "log", options, segments.append, print).run)
+            archiving.start_soon(archiver.run)
             await wait_for_archiver(cluster.endpoints[0])
             async with trio.open_nursery() as killing:
                 killing.start_soon(end_a_job_during_the_erasure)
                 killing.start_soon(kill_during_the_erasure)
                 done = await run("compact", "--erase", "--json", *PATIENT)
                 assert done.code == 0, done.err
-            assert done.fields["erased_through"] in [segment.facts.last_slot for segment in segments]
+            assert done.fields["erased_through"] in [segment.facts.last_slot for segment in segments], troubles
             archiving.cancel_scope.cancel()
 
         await check_erased(cluster, run, workload, gone, folder)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -127,8 +128,9 @@ async def test_head_has_no_body() -> None:
         assert (status, headers["content-length"], body) == (200, "19", b"")
 
 
-async def test_concurrent_status_requests_share_one_query() -> None:
+async def test_concurrent_status_requests_share_one_query(monkeypatch: pytest.MonkeyPatch) -> None:
     """Concurrent requests for ``/status.json`` share one status query."""
+    monkeypatch.setattr("replog.admin_http.routes.time", SimpleNamespace(monotonic=trio.current_time))
     node = Node()
     async with listening(node) as address, trio.open_nursery() as nursery:
         for _ in range(5):

@@ -69,6 +69,8 @@ Import = Callable[..., CommandResult]
 
 @pytest.fixture
 def run_import(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Import:
+    monkeypatch.setattr(import_check, "perf_counter", float)  # real time would decide the size of answers and batches
+
     def run_on(target: Sandbox | Client, table: str, content: str | bytes, *options: str) -> CommandResult:
         @asynccontextmanager
         async def open_repairs(*_arguments: object) -> AsyncIterator[repair.RepairClient]:
@@ -577,7 +579,6 @@ def test_a_failure_midway_says_which_rows_are_in_and_a_repeat_adds_the_rest(
     run_import: Import, monkeypatch: pytest.MonkeyPatch, trouble: Callable[[Sandbox], object], code: int, said: str
 ) -> None:
     monkeypatch.setattr(table_import, "_BATCH_ROWS_MAX", 3)
-    monkeypatch.setattr(import_check, "perf_counter", float)
     client = Client(target := Sandbox(Billing()))
     client.before_submit = lambda number: number == 2 and trouble(target)
     done = run_import(client, "invoices", INVOICES, "--overwrite")
@@ -731,7 +732,8 @@ def test_a_row_that_down_cannot_restore_is_found_before_any_is_replaced(run_impo
         prices = replog.Table[str, int]()
         prices.migrate(to=2, old=int, up=lambda cents: cents // 100, down=lambda euros: 100 * euros)
 
-    assert run_import(target := Sandbox(Cents()), "prices", "key,row\npot,900\ntea,250\n").code == 0
+    target = Sandbox(Cents())
+    assert run_import(target, "prices", "key,row\npot,900\ntea,250\n").code == 0
     target.restart(Euros())
     before = state_of(target)
     done = run_import(target, "prices", "key,row\npot,8\ntea,3\n", "--overwrite")

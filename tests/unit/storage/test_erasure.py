@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from crc32c import crc32c
 
+from replog.apply.row_errors import write_row_error
 from replog.errors import Refused, StorageError, StorageFull
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
@@ -246,6 +247,7 @@ def test_a_witness_loses_the_data_from_its_time_as_a_full_member(quick_path: Pat
         for number, key in enumerate((b"session/1", b"timer/name/a", b"timer/failed/1", b"idempotency/call/1")):
             store.put_record(key, marker(number))
         store.put_record(b"timers", b"\1")
+        write_row_error(store, b"row", ValueError("secret"))
         commit(store, {b"row": marker(9)})
         for key, value in own.items():
             store.put_record(key, value)

@@ -187,6 +187,8 @@ class _Conversion:
         """Return whether the guessed conversion can silently change a value. Nested values are judged separately."""
         if (source.kind, target.kind) in _ROUNDING_CASTS:
             return True
+        if self._is_downgrade and (target.kind, source.kind) in _ROUNDING_CASTS:
+            return True  # the user replaces the upgrade's guess, perhaps with another unit, and this must undo it
         if source.kind == target.kind == FLAGS:  # the guess keeps the number, which may now mean other flags
             old, new = _members(source), _members(target)
             return any(new.get(name, number) != number for name, number in old.items())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any, Final
 
 from replog.service.context import Frame
@@ -12,6 +13,7 @@ from replog.service.versions.round_trip_check import round_trip
 from .comparison import Comparison
 
 _SHOWN_KEYS_MAX: Final = 5
+_NUMBERS: Final = frozenset({"int", "float"})
 _ADVICE: Final = "Keep the old class, and name it with previous=. It then runs until the activation."
 _PROBLEMS: Final = {
     "changed": ("down= does not restore", "A command that stores such a row fails until the activation."),
@@ -20,23 +22,38 @@ _PROBLEMS: Final = {
 
 
 def has_lost_facts(old: Facts, new: Facts) -> bool:
-    """Return whether a new row type has fewer fields or members than the old one, so that ``down`` may lose data."""
-    return sum(path.startswith("row") for path in new) < sum(path.startswith("row") for path in old)
+    """Return whether a new row type holds less than the old one, so that ``down`` may lose data.
+
+    It does if it has fewer fields or members, or if a ``Decimal`` has become another number, which has no trailing
+    zeros.
+    """
+    before, after = _row_kinds(old), _row_kinds(new)
+    gained = after - before
+    return after.total() < before.total() or (after["Decimal"] < before["Decimal"] and bool(gained.keys() & _NUMBERS))
+
+
+def _row_kinds(facts: Facts) -> Counter[str]:
+    """Count the facts of a row type by their first word, which for a scalar is the name of its type."""
+    return Counter(fact.text.partition(" ")[0] for path, fact in facts.items() if path.startswith("row"))
 
 
 def report_lossy_rows(comparison: Comparison, frame: Frame, skipped_tables: set[str]) -> None:
-    """Try ``up`` and ``down`` on every row of the cluster. Without a cluster, warn if the row type has shrunk."""
+    """Try ``up`` and ``down`` on every row of the cluster. If all pass, warn if the row type has shrunk."""
     for name, table in sorted(frame.layout.tables.items(), key=lambda item: item[0]):
         if name in skipped_tables or name not in comparison.old.tables or not table._awaits_activation(frame.version):
             continue
-        if comparison.state is not None:
-            _report_rows(comparison, frame, table)
-        elif has_lost_facts(comparison.old.tables[name], comparison.new.tables.get(name, {})):
-            advice = f"{_PROBLEMS['changed'][1]} A check against the cluster finds those rows. {_ADVICE}"
+        if comparison.state is not None and _report_rows(comparison, frame, table):
+            continue
+        if has_lost_facts(comparison.old.tables[name], comparison.new.tables.get(name, {})):
+            found = "A check against the cluster finds those rows."
+            if comparison.state is not None:
+                found = "The table has none now, but the deployed code can still write one."
+            advice = f"{_PROBLEMS['changed'][1]} {found} {_ADVICE}"
             comparison.report("warning", f"table {name}", "may have rows that down= does not restore", advice)
 
 
-def _report_rows(comparison: Comparison, frame: Frame, table: Table[Any, Any]) -> None:
+def _report_rows(comparison: Comparison, frame: Frame, table: Table[Any, Any]) -> bool:
+    """Report the stored rows that do not survive ``up`` and ``down``, and return whether there are any."""
     counts = dict.fromkeys(_PROBLEMS, 0)
     first_keys: dict[str, list[str]] = {outcome: [] for outcome in _PROBLEMS}
     for stored_key, data in frame.state.scan(table._prefix):
@@ -49,3 +66,4 @@ def _report_rows(comparison: Comparison, frame: Frame, table: Table[Any, Any]) -
             difference = f"{problem} {count:,} of its rows; the first keys are {', '.join(first_keys[kind])}"
             comparison.report("missing", f"table {table.name}", difference, f"{consequence} {_ADVICE}")
             comparison.require_previous()
+    return any(counts.values())

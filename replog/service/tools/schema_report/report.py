@@ -121,6 +121,6 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
     if version > active and (has_older_forms or any("until=" in edit.code for edit in edits)):
         last += (
             f" When `replog upgrade status` shows no caller of version {active} and its timers have fired, you can set "
-            f"min_version={version} and delete the until={version} methods."
+            f"min_version={version} and delete any until={version} methods."
         )
     yield last

@@ -374,6 +374,31 @@ def test_a_removed_field_gets_the_advice_to_keep_the_old_class(project: Project)
     assert ("previous=" in printed, "down=" in printed) == (True, False)
 
 
+def _deploy_decimal_prices(project: Project) -> None:
+    module = project.edit({"    holds = ": "    prices = replog.Table[str, Decimal]()\n    holds = "})
+    project.cluster = Sandbox(module.Shop())
+    assert project.replog("schema", "dump", project.file, "--state-machine", "store:Shop").code == 0
+
+
+@pytest.mark.parametrize(("kind", "is_lossy"), [("int", True), ("float | None", True), ("str", False)])
+def test_a_decimal_that_loses_its_digits_gets_the_advice_to_keep_the_old_class(
+    project: Project, kind: str, is_lossy: bool
+) -> None:
+    _deploy_decimal_prices(project)
+    project.edit({"Table[str, Decimal]": f"Table[str, {kind}]"})
+    printed = project.check(project.file).out
+    assert ("previous=" in printed, "down=" in printed) == (is_lossy, not is_lossy)
+
+
+def test_a_lossy_down_gets_a_warning_although_it_restores_every_stored_row(project: Project) -> None:
+    _deploy_decimal_prices(project)
+    migration = "prices.migrate(to=2, old=Decimal, up=lambda old: int(old * 100), down=lambda new: Decimal(new) / 100)"
+    project.edit({"Decimal]()": f"int]()\n    {migration}", "Service)": "Service, version=2)"})
+    for source in ((), (project.file,)):
+        result = project.check(*source)
+        assert (result.code, "warning  table prices" in result.out, "previous=" in result.out) == (0, True, True)
+
+
 @pytest.mark.parametrize(("up", "problem"), [("len", "down= does not restore 1"), ("int", "up= cannot convert 1")])
 def test_the_rows_show_a_migration_that_would_lose_data(project: Project, up: str, problem: str) -> None:
     table = f"Table[int, int]()\n    notes.migrate(to=2, old=str, up={up}, down=str)"

@@ -129,6 +129,13 @@ def test_a_guess_that_can_lose_data_is_marked(old: str, new: str, can_lose_data:
     assert ("TODO(" in up) == can_lose_data, up
 
 
+def test_the_guess_that_undoes_a_marked_guess_is_marked_too(load: Load) -> None:
+    before = load("values_v1", SOURCE.format(classes=record("amount: Decimal"), hint="A")).Values._replog_layout
+    after = load("values", SOURCE.format(classes=record("cents: int"), hint="A")).Values._replog_layout
+    code = "".join(edit.code for edit in compare(after, Deployed("Values", 1, schema_at(before, 1))).edits)
+    assert code.count("amount=TODO(Decimal(") == code.count("amount=") > 0, code
+
+
 def test_the_advice_for_an_early_timer_of_a_new_command_asks_only_for_a_version_test(load: Load) -> None:
     source = SOURCE.format(classes="", hint="int")
     deployed = Deployed("Values", 1, schema_at(load("values_v1", source).Values._replog_layout, 1))

@@ -122,8 +122,11 @@ def command_advice(members: Sequence[MemberReport], witnesses: Sequence[str]) ->
 def _held_back_commands(members: Sequence[MemberReport]) -> Iterator[str]:
     waiting = {one.node: set(one.versions.waiting_commands) for one in members if one.versions is not None}
     new = set().union(*waiting.values())
+    codes = {one.node: one.versions.code for one in members if one.versions is not None}
+    # A member that lags still waits for a command that the others, with the same code, already run.
+    new_codes = {codes[node] for node, names in waiting.items() if names == new} - {""}
     steps = []
-    if lacking := [node for node, names in waiting.items() if names != new]:
+    if lacking := [node for node, names in waiting.items() if names != new and codes[node] not in new_codes]:
         steps.append(f"restart {', '.join(lacking)} with the new code")
     if absent := [member.node for member in members if member.versions is None]:
         steps.append(f"start or remove {', '.join(absent)}")

@@ -101,6 +101,11 @@ def test_the_members_that_hold_a_new_command_back_are_named():
     assert not report_of(*(up(number, versions=waiting) for number in (1, 2, 3))).next_steps
 
 
+def test_a_member_that_lags_behind_the_listing_of_a_command_asks_for_no_restart():
+    lagging = attrs.evolve(NEW, waiting_commands=("close",))
+    assert not report_of(up(1, versions=NEW), up(2, versions=lagging), up(3, versions=NEW)).next_steps
+
+
 def test_a_member_that_lacks_a_listed_command_is_named():
     lacking = attrs.evolve(OLD, missing_commands=("close",))
     report = report_of(up(1, versions=NEW), up(2, versions=lacking), up(3, versions=NEW))

@@ -171,7 +171,7 @@ class CsvFile:
         if unknown := sorted(options.columns.keys() - self._names):
             known = closest(unknown[0], self._names) or f"; its fields are {', '.join(self._names)}."
             raise ConfigError(f"--column: the row has no field {shown(unknown[0])}{known}")
-        advice = "check --key" if options.key else "name the key's column with --key HEADER"
+        advice = "check --key" if options.key else "name each column of the key with --key HEADER"
         if not any(map(self._find, [*self._names, *options.columns.values()])):
             advice += ", and delete any title above the header"
         key = [self._column(name, advice) for name in options.key or [self._key_name]]

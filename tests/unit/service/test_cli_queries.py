@@ -11,6 +11,7 @@ from uuid import UUID
 import pytest
 
 import replog
+from replog.recipes import Queue
 from replog.service.values.value_codecs import pack, unpack
 from replog.testing import Sandbox
 
@@ -86,6 +87,17 @@ def test_argument_text_is_parsed_by_type_and_shown_as_json(hint: Any, text: str,
 )
 def test_invalid_text_is_refused(hint: Any, texts: dict[str, str], method: str, message: str) -> None:
     assert message in echo(hint, texts, method)["refused"]
+
+
+def test_an_unknown_method_is_refused_with_one_entry_for_each_part() -> None:
+    class App(replog.Service):
+        mails = Queue[str]()
+
+        @replog.command
+        def pay(self) -> None: ...
+
+    refusal = unpack(Sandbox(App()).query(pack(["?encode", {"method": "zzz", "arguments": {}}])))
+    assert refusal.endswith("it has pay, mails.*")
 
 
 def test_exact_form_passes_none_for_a_string() -> None:

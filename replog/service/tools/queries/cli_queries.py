@@ -91,7 +91,8 @@ def find_method(layout: Layout, name: str, version: int) -> Method:
         public = sorted(one for one in methods if methods[one].is_public)
         renamed = (one for one in public if methods[one].function.__name__ == name.rpartition(".")[2])
         advice = next((f"; it is called as {one}" for one in renamed), "") or closest(name, public)
-        advice = advice or f"; it has {', '.join(public)}"
+        parts = dict.fromkeys(f"{one.partition('.')[0]}.*" for one in public if "." in one)
+        advice = advice or f"; it has {', '.join([*(one for one in public if '.' not in one), *parts])}"
         raise LookupError(f"{layout.cls.__name__} has no method {name:.100}{advice}")
     return layout.method(name, version)
 

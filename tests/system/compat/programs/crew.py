@@ -94,6 +94,8 @@ async def work(client: replog.Client, stop_file: str) -> None:
             async with job:
                 await call(Crew.record_run, job.id)
             report("ran")
+            # A job wakes the worker that asked last. With this pause, one process cannot keep up with all jobs.
+            await trio.sleep(PAUSE_S)
 
     async with trio.open_nursery() as workers:
         for _ in range(2):

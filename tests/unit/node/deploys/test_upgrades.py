@@ -262,5 +262,5 @@ def test_a_request_that_was_waiting_does_not_start_an_aborted_activation_again()
     cluster.until(lambda: leader.driver.applier.versions.aborts)
     assert ask(cluster, leader, 2, aborts=0).state is UpgradeState.REFUSED
     assert ask(cluster, leader, 2).state is UpgradeState.PROPOSED
-    migrated = Versions(NEW, 2, aborts=1, commands=frozenset({"remove", "save"}))
+    migrated = Versions(NEW, 2, aborts=1, commands=((1, ("remove", "save")),))
     cluster.until(lambda: leader.driver.applier.versions == migrated)

@@ -379,13 +379,13 @@ class Simulation:
 
     def _has_listed_commands(self, leader: Host, up: list[Host]) -> bool:
         """Return whether the cluster allows all of the leader's commands, or a member or a full disk holds one back."""
-        applier, states = leader.driver.applier, self.checker.members.newest.states
+        applier, membership = leader.driver.applier, self.checker.members.newest
         if not waiting_commands(applier.local_versions, applier.versions) or leader.driver.replica.is_storage_full:
             return True
         ready = {
             host.node for host in up if host.driver.applier.local_versions.commands == applier.local_versions.commands
         }
-        return not ready.issuperset(states)
+        return not ready.union(membership.witnesses).issuperset(membership.members)  # a learner applies commands too
 
     def _pending_timers(self) -> Findings:
         """Name the timers that a deploy leaves untested. A run lasts seconds, so it does not reach a distant timer."""

@@ -185,7 +185,7 @@ class StateJobs:
 
     @property
     def has_new_archiver(self) -> bool:
-        """Whether an archiver without a segment has announced itself, and the log still has the slots since then."""
+        """Whether an archiver without a segment has announced itself, and the log still has all later slots."""
         announced_at = self._archiver_announced_at
         return announced_at is not None and announced_at >= self._replica.compacted_through
 

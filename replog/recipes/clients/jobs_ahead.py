@@ -7,7 +7,7 @@ request, which returns the same job. Nothing renews these leases, so they are he
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from .lease_machine import LeaseMachine, Outcome
@@ -42,12 +42,20 @@ class JobsAhead:
             self.cancel_timer()
         return lease
 
-    def give_up(self) -> list[LeaseMachine]:
-        """End the leases that are left. Return those that the cluster has yet to take back."""
+    def give_up(self) -> Iterator[LeaseMachine]:
+        """End the leases that are left, and yield each one that the caller must give back.
+
+        If the cluster has not taken one back in time, leave the others to the timer. An outage then delays the caller
+        once, and not once for each job.
+        """
         while (lease := self._pop()) is not None:
             lease[1].end(Outcome.UNUSED)
             self._unused.append(lease[1])
-        return [machine for machine in self._unused if machine.is_owed]
+        for machine in self._unused:
+            if machine.is_owed:
+                yield machine
+                if machine.is_owed:
+                    return
 
     def _pop(self) -> JobLease | None:
         try:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 
 from replog import blocking
 from replog.client import Client
@@ -28,7 +28,7 @@ class Link:
             self._driver = TaskDriver(client) if isinstance(client, Client) else ThreadDriver(client)
         self.now_s, self.give_back_at = self._driver.now_s, self._driver.give_back_at
 
-    def give_back_soon(self, unused: Callable[[], Sequence[LeaseMachine]]) -> None:
+    def give_back_soon(self, unused: Callable[[], Iterable[LeaseMachine]]) -> None:
         """Give back leases from synchronous code: at once with a blocking client, and otherwise in the background."""
         if isinstance(self._driver, TaskDriver):
             self.give_back_at(self.now_s(), unused)

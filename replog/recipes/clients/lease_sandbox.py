@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -97,7 +97,7 @@ class _Bookkeeping:
                 self._running.discard(machine)
             self.activity.notify()
 
-    def give_back_at(self, at_s: float, unused: Callable[[], Sequence[LeaseMachine]]) -> Callable[[], object]:
+    def give_back_at(self, at_s: float, unused: Callable[[], Iterable[LeaseMachine]]) -> Callable[[], object]:
         """Give back leases if ``at_s`` has come. Nothing runs in the background, so a later time is ignored."""
         for machine in unused() if at_s <= self.now_s() else ():
             self.give_back(machine)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, TypeVar, assert_never
 
@@ -95,7 +95,7 @@ class TaskDriver:
             if machine.is_owed:
                 start_at(self.now_s(), lambda: self._run(machine.give_back()))
 
-    def give_back_at(self, at_s: float, unused: Callable[[], Sequence[LeaseMachine]]) -> Callable[[], object]:
+    def give_back_at(self, at_s: float, unused: Callable[[], Iterable[LeaseMachine]]) -> Callable[[], object]:
         """Give back leases in the background at ``at_s``, or before the client closes. Return a function to cancel."""
         closers = self._client._closers
 

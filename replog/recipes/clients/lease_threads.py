@@ -10,7 +10,7 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar, assert_never
 
@@ -87,7 +87,7 @@ class ThreadDriver:
             if machine.is_owed:
                 _timers.add(_Timer(0.0, lambda: self._run(machine.give_back())))
 
-    def give_back_at(self, at_s: float, unused: Callable[[], Sequence[LeaseMachine]]) -> Callable[[], object]:
+    def give_back_at(self, at_s: float, unused: Callable[[], Iterable[LeaseMachine]]) -> Callable[[], object]:
         """Give back leases in the background at ``at_s``. Return a function that cancels this."""
         timer = _Timer(at_s, lambda: [self._run(machine.give_back()) for machine in unused()])
         _timers.add(timer)

@@ -9,6 +9,8 @@ from typing import Any
 import anyio
 import pytest
 
+from replog import Unavailable
+from replog.recipes.clients.lease_machine import GIVE_BACK_TIMEOUT_S
 from replog.testing import Sandbox
 from tests.unit.node.in_process_cluster import running_cluster
 from tests.unit.service.cluster_versions import unfinalized
@@ -97,6 +99,25 @@ def test_blocks_that_end_together_leave_no_job_taken(library: str, is_left_early
         await anyio.sleep(5 * client.latency_s)
         assert "mail._exchange" in client.sent
         assert states(client.app) == [("ready", 0)] * 4
+
+    run(library, body)
+
+
+@both_libraries
+def test_a_stop_during_an_outage_waits_for_only_one_unstarted_job(library: str) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(client.app, 10)
+        jobs = App.mail.jobs(client, ahead=10)
+        with anyio.fail_after(2 * GIVE_BACK_TIMEOUT_S + 2 * client.latency_s):  # in virtual time
+            async for job in jobs:
+                async with job:
+                    pass
+                client.error = Unavailable
+                jobs.stop()
+            await anyio.lowlevel.checkpoint()
+        client.error = None
+        await anyio.sleep(LEASE_S / 2)
+        assert states(client.app) == [("ready", 0)] * 10
 
     run(library, body)
 

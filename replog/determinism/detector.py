@@ -91,6 +91,9 @@ class Detector:
 
     def watching(self, function: Callable[[Any, _Step], _Result]) -> Callable[[StagedState, _Step], _Result]:
         """Wrap ``apply`` or ``migrate_step``. The function keeps exactly the stack that it had without the wrapper."""
+        # CPython 3.11 borrows its reference to the hook while it allocates an event's frame. That can start a garbage
+        # collection, whose callbacks and finalizers can remove the hook. Without this reference, it would be freed.
+        hook = self._on_event
 
         def watched(state: StagedState, step: _Step) -> _Result:
             limit = get_limit()
@@ -100,7 +103,7 @@ class Detector:
                     self._step, self._calls_left = step, self._calls_max
                     self._unseeded.clear()
                     try:
-                        sys.setprofile(self._on_event)
+                        sys.setprofile(hook)
                         result = function(state, step)
                     except RecursionError:
                         pass

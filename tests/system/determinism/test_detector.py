@@ -32,7 +32,7 @@ from datetime import UTC, date, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from time import time as renamed_clock
-from types import FrameType
+from types import FrameType, SimpleNamespace
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -348,6 +348,25 @@ def test_the_stack_overflows_at_the_same_depth_as_without_the_detector(depth: Ca
     assert watched.call(App.act) == unwatched.call(App.act)
     assert watched.digest == unwatched.digest
     assert sys.getprofile() is None
+
+
+@pytest.mark.parametrize("calls_max", [sys.maxsize, *range(20, 28)])
+def test_the_hook_may_be_removed_during_a_garbage_collection(calls_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An overflow or the last watched call removes the hook. A regression crashes the interpreter."""
+
+    def recurse(state: object, nested: object) -> None:
+        recurse(state, [nested])
+
+    monkeypatch.setattr(sys, "unraisablehook", id)  # the callback overflows too
+    watched, thresholds = Detector(App(), calls_max).watching(recurse), gc.get_threshold()
+    gc.callbacks.append(lambda phase, facts: None)
+    gc.set_threshold(1, 10**9, 10**9)
+    try:
+        with pytest.raises(RecursionError):
+            watched(SimpleNamespace(discard_writes=int), None)
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.callbacks.pop()
 
 
 def test_a_long_command_runs_once_and_only_its_start_is_watched() -> None:

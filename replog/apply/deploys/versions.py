@@ -14,7 +14,7 @@ from typing import Final, Protocol
 import msgspec
 
 from replog.apply.submission_format import CommandTable, FoundCluster, ListCommands
-from replog.errors import UnsupportedVersion
+from replog.errors import StorageError, UnsupportedVersion
 from replog.state_machine import StateMachine, version_range
 
 BASE_CLUSTER_VERSION: Final = 9
@@ -202,9 +202,20 @@ def missing_commands(local: LocalVersions, versions: Versions) -> tuple[str, ...
 
 
 def read_versions(store: Records) -> Versions:
-    """Read the versions in force. A log that has activated none has no record."""
+    """Read the versions in force. A log that has activated none has no record.
+
+    Raises:
+        StorageError: The record cannot be decoded.
+    """
     stored = store.get_record(VERSIONS_KEY)
-    return msgspec.msgpack.decode(stored, type=Versions) if stored else Versions()
+    try:
+        return msgspec.msgpack.decode(stored, type=Versions) if stored else Versions()
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise StorageError(
+            f"the state's record of the versions in force cannot be decoded: {error}. If another build of replog wrote "
+            "this state or backup, use that build. Otherwise stop the node, and install another node's state "
+            "(`replog backup install`) or use another backup."
+        ) from error
 
 
 def founding_entry(machine: StateMachine) -> bytes:

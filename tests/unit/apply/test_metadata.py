@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from replog.apply.applier import Applier
+from replog.apply.deploys.versions import VERSIONS_KEY
 from replog.apply.metadata import Safe
+from replog.errors import StorageError
 from replog.paxos.ballot import Slot
 from replog.storage.state.memory_store import MemoryStateStore
 
@@ -40,3 +44,11 @@ def test_an_archive_position_beyond_the_applied_slot_is_ignored() -> None:
     run.applier.note_safe(Safe(0, Slot(6)))
     run(b"a")
     assert run.applier.safe.archived_at(run.applier.applied_through) == 6
+
+
+@pytest.mark.parametrize("stored", [b"\x91\xa1x", b"\x93\x0c", b"\xc1", b"\x93\x0c\x02\x94\x01\x00\xc4\x00\xa1\xff"])
+def test_a_versions_record_that_cannot_be_decoded_is_a_storage_error(stored: bytes) -> None:
+    store = MemoryStateStore()
+    store.put_record(VERSIONS_KEY, stored)
+    with pytest.raises(StorageError, match="versions"):
+        Run(lambda _state, _command: b"", store)

@@ -28,6 +28,12 @@ PIECE_BYTES: Final = 256 * 1024
 READY_WITHIN_S: Final = 2.0
 _UPLOADS_MAX: Final = 3
 _decode_answer: Final[Callable[[bytes], Answer]] = msgspec.msgpack.Decoder(Answer).decode
+_UNKNOWN_QUERY: Final = f"LookupError: this release has no query {QUERY_PREFIX}"
+"""How the error starts with which every release answers a query of a later one."""
+
+
+class NodeTooOld(Problem):
+    """The node has the gateway's queries, except one that a later release has added."""
 
 
 class ClusterConnection:
@@ -107,6 +113,12 @@ class ClusterConnection:
             return _decode_answer(reply)
         except (CommandFailed, msgspec.DecodeError, UnicodeDecodeError) as error:
             if name != "version" and isinstance(error, CommandFailed):
+                if error.text.startswith(_UNKNOWN_QUERY):
+                    raise NodeTooOld(
+                        Kind.NOT_SUPPORTED,
+                        "the node that answered runs an earlier release of replog, which lacks a feature of this "
+                        "request, such as a watch's key or prefix, or the header Replog-Version; upgrade every node",
+                    ) from None
                 # Either the user's code raised, or the node lacks these queries. In the second case, this call fails
                 # too.
                 await self.version()

@@ -18,9 +18,9 @@ from starlette.routing import Route
 
 from replog.client import Client
 from replog.client.data.data_reader import COUNTED_ROWS_MAX, DataReader, RowFilter, RowPage, TableInfo, time_text
-from replog.errors import ClusterReplaced, CommandFailed, ConfigError, ReplogError
+from replog.errors import ClusterReplaced, ConfigError, ReplogError
 from replog.gateway.callers import caller_of
-from replog.gateway.connection import ClusterConnection
+from replog.gateway.connection import ClusterConnection, NodeTooOld
 from replog.gateway.problems import Kind, Problem, problem_of
 from replog.service.tools.queries.data_queries import AskRowErrors, AskTimerCalls, TimerCall
 from replog.service.tools.queries.gateway_queries import Names, is_reachable_table
@@ -56,7 +56,7 @@ class _PublicReader(DataReader):
         tables = await super().tables(count_max)
         try:
             private = await self._connection.ask("private", {})
-        except CommandFailed:  # a node of an earlier release knows only the stored names
+        except NodeTooOld:  # a node of an earlier release knows only the stored names
             return tables
         assert isinstance(private, Names), private
         return [table for table in tables if table.name not in private.names]

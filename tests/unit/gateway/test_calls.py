@@ -27,10 +27,11 @@ from replog.gateway.connection import ClusterConnection
 from replog.gateway.openapi import openapi_document
 from replog.gateway.problems import Kind, Problem, problem_of
 from replog.gateway.request_parsing import read_version
+from replog.gateway.streams import Streams
 from replog.gateway.url_parameters import UrlParameters
 from replog.recipes import Queue
 from replog.service.schema.description import schema_at
-from replog.service.tools.queries import gateway_queries
+from replog.service.tools.queries import gateway_queries, routes
 from replog.service.tools.schema_report.report import compare
 from replog.service.tools.schema_report.schema_file import Deployed
 from replog.testing import Sandbox
@@ -652,3 +653,16 @@ def test_a_url_parameter_is_refused_once_the_method_has_it(is_activated: bool) -
         cluster.sandbox.restart(Redeployed())
         cluster._io_loop.link = object()
     assert is_refused(parameters, "call/purge?gently=true")
+
+
+def test_a_request_that_an_earlier_release_cannot_answer_is_not_supported(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("select", "call_as"):
+        monkeypatch.delitem(routes.ROUTES, gateway_queries.QUERY_PREFIX + name)
+    cluster = Cluster(Bank())
+    connection = cluster._calls._connection
+    streams = Streams(connection, None, UrlParameters(connection))
+    with pytest.raises(Problem) as raised:
+        asyncio.run(
+            streams._watch(Request({"type": "http", "query_string": b"key=a", "path_params": {"table": "counts"}}))
+        )
+    assert raised.value.kind is cluster.call("count", None, "ann", 1).kind is Kind.NOT_SUPPORTED

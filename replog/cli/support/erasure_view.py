@@ -100,7 +100,10 @@ def _left(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> Iterator[st
             f"them, and the last expires at {format_moment(mark.sessions_expire_ms)}"
         )
     if mark.timers:
-        yield f"pending timers: {mark.timers:,}; see `replog timer list`, and remove one with `replog timer cancel`"
+        yield (
+            f"pending timers: {mark.timers:,}; see `replog timer list`. Remove your own with `replog timer cancel`; "
+            "a queue or another recipe removes its timers with the job, schedule, lock or key"
+        )
     if jobs is None:
         yield "jobs in queues, which could not be counted; see `replog table list`"
     for queue, count in (jobs or {}).items():

@@ -1,0 +1,16 @@
+"""The report of ``replog compact --erase``."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.apply.erasure_mark import ErasureMark
+from replog.cli.support.erasure_view import print_erasure
+from replog.client.admin.erasure import ErasureResult
+
+
+def test_the_advice_on_timers_excepts_those_that_cannot_be_cancelled(capsys: pytest.CaptureFixture[str]) -> None:
+    mark = ErasureMark(9, False, 0, 0, 0, 0, timers=1)
+    print_erasure(ErasureResult(mark=mark, nodes=[], unchecked_files={}, removed=[]), {"mail": 1})
+    timers, jobs = capsys.readouterr().out.partition("pending timers")[2].split("jobs in mail")
+    assert ("your own" in timers, "queue" in timers, "mail.discard" in jobs) == (True, True, True)

@@ -7,10 +7,9 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
-import anyio
 import msgspec
 
-from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_11
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.apply.inspection import PAGE_ROWS_MAX
 from replog.apply.repairs import NO_TABLES, NOT_FINALIZED, Repair, TimerRepair
 from replog.apply.submission_format import Repairs
@@ -28,7 +27,6 @@ if TYPE_CHECKING:  # the other repairs must work in a Python that was built with
     from .import_spool import ImportSpool
 
 REASON_LENGTH_MAX: Final = 500
-_POLL_INTERVAL_S: Final = 0.05
 _TIMER_ID: Final = re.compile(r"([0-9]{1,19})-[0-9a-f]{16}")
 
 
@@ -93,7 +91,6 @@ class RepairClient:
 
     async def begin_import(self, table: str, options: ImportOptions, spool: ImportSpool) -> TableImport:
         """Return an import into a table, which has yet to check and write its rows."""
-        await self._wait_for_founding()
         info = await importable_table(self._reader, table)
         return TableImport(
             client=self._client,
@@ -103,13 +100,6 @@ class RepairClient:
             command_bytes_max=int(self._client._io_loop.session.command_bytes_max),
             timeout_s=self._timeout_s,
         )
-
-    async def _wait_for_founding(self) -> None:
-        """Wait for the first batch of a new cluster, which sets its version. The leader answers queries before that."""
-        if (await self._reader.summary()).cluster_version == BASE_CLUSTER_VERSION:
-            with anyio.move_on_after(self._timeout_s):
-                while not (await self._client.status(timeout=self._timeout_s)).log_time_ms:  # noqa: ASYNC110 - polling
-                    await anyio.sleep(_POLL_INTERVAL_S)
 
     async def submit(self, repair: Repair, reason: str) -> int:
         """Make a repair, and return its slot. Raises the errors of ``Client.submit``."""

@@ -77,7 +77,12 @@ class Clients:
     """The connected clients of one node. All methods are synchronous and run on the event loop's thread."""
 
     def __init__(
-        self, position: NodePosition, log: EventLog, quota: MemoryQuota, clients_bytes_max: int = 48 * 2**20
+        self,
+        position: NodePosition,
+        log: EventLog,
+        quota: MemoryQuota,
+        clients_bytes_max: int = 48 * 2**20,
+        is_founding: Callable[[], bool] = bool,
     ) -> None:
         self._position = position
         self._clients_bytes_max = clients_bytes_max
@@ -98,6 +103,7 @@ class Clients:
             redirect=self.redirect_to_leader,
             attempt=self.attempt,
             is_connected=self.is_connected,
+            is_founding=is_founding,
         )
         self.subscriptions = LogSubscriptions(position, send=self.enqueue, attempt=self.attempt)
         self._last_activity: dict[ClientLink, tuple[int, float]] = {}

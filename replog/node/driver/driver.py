@@ -172,7 +172,9 @@ class Driver:
         self.peer_handler = PeerHandler(replica, seeds, ports.peers, self.peer_sender)
         self.position = NodePosition(replica, self.peer_handler.address_book, make_applier)
         quota = MemoryQuota(options.inbox_bytes_max, options.inbox_submissions_max)
-        self.clients = Clients(self.position, log, quota, options.clients_bytes_max)
+        self.clients = Clients(
+            self.position, log, quota, options.clients_bytes_max, lambda: self.upgrades.is_founding()
+        )
         self.watchers = Watchers(
             replica,
             self.position,

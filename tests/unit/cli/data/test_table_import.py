@@ -24,14 +24,13 @@ import trio
 
 import replog
 from replog import testing
-from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_11
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.apply.repairs import ABSENT_ETAG, RowImport, decode_repair
 from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.cli.app import build_app
 from replog.cli.support.export_formats import header_lines, row_lines
 from replog.cli_kit import run
 from replog.client.data import repair, table_import
-from replog.client.data.data_reader import DataReader
 from replog.service.tools.queries import import_check
 from replog.service.values.value_codecs import Mismatch, pack
 from replog.service.versions import migration
@@ -648,24 +647,6 @@ def test_memory_does_not_grow_with_the_file(run_import: Import) -> None:
 
 
 # --- versions ---
-
-
-def test_an_import_waits_until_a_new_cluster_has_its_version(run_import: Import) -> None:
-    client, summary, log_times_ms = Client(billed()), DataReader.summary, [0, 1]
-
-    async def status(**_options: object) -> SimpleNamespace:
-        return SimpleNamespace(log_time_ms=log_times_ms.pop(0))
-
-    async def early_summary(reader: DataReader) -> Any:
-        found = await summary(reader)
-        return msgspec.structs.replace(found, cluster_version=BASE_CLUSTER_VERSION) if log_times_ms else found
-
-    client.status = status
-    with (
-        mock.patch.object(DataReader, "summary", early_summary),
-        mock.patch.object(repair.anyio, "move_on_after", return_value=trio.CancelScope()),
-    ):
-        assert run_import(client, "invoices", INVOICES).code == 0
 
 
 def test_below_cluster_version_12_an_import_is_refused_or_fails(run_import: Import) -> None:

@@ -12,6 +12,7 @@ began below that version has none, and rebuilds every affected index.
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -21,16 +22,19 @@ from typing import Any, Final, NamedTuple
 from replog.apply.deploys.versions import CLUSTER_VERSION_12
 from replog.service.class_members import Layout
 from replog.service.context import Frame
-from replog.service.tables.index import CHANGED, COPY, Index
+from replog.service.tables.index import CHANGED, COPY, Index, shortened
 from replog.service.tables.table import Table
 from replog.service.values.value_codecs import pack
 
-from .upcoming_indexes import REFUSED, UpcomingIndexes
+from .upcoming_indexes import OWN, REFUSED, UpcomingIndexes
 
 STEP_KEYS_MAX: Final = 256
 STEP_BYTES_MAX: Final = 4 * 2**20
 _CHECKED: Final = b"\xff"
 """The first byte of a cursor of ``checked_step``."""
+_INDEX_PREFIX: Final = re.compile(rb"[^#/]+#[^#/]+/")
+_TAG: Final = re.compile(rb"[\x01-\x14]")
+"""Matches the first byte of every result of ``keys.encode``."""
 
 
 class KeyRange(NamedTuple):
@@ -120,6 +124,33 @@ def deletions(frame: Frame, prefixes: Iterable[bytes]) -> list[KeyRange]:
     return [KeyRange(prefix, lambda key, _: frame.state.delete(key)) for prefix in prefixes]
 
 
+def cleanups(frame: Frame, prefixes: Iterable[bytes]) -> list[KeyRange]:
+    """Return the ranges that delete what a preparation has written under these prefixes.
+
+    Other keys belong to a plain state machine that the service has replaced. They stay, from cluster version 12 on.
+    """
+    if frame.state.versions.cluster < CLUSTER_VERSION_12:
+        return deletions(frame, prefixes)
+    return [KeyRange(prefix, partial(_delete_if_prepared, frame)) for prefix in prefixes]
+
+
+def _delete_if_prepared(frame: Frame, key: bytes, value: bytes) -> None:
+    if _is_prepared(key, value):
+        frame.state.delete(key)
+
+
+def _is_prepared(key: bytes, value: bytes) -> bool:
+    """Return whether a key and its value have one of the forms that a preparation writes."""
+    if key.startswith((COPY + OWN, CHANGED + OWN)):
+        return True
+    if key.startswith(CHANGED):
+        return not value and _INDEX_PREFIX.fullmatch(key) is not None
+    if key == REFUSED + shortened(value):  # a row that was listed at cluster version 11
+        return _TAG.match(value.partition(b"/")[2]) is not None
+    index = _INDEX_PREFIX.match(key)  # an entry in either copy
+    return bool(index and _TAG.match(key, index.end()) and _TAG.match(value)) and key.endswith(shortened(value))
+
+
 def _dropped_tables(layout: Layout, old: int) -> set[bytes]:
     return {table._prefix for name, table in layout.at(old).tables.items() if name not in layout.tables}
 
@@ -140,7 +171,7 @@ def _prepared_ranges(frame: Frame, old: int) -> list[KeyRange]:
             built = [index for index in changed if index._table.name == name]
             rewrite = partial(_rewrite, frame, table, built, is_converted, layout.indexes_of(table, new))
             ranges.append(KeyRange(table._prefix, rewrite if built or is_converted else None))
-    return ranges + deletions(frame, [CHANGED, COPY])  # lookups leave the second copies before those are deleted
+    return ranges + cleanups(frame, [CHANGED, COPY])  # lookups leave the second copies before those are deleted
 
 
 def _unprepared_ranges(frame: Frame, old: int) -> list[KeyRange]:

@@ -38,14 +38,15 @@ from replog.state_machine import VALUE_BYTES_MAX
 from . import migration
 from .converted_methods import ConvertedMethod
 from .migration import KeyRange
-from .upcoming_indexes import REFUSED, UpcomingIndexes
+from .upcoming_indexes import OWN, UpcomingIndexes
 
 SHOWN_PROBLEMS_MAX: Final = 5
 """How many rows and timers the error of a paused preparation names. A failed step's text has at most 1,024 bytes."""
-_SUSPECT_ROW: Final = REFUSED + b"row/"
-_SUSPECT_TIMER: Final = REFUSED + b"timer/"
+_SUSPECTS: Final = COPY + OWN + b"suspect/"
+_SUSPECT_ROW: Final = _SUSPECTS + b"row/"
+_SUSPECT_TIMER: Final = _SUSPECTS + b"timer/"
 """These precede the shortened key of a row or name of a timer. The value is the full key or name."""
-_PROBLEM_COUNT: Final = COPY + b"="
+_PROBLEM_COUNT: Final = COPY + OWN + b"problems"
 """Holds the number of suspects that have failed their second check."""
 _TRANSIENT_ERRORS: Final = (MemoryError, RecursionError)
 """The applier retries after these. An ``OSError`` counts against the row: ``datetime.fromtimestamp`` can raise one."""
@@ -98,7 +99,7 @@ class Preparation:
                 ranges.append(KeyRange(index._prefix, partial(self._check_entry, frame, index) if is_kept else None))
         check_timer = partial(self._check_timer, frame)
         ranges += [KeyRange(prefix, check_timer, has_timers=True) for prefix in self._commands.timer_prefixes]
-        return [*ranges, KeyRange(REFUSED, partial(self._count_if_unusable, frame))]
+        return [*ranges, KeyRange(_SUSPECTS, partial(self._count_if_unusable, frame))]
 
     # --- the writes of the old version ---
 
@@ -212,9 +213,9 @@ class Preparation:
 
         Commands may have added suspects behind the cursor, so the last step reads the list from its start.
         """
-        listed = islice(frame.state.scan(REFUSED), migration.STEP_KEYS_MAX)
+        listed = islice(frame.state.scan(_SUSPECTS), migration.STEP_KEYS_MAX)
         found = filter(None, (self._check_suspect(frame, listed_as, key) for listed_as, key in listed))
-        return list(islice(found, SHOWN_PROBLEMS_MAX)), not any(frame.state.scan(REFUSED))
+        return list(islice(found, SHOWN_PROBLEMS_MAX)), not any(frame.state.scan(_SUSPECTS))
 
 
 def _check_converted(
@@ -256,7 +257,7 @@ def _refusal(version: int, count: int, problems: list[_Problem]) -> SchemaChange
 
 def abort_step(frame: Frame, layout: Layout, old: int, cursor: bytes) -> bytes | None:
     """Delete some of what a preparation has written. Return the next cursor, or None when nothing is left."""
-    ranges = [*_prepared_entries(frame, layout.at(old), old), *migration.deletions(frame, [CHANGED])]
+    ranges = [*_prepared_entries(frame, layout.at(old), old), *migration.cleanups(frame, [CHANGED])]
     return migration.checked_step(frame, ranges, cursor)
 
 
@@ -266,7 +267,7 @@ def _prepared_entries(frame: Frame, layout: Layout, old: int) -> list[KeyRange]:
     The code that built such an index may have been replaced since, so its name is unknown. The ranges are therefore the
     gaps between the indexes of version ``old``.
     """
-    (copies,) = migration.deletions(frame, [COPY])
+    (copies,) = migration.cleanups(frame, [COPY])
     ranges = [copies]
     for _, table in sorted(layout.tables.items(), key=lambda item: item[0]):
         entries, start = copies._replace(prefix=table._prefix[:-1] + b"#"), b""

@@ -23,14 +23,23 @@ from __future__ import annotations
 import zlib
 from typing import Any, Final
 
+from replog.apply.deploys.versions import CLUSTER_VERSION_12
 from replog.service.class_members import Layout
 from replog.service.context import Frame
 from replog.service.tables.index import CHANGED, COPY, Index, shortened
 
-_START_AGAIN: Final = CHANGED
-"""This key exists if rows that the steps have already visited may lack an entry."""
+OWN: Final = b"replog:"
+"""Follows ``COPY`` or ``CHANGED`` in the records of a preparation, from cluster version 12 on.
+
+A plain state machine that the service has replaced may have left other keys that start with those bytes.
+"""
 REFUSED: Final = COPY + b"?"
 """Precedes a row's shortened key, whose value is the full key. The list is deleted together with the second copies."""
+
+
+def _restart_key(frame: Frame) -> bytes:
+    """Return the key that exists if rows that the steps have already visited may lack an entry."""
+    return CHANGED + OWN + b"restart" if frame.state.versions.cluster >= CLUSTER_VERSION_12 else CHANGED
 
 
 class UpcomingIndexes:
@@ -70,12 +79,12 @@ class UpcomingIndexes:
         """Raise the error of a refused row. If a deploy has corrected the code meanwhile, start again instead."""
         if (data := frame.state.get(stored_key)) is not None:
             self._entries(stored_key.partition(b"/")[0].decode(), stored_key, data)
-        frame.state.put(_START_AGAIN, b"")
+        frame.state.put(_restart_key(frame), b"")
 
     def take_restart(self, frame: Frame) -> bool:
         """Return whether the preparation must start again, and forget that request."""
-        if is_due := frame.state.get(_START_AGAIN) is not None:
-            frame.state.delete(_START_AGAIN)
+        if is_due := frame.state.get(_restart_key(frame)) is not None:
+            frame.state.delete(_restart_key(frame))
         return is_due
 
     def _entries(self, name: str, stored_key: bytes, data: bytes) -> list[bytes]:
@@ -106,7 +115,7 @@ class UpcomingIndexes:
     def mark_changed(self, frame: Frame, index: Index[Any, Any, Any]) -> None:
         """Give an index a second copy. The preparation starts again to fill it."""
         frame.state.put(CHANGED + index._prefix, b"")
-        frame.state.put(_START_AGAIN, b"")
+        frame.state.put(_restart_key(frame), b"")
 
     def update(
         self, frame: Frame, table: str, stored_key: bytes, before: list[bytes] | None, after: list[bytes] | None

@@ -20,6 +20,8 @@ from replog.service.values import keys
 from replog.service.versions import migration
 from replog.testing import Sandbox
 
+from .migrating import First, Second
+
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch):
@@ -360,3 +362,45 @@ def test_a_row_that_up_cannot_convert_stops_the_activation_and_not_the_start():
         by_value = rows.index(abs, since=2)
 
     assert "rows[1]" in run(deployed(Numbers, 1, "x"))
+
+
+# --- the keys of a plain state machine that the service has replaced ---
+
+PLAIN_KEYS = {
+    **dict.fromkeys([b"+", b"+=", b"+?", b"+?x", b"+?row/1", b"+4912345", b"+people#1", b"!urgent", b"people#1"], b"1"),
+    **dict.fromkeys([b"!", b"!flag", b"+flag", b"+?timer/", b"+a#b/\x01"], b""),
+    **dict.fromkeys([b"people#mail/ann/7", b"+people#mail/7", b"+?7", b"!a#b/"], b"7"),
+}
+
+
+def after_a_plain_machine(plain_keys):
+    """Return a sandbox whose next version has a changed index, so that its migration writes each kind of key."""
+    sandbox = Sandbox(First())
+    for number, name in enumerate("abcde"):
+        sandbox.call(First.save, number, name, number)
+    sandbox._store.write(plain_keys)
+    sandbox.restart(Second())
+    return sandbox
+
+
+@pytest.mark.parametrize("is_aborted", [False, True])
+def test_an_activation_deletes_only_its_own_keys(is_aborted):
+    used, clean = after_a_plain_machine(PLAIN_KEYS), after_a_plain_machine({})
+    for sandbox in (used, clean):
+        assert run(sandbox, BeginActivation(2, 1, 0, is_dry_run=is_aborted)) == ""
+        if is_aborted:
+            run(sandbox, AbortActivation(2, 0))
+        assert versions(sandbox).machine == (1 if is_aborted else 2)
+    assert not any(key.startswith((b"+", b"!")) for key in clean.rows(b""))
+    assert used.rows(b"") == clean.rows(b"") | PLAIN_KEYS
+
+
+def test_an_abort_after_finalizing_deletes_the_rows_that_cluster_version_11_has_listed(monkeypatch):
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 11)
+    sandbox = deployed(numbers(value_of=abs), 1)
+    sandbox._apply(ActivateMachine(2, 1))
+    sandbox.call(Texts.put, 0, "x")
+    assert sandbox.rows(b"+")
+    sandbox._apply(ActivateCluster(12))
+    run(sandbox, AbortActivation(2, 0))
+    assert not sandbox.rows(b"+")

@@ -76,7 +76,7 @@ MUTANTS = (
     _mutant(
         "the preparation goes on after it has found a changed index",
         UPCOMING,
-        'index._prefix, b"")\n        frame.state.put(_START_AGAIN, b"")',
+        'index._prefix, b"")\n        frame.state.put(_restart_key(frame), b"")',
         'index._prefix, b"")',
     ),
     _mutant(

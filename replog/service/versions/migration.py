@@ -1,4 +1,4 @@
-"""Migrates the rows and indexes of a service to a new version, a few hundred keys per step.
+"""Migrates the rows and indexes of a service to a new version in short steps.
 
 The work is a list of key ranges that depends only on the code and the two versions. Commands run between the steps and
 maintain the indexes as usual, so a row behind the cursor stays correct.
@@ -29,6 +29,11 @@ from replog.service.values.value_codecs import pack
 from .upcoming_indexes import OWN, REFUSED, UpcomingIndexes
 
 STEP_KEYS_MAX: Final = 256
+STEP_ROWS_MAX: Final = 64
+"""From cluster version 12 on, the lower limit for a step that does more than delete keys.
+
+A node sends no heartbeat during a step. Trying 256 small rows takes a third of the election timeout on a slow core.
+"""
 STEP_BYTES_MAX: Final = 4 * 2**20
 _CHECKED: Final = b"\xff"
 """The first byte of a cursor of ``checked_step``."""
@@ -44,6 +49,7 @@ class KeyRange(NamedTuple):
         process: Receives each key and its value. If it is None, the range has no work. It still keeps its place in the
             list, because a cursor identifies its range by number.
         has_timers: Whether the keys are the names of pending timers, and the values their payloads.
+        is_deletion: Whether ``process`` only deletes the key, which is much cheaper than decoding a row.
     """
 
     prefix: bytes
@@ -51,6 +57,7 @@ class KeyRange(NamedTuple):
     start: bytes = b""
     stop: bytes | None = None
     has_timers: bool = False
+    is_deletion: bool = False
 
     def scan(self, frame: Frame, start: bytes) -> Iterator[tuple[bytes, bytes]]:
         if self.has_timers:
@@ -109,10 +116,12 @@ def _checksum(ranges: list[KeyRange]) -> bytes:
 def _step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes | None:
     """Process the next keys. A cursor is the number of a range in two bytes, followed by the key to continue at."""
     number, size = int.from_bytes(cursor[:2]), 0
-    counts_writes = frame.state.versions.cluster >= CLUSTER_VERSION_12  # ``up`` can make a row much larger
+    is_12 = frame.state.versions.cluster >= CLUSTER_VERSION_12
     if number < len(ranges) and (process := ranges[number].process) is not None:
-        for count, (key, value) in enumerate(islice(ranges[number].scan(frame, cursor[2:]), STEP_KEYS_MAX + 1)):
-            if count == STEP_KEYS_MAX or max(size, frame.staged.large_bytes * counts_writes) >= STEP_BYTES_MAX:
+        keys_max = min(STEP_KEYS_MAX, STEP_ROWS_MAX) if is_12 and not ranges[number].is_deletion else STEP_KEYS_MAX
+        for count, (key, value) in enumerate(islice(ranges[number].scan(frame, cursor[2:]), keys_max + 1)):
+            written = frame.staged.large_bytes if is_12 else 0  # ``up`` can make a row much larger
+            if count == keys_max or max(size, written) >= STEP_BYTES_MAX:
                 return number.to_bytes(2) + bytes(key)
             process(key, value)
             size += len(value)
@@ -121,7 +130,7 @@ def _step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes | None:
 
 def deletions(frame: Frame, prefixes: Iterable[bytes]) -> list[KeyRange]:
     """Return the ranges that delete all keys with these prefixes."""
-    return [KeyRange(prefix, lambda key, _: frame.state.delete(key)) for prefix in prefixes]
+    return [KeyRange(prefix, lambda key, _: frame.state.delete(key), is_deletion=True) for prefix in prefixes]
 
 
 def cleanups(frame: Frame, prefixes: Iterable[bytes]) -> list[KeyRange]:

@@ -194,6 +194,18 @@ def test_rows_that_grow_do_not_exceed_the_write_limit_of_a_step(monkeypatch):
     assert run(deployed(numbers(up=lambda text: bytes(int(text)), row=bytes), *[2**23] * 9)) == ""
 
 
+@pytest.mark.parametrize(("cluster_version", "rows_max"), [(11, 256), (12, 64)])
+def test_a_step_converts_few_rows_so_that_heartbeats_go_on(monkeypatch, cluster_version, rows_max):
+    monkeypatch.setattr(migration, "STEP_KEYS_MAX", 256)
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", cluster_version)
+    converted, counts = set(), []
+    sandbox = deployed(numbers(up=lambda text: converted.add(text) or int(text)), *range(300))
+    for progress in steps(sandbox):
+        counts.append(len(converted) if progress.steps else 0)
+        converted.clear()
+    assert max(counts) == rows_max
+
+
 def test_an_entry_without_its_row_makes_the_migration_rebuild_a_kept_index():
     def indexed(**keywords):
         class Indexed(Texts, **keywords):

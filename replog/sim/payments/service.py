@@ -113,6 +113,13 @@ class Payments(Service):
             yield f"the payments wait for {waiting}, and the jobs are {sorted(jobs)}"
 
     @invariant
+    def on_dead_has_run_for_each_dead_step(self) -> Iterator[str]:
+        for step in STEPS[:-1]:  # a dead refund has no handler, and needs an operator
+            for job in queue_of(step)._jobs.values():
+                if job.state == "dead" and not (job.is_handled or job.failed_handler):
+                    yield f"no handler has run for the dead job {job.id} of {step}"
+
+    @invariant
     def each_step_is_handled_once(self) -> Iterator[str]:
         for id, payment in self.payments.items():
             steps = [step for step, _ in payment.handled]

@@ -234,12 +234,19 @@ class FlakyMemoryMachine(MachineWrapper):
         self._random = random
         self._rate = rate
         self._is_again = False
+        self.is_applying_log = False
+        """Whether the commands come from the log. Otherwise they are trial runs, with which a leader checks space."""
+        self._failed_at: tuple[int, int] | None = None
+        """The slot and offset of the last logged command that has failed. Trial runs can come before its retry."""
         self.errors_injected = 0
         self.detector: Detector | None = None
         """Watches the next commands and migration steps for nondeterministic calls."""
 
     def apply(self, state: StagedState, command: Command) -> bytes:
-        if self._rate and not self._is_again and self._random.random() < self._rate:
+        is_drawn = self._rate and not self._is_again and self._random.random() < self._rate
+        if is_drawn and not (self.is_applying_log and self._failed_at == (command.slot, command.offset)):
+            if self.is_applying_log:
+                self._failed_at = (command.slot, command.offset)
             self._is_again = True
             self.errors_injected += 1
             state.put(b"spoiled", b"before the memory was gone")

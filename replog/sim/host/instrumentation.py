@@ -222,7 +222,9 @@ class WatchedApplier(Applier):
         host = self._host
         before, failed_before, fired_before = self.commands_applied, self.commands_failed, self.timers_fired
         depth = int(self._stack_random.random() * STACK_DEPTH_MAX)
+        self._flaky_machine.is_applying_log = True
         outcomes: list[Outcome] | None = _from_deeper(depth, super().run, self._cut(is_over))
+        self._flaky_machine.is_applying_log = False
         if self._flaky_machine.detector is not None and (found := self._detector.take()):
             raise violation("determinism", found[0].message)
         if self.misuse:

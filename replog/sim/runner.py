@@ -298,9 +298,17 @@ class Simulation:
             )
 
     def _finish_leases(self, leases: LeaseClients) -> None:
+        """Let the workers finish, if necessary in a cluster that is sped up.
+
+        No worker can use a lease that a round trip outlasts. Replies can also wait for a voter's slow snapshot.
+        """
         leases.are_callers_idle = lambda: self._is_idle
         leases.heal(self.checker.members.newest, self._healed.intersection(self._members))
         self._run_until(leases.is_done, DRAIN_LIMIT_S + self._founder_wait_s(), leases.is_done)
+        if not leases.is_done() and (leases.is_cluster_too_slow() or self._fetched_bytes()):
+            self.faults.speed_up(self._healed)
+            leases.speed_up()
+            self._run_until(leases.is_done, DRAIN_LIMIT_S, leases.is_done)
         leases.check_done()
 
     def _run_until(self, is_done: Callable[[], bool], limit_s: float, is_served: Callable[[], bool]) -> None:

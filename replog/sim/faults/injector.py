@@ -16,8 +16,8 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
 from replog.sim.code_versions import Code
 from replog.sim.host.host import Host
-from replog.sim.host.options import DiskFaultParameters
-from replog.sim.network import Network
+from replog.sim.host.options import DiskFaultParameters, HostOptions
+from replog.sim.network import Network, NetworkFaultParameters
 from replog.sim.scheduler import Scheduler
 
 from .deploys import Deploys
@@ -157,6 +157,28 @@ class FaultInjector:
         if self._upgrades is not None:
             self._upgrades.watch(healed)
         return healed
+
+    def speed_up(self, healed: set[NodeId]) -> None:
+        """Remove every delay and fault that ``end`` has left in the network and the healed nodes, also a full disk.
+
+        The nodes keep their settings and clocks, and the other nodes stay broken.
+        """
+        self._scheduler.trace_line("-- the cluster is sped up")
+        self.count["sped_up"] += 1
+        self._network.faults = NetworkFaultParameters()
+        for node in sorted(healed):
+            host = self._hosts[node]
+            host.faults, old = DiskFaultParameters(), host.options
+            host.options = HostOptions(
+                paxos=old.paxos,
+                sessions=old.sessions,
+                sessions_later=old.sessions_later,
+                node=old.node,
+                founding_version=old.founding_version,
+                has_local_reads=old.has_local_reads,
+                clock_rate=old.clock_rate,
+                journal_bytes=old.journal_bytes,
+            )
 
     def slow_down_snapshots(self, healed: set[NodeId], duration_s: float) -> None:
         """If a healed voter stays full, let snapshots arrive slowly for ``duration_s``, as those of a large state do.

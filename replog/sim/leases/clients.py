@@ -34,6 +34,10 @@ HEALTHY_CLUSTER_S: Final = 1.5
 DRAIN_LIMIT_S: Final = 40.0
 """The virtual time in which a healed cluster's workers must finish all jobs, or move them to the dead-letter list."""
 _DRAIN_CHECK_S: Final = 0.1
+_SLOW_REPLY_S: Final = LEASE.total_seconds() / 2
+"""With a longer round trip, a grant and the next command do not fit into one lease."""
+_SLOW_TOTAL_S: Final = 5.0
+"""How long the processes must have waited for slow replies in all. One stalled connection causes less."""
 
 
 def adapt(drawn: SwarmParameters, scheduler: Scheduler, *, may_start_old: bool) -> SwarmParameters:
@@ -157,6 +161,19 @@ class LeaseClients:
     def is_done(self) -> bool:
         """Return whether every task of the live processes has ended."""
         return not any(process.tasks for process in self._running)
+
+    def is_cluster_too_slow(self) -> bool:
+        """Return whether the replies in the second half of ``DRAIN_LIMIT_S`` have come too late for a lease.
+
+        Only replies count, so this does not excuse a cluster that refuses commands or does not answer.
+        """
+        since_s = self._scheduler.now_s - DRAIN_LIMIT_S / 2
+        recent = (took_s for one in self._running for at_s, took_s in one.round_trips if at_s >= since_s)
+        return sum(took_s for took_s in recent if took_s > _SLOW_REPLY_S) >= _SLOW_TOTAL_S
+
+    def speed_up(self) -> None:
+        """Stop breaking and stalling the clients' connections."""
+        self._parameters.links.break_rate = self._parameters.links.stall_rate = 0.0
 
     def check_done(self) -> None:
         """Check that no job and no waiter has starved."""

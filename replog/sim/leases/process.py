@@ -36,6 +36,7 @@ class Process:
     Attributes:
         is_blocking: Whether it behaves like threads, which cannot be cancelled, instead of like async tasks.
         on_sent: Called after each command was sent.
+        round_trips: For each command that was answered, when the reply came and how long it took, in true time.
     """
 
     def __init__(
@@ -52,6 +53,7 @@ class Process:
         self.is_blocking = random.random() < 0.4
         self.timeout_s = random.choice((0.3, 10.0))
         self.on_sent: Callable[[], None] = lambda: None
+        self.round_trips: list[tuple[float, float]] = []
         self.tasks: dict[Task, None] = {}
         self.waiting: dict[Call | WatchState, Callable[[], None]] = {}
         """What to do when the client protocol finishes a call or has news for a watch."""
@@ -183,6 +185,7 @@ class Task:
             receipt = call.results[0]
             process.trace(f"gets {call.error or receipt!r:.200}")
             if call.error is None and isinstance(receipt, Receipt):
+                process.round_trips.append((process.scheduler.now_s, process.scheduler.now_s - sent_s))
                 self.on_reply(sent_s, receipt.slot)
                 self._advance(receipt.reply)
             else:

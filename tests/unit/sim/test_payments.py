@@ -4,13 +4,20 @@ from __future__ import annotations
 
 from collections import Counter
 from itertools import count
+from random import Random
+from unittest.mock import Mock
 
+import attrs
 import pytest
 
 import replog
 from replog.recipes import Job, Queue
-from replog.sim import run_seed
+from replog.sim import run_seed, runner
+from replog.sim.leases import clients
+from replog.sim.workload import FlakyMemoryMachine
+from replog.state_machine import Command
 
+PAYMENTS = "replog.sim.payments:Payments"
 FAILURES = count()
 SHOWN: set[str] = set()
 
@@ -37,10 +44,56 @@ class Failing(replog.Service):
 def test_each_payment_ends_once_or_needs_an_operator() -> None:
     seen: Counter[str] = Counter()
     for seed in range(3):
-        result = run_seed(seed, state_machine="replog.sim.payments:Payments")
+        result = run_seed(seed, state_machine=PAYMENTS)
         assert result.violation is None
         seen.update(result.faults)
     assert {"payment_paid", "payment_refunded", "holder_killed", "job_taken_ahead"} <= seen.keys()
+
+
+@pytest.fixture
+def short_drain(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runner, "DRAIN_LIMIT_S", 8.0)
+    monkeypatch.setattr(clients, "DRAIN_LIMIT_S", 8.0)
+
+
+@pytest.mark.usefixtures("short_drain")
+def test_a_cluster_that_is_slower_than_the_lease_is_sped_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    def adapt(*arguments: object, **options: object) -> object:
+        drawn = clients.adapt(*arguments, **options)
+        return drawn._replace(hosts={node: attrs.evolve(one, submit_s=0.1) for node, one in drawn.hosts.items()})
+
+    monkeypatch.setattr(runner, "adapt", adapt)
+    result = run_seed(2, state_machine=PAYMENTS)
+    assert result.violation is None
+    assert result.faults["sped_up"]
+
+
+@pytest.mark.usefixtures("short_drain")
+def test_a_job_that_stays_taken_after_a_failure_starves_also_after_a_speed_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Queue, "_count_failure", lambda *_, **__: None)
+    monkeypatch.setattr(clients.LeaseClients, "is_cluster_too_slow", lambda _: True)
+    result = run_seed(2, state_machine=PAYMENTS)
+    assert result.faults["sped_up"]
+    assert result.violation.checker == "no job starves"
+
+
+def test_a_trial_run_before_a_retry_does_not_make_the_retry_fail() -> None:
+    class Echo(replog.StateMachine):
+        def apply(self, state: object, command: Command) -> bytes:
+            return command.payload
+
+        def query(self, view: object, request: bytes) -> bytes:
+            return request
+
+    def apply(*, is_trial: bool) -> bytes:
+        machine.is_applying_log = not is_trial
+        return machine.apply(Mock(), Command(b"a", 1, 0, 1, 0))
+
+    machine = FlakyMemoryMachine(Echo(), Random(0), rate=1.0)
+    with pytest.raises(MemoryError):
+        apply(is_trial=False)
+    apply(is_trial=True)
+    assert apply(is_trial=False) == b"a"
 
 
 @pytest.mark.long

@@ -244,10 +244,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the queue {{ $labels.queue }} has {{ $value }} dead jobs"
-          next: "Run replog call {{ $labels.queue }}.dead and fix the cause. Then call requeue_dead or discard_dead."
+          next: "Run replog call {{ $labels.queue }}.dead to see why. Discard a job with is_handled, whose on_dead has run. For any other, fix the cause and requeue it."
 
       - alert: ReplogJobsWaiting
-        expr: min by (job, queue) (replog_queue_oldest_ready_seconds) > 600  # a node that lags has older jobs
+        # A node that lags can show finished jobs and lack new ones, so only the most advanced node with queues counts.
+        expr: |
+          max by (job, queue) (
+            replog_queue_oldest_ready_seconds and on (job, instance)
+              topk by (job) (1, replog_applied_slot and on (job, instance) replog_queue_oldest_ready_seconds)
+          ) > 600
         for: 5m
         labels: {severity: warning}
         annotations:

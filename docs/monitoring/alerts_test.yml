@@ -722,11 +722,19 @@ tests:
         eval_time: 30m
         exp_samples: []
 
-  - name: one queue has no worker, and the jobs of another are old only on a node that lags
+  - name: one queue has no worker, and a node that lags shows it empty and another one with old jobs
     interval: 1m
     input_series:
       - series: 'replog_queue_oldest_ready_seconds{job="shop",instance="n1",queue="mail"}'
         values: '0+60x30'
+      - series: 'replog_queue_oldest_ready_seconds{job="shop",instance="n2",queue="mail"}'
+        values: '0x30'
+      - series: 'replog_applied_slot{job="shop",instance="n1"}'
+        values: '100+10x30'
+      - series: 'replog_applied_slot{job="shop",instance="n2"}'
+        values: '50x30'
+      - series: 'replog_applied_slot{job="shop",instance="witness"}'
+        values: '101+10x30'
       - series: 'replog_queue_oldest_ready_seconds{job="shop",instance="n1",queue="reports"}'
         values: '0x30'
       - series: 'replog_queue_oldest_ready_seconds{job="shop",instance="n2",queue="reports"}'

@@ -21,6 +21,7 @@ class QueueGauges(NamedTuple):
 
     counts: dict[str, int]
     ready_since_ms: int
+    has_on_dead: bool
 
 
 def read_queues(node: NodeView) -> dict[str, QueueGauges]:
@@ -42,7 +43,11 @@ def dead_job_warnings(node: NodeView) -> Iterator[str]:
     """Yield a sentence for each queue that has dead jobs."""
     for name, gauges in read_queues(node).items():
         if count := gauges.counts["dead"]:
-            yield (
-                f"the queue {name} has {count:,} dead job{'s' * (count > 1)}. `replog call {name}.dead` shows why; "
-                f"then call {name}.requeue_dead or {name}.discard_dead."
-            )
+            found = f"the queue {name} has {count:,} dead job{'s' * (count > 1)}. `replog call {name}.dead` shows why"
+            if gauges.has_on_dead:  # ``discard_dead`` would also remove the jobs whose handler has yet to succeed
+                yield (
+                    f"{found}. If a job has is_handled, its on_dead has run, so call {name}.discard. "
+                    f"For any other job, fix the cause and call {name}.requeue."
+                )
+            else:
+                yield f"{found}; then call {name}.requeue_dead or {name}.discard_dead."

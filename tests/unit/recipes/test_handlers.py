@@ -433,7 +433,7 @@ def test_one_command_reaches_the_jobs_that_were_dead_then(action: str, monkeypat
 
 def test_the_gauges_have_the_job_that_has_waited_longest(app: Sandbox) -> None:
     def gauges() -> tuple[int, float]:
-        counts, since_ms = msgspec.msgpack.decode(app.query(msgspec.msgpack.encode(("?queues", {}))))["charges"]
+        counts, since_ms, _ = msgspec.msgpack.decode(app.query(msgspec.msgpack.encode(("?queues", {}))))["charges"]
         return counts["ready"], since_ms and app.now.timestamp() - since_ms / 1000
 
     app.call(charges.fail, 1, app.call(charges.take, has_result=True).attempt, delay=HOUR)

@@ -12,7 +12,7 @@ import replog
 from replog.apply.idempotency_table import SUPPORT_QUERY
 from replog.client.admin.status_poll import poll_cluster
 from replog.node.monitoring.status_provider import metrics
-from replog.recipes import Queue
+from replog.recipes import Job, Queue
 from replog.storage.state.memory_store import MemoryStateStore
 from tests.unit.node.in_process_cluster import eventually, running_cluster
 
@@ -20,6 +20,14 @@ from tests.unit.node.in_process_cluster import eventually, running_cluster
 class App(replog.Service):
     mail = Queue[str](attempts_max=1)
     reports = Queue[str]()
+
+
+class Handled(App):
+    charges = Queue[str](attempts_max=1)
+
+    @charges.on_dead
+    def declined(self, job: Job[str]) -> None:
+        pass
 
 
 async def test_the_metrics_and_the_status_show_dead_and_waiting_jobs(tmp_path: Path) -> None:
@@ -40,6 +48,19 @@ async def test_the_metrics_and_the_status_show_dead_and_waiting_jobs(tmp_path: P
         observation = await poll_cluster([cluster.members[0].address], timeout_s=30)
     warnings = [warning for status in observation.statuses.values() for warning in status.warnings if "dead" in warning]
     assert [warning.partition(".")[0] for warning in warnings] == ["the queue mail has 1 dead job"]
+
+
+async def test_the_status_suggests_requeue_dead_only_for_a_queue_without_on_dead(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, count=1, machine=lambda _: Handled()) as cluster, cluster.client() as client:
+        await client.finalize_upgrade()
+        for queue in (Handled.mail, Handled.charges):
+            await client.call(queue.push, "a")
+            await client.call(queue.take)
+            await client.call(queue.fail, 1, 1)
+        charges, mail = sorted(one for one in cluster.members[0].node.status().warnings if "dead job" in one)
+    assert "mail.requeue_dead" in mail
+    assert "charges.discard." in charges
+    assert "requeue_dead" not in charges
 
 
 async def test_no_other_thread_reads_the_state_while_monitoring_does(

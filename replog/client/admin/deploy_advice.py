@@ -130,6 +130,10 @@ def _held_back_commands(members: Sequence[MemberReport]) -> Iterator[str]:
         steps.append(f"restart {', '.join(lacking)} with the new code")
     if absent := [member.node for member in members if member.versions is None]:
         steps.append(f"start or remove {', '.join(absent)}")
+    if not steps and all(names == new for names in waiting.values()) and len(new_codes) > 1:
+        # The members' other commands must be equal too, also those of a version that is not in force.
+        groups = (f"{', '.join(node for node in codes if codes[node] == code)}: {code}" for code in sorted(new_codes))
+        steps.append(f"give every member the same code ({'; '.join(groups)})")
     if new and steps:
         yield f"{', and '.join(steps)}: the cluster refuses a new command until every member has it ({_shown(new)})."
 

@@ -101,6 +101,13 @@ def test_the_members_that_hold_a_new_command_back_are_named():
     assert not report_of(*(up(number, versions=waiting) for number in (1, 2, 3))).next_steps
 
 
+def test_members_that_all_wait_for_a_command_are_named_if_their_code_differs():
+    waiting = attrs.evolve(NEW, waiting_commands=("close",))
+    dropping = attrs.evolve(waiting, code="ccc", machine_max=2)
+    (step,) = report_of(up(1, versions=waiting), up(2, versions=dropping), up(3, versions=waiting)).next_steps
+    assert ("n1, n3: bbb; n2: ccc" in step, "close" in step) == (True, True)
+
+
 def test_a_member_that_lags_behind_the_listing_of_a_command_asks_for_no_restart():
     lagging = attrs.evolve(NEW, waiting_commands=("close",))
     assert not report_of(up(1, versions=NEW), up(2, versions=lagging), up(3, versions=NEW)).next_steps

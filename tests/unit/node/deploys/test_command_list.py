@@ -216,6 +216,14 @@ def test_a_command_that_only_another_version_had_is_new(
     assert call(cluster, "added")
 
 
+def test_all_members_wait_for_a_command_if_only_the_later_version_of_one_drops_it() -> None:
+    cluster = running()
+    deploy(cluster, New, 1, 2)
+    deploy(cluster, Removed, 3)
+    assert not call(cluster, "added")
+    assert differences(cluster) == [(("added", "repeat"), ())] * 3
+
+
 def test_a_member_reports_only_the_missing_commands_of_the_version_in_force() -> None:
     cluster = running(New)
     deploy(cluster, Removed, 1, 2, 3)

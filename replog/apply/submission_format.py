@@ -168,10 +168,15 @@ class BeginActivation(ControlEntry, frozen=True, tag=9):
 
 
 class AbortActivation(ControlEntry, frozen=True, tag=10):
-    """Gives up the preparation of ``version``, unless ``Versions.aborts`` has changed. It needs cluster version 12."""
+    """Gives up the preparation of ``version``, unless ``Versions.aborts`` has changed. It needs cluster version 12.
+
+    Attributes:
+        is_dry_run: Give up only a dry run. An activation may have replaced it since the leader proposed the entry.
+    """
 
     version: Version
     aborts: Number
+    is_dry_run: bool = False
 
 
 class Reindex(ControlEntry, frozen=True, tag=11):

@@ -27,6 +27,8 @@ class UpgradeAction(enum.StrEnum):
     """Run the preparation of the version, and stop before the version takes effect."""
     ABORT = "abort"
     """Undo the preparation that is running or has stopped, whichever version it is for."""
+    ABORT_DRY_RUN = "abort_dry_run"
+    """The same, but refused if another operator's activation has replaced the dry run."""
     REINDEX = "reindex"
     """Correct the index entries of a service that do not match their rows."""
 

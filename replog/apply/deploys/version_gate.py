@@ -164,8 +164,8 @@ class VersionGate:
             case BeginActivation():
                 is_checked = entry.membership_version == membership_version
                 after = self._activated(entry.version, is_dry_run=entry.is_dry_run) if is_checked else before
-            case AbortActivation(version):
-                after = _aborted(before, version)
+            case AbortActivation():
+                after = _aborted(before, entry)
             case Reindex(version, reindexes):
                 is_possible = before.cluster >= CLUSTER_VERSION_12 and self._hooks.is_service and not before.migration
                 if not is_possible or (version, reindexes) != (before.machine, before.reindexes):
@@ -279,10 +279,12 @@ class VersionGate:
             self.local = replace(self.local, durable=version, durable_aborts=aborts)
 
 
-def _aborted(versions: Versions, version: int) -> Versions:
-    """Return the versions after a request to abort the activation of ``version``. It also resumes a paused abort."""
+def _aborted(versions: Versions, entry: AbortActivation) -> Versions:
+    """Return the versions after a request to abort an activation. It also resumes a paused abort."""
     progress = versions.migration
-    if progress is None or not versions.is_preparing or version != versions.newest_machine:
+    if progress is None or not versions.is_preparing or entry.version != versions.newest_machine:
+        return versions
+    if entry.is_dry_run and not progress.is_dry_run:
         return versions
     if progress.is_aborting:
         return replace(versions, migration=replace(progress, error=""))

@@ -301,7 +301,7 @@ async def request_dry_run(
     leader = _LeaderFinder(endpoints, read_once(None), b"", WIRE_VERSION_5)
     request = UpgradeRequest(1, version, action=UpgradeAction.DRY_RUN)
     tried, _ = await _repeat(leader, request, f"try state machine version {version}", timeout_s, on_progress)
-    request = UpgradeRequest(1, action=UpgradeAction.ABORT, aborts=tried.aborts)
+    request = UpgradeRequest(1, action=UpgradeAction.ABORT_DRY_RUN, aborts=tried.aborts)
     aborted, _ = await _repeat(leader, request, "finish the abort of the dry run", timeout_s, on_progress)
     return tried.reason, _result(aborted, has_changed=True)
 
@@ -338,7 +338,8 @@ async def _repeat(
 
     A migration that had stopped before the first request is resumed once. ``what`` completes "cannot ..." in an error.
     """
-    deadline_s, is_abort = anyio.current_time() + timeout_s, request.action is UpgradeAction.ABORT
+    deadline_s = anyio.current_time() + timeout_s
+    is_abort = request.action in (UpgradeAction.ABORT, UpgradeAction.ABORT_DRY_RUN)
     first: UpgradeAnswer | None = None  # the first answer that said PROPOSED
     last: UpgradeAnswer | None = None
     unreached_since_s = None

@@ -69,6 +69,7 @@ _AUDITED_NAMES: Final = {
     UpgradeAction.ACTIVATE: "activate_version",
     UpgradeAction.DRY_RUN: "try_version",
     UpgradeAction.ABORT: "abort_activation",
+    UpgradeAction.ABORT_DRY_RUN: "abort_activation",
     UpgradeAction.REINDEX: "reindex",
 }
 
@@ -270,7 +271,7 @@ class Upgrades:
         versions = self._position.applier.versions
         if not self._is_current() or self.is_founding():
             state, reason, entry = UpgradeState.WAITING, "the leader is still applying earlier slots", None
-        elif request.action is UpgradeAction.ABORT:
+        elif request.action in (UpgradeAction.ABORT, UpgradeAction.ABORT_DRY_RUN):
             state, reason, entry = self._plan_abort(request, versions)
         elif request.action is UpgradeAction.REINDEX:
             state, reason, entry = self._plan_reindex(request, versions)
@@ -368,8 +369,12 @@ class Upgrades:
         return ""
 
     def _plan_abort(self, request: UpgradeRequest, versions: Versions) -> _Plan:
-        progress = versions.migration
-        if progress is None or request.aborts not in (None, versions.aborts):  # a later activation is someone else's
+        progress, is_dry_run = versions.migration, request.action is UpgradeAction.ABORT_DRY_RUN
+        if request.aborts not in (None, versions.aborts):  # a later activation is someone else's
+            return self._await_flushed_abort(versions)
+        if is_dry_run and (progress is None or not progress.is_dry_run):
+            return UpgradeState.REFUSED, "an activation has replaced the dry run; see `replog upgrade status`", None
+        if progress is None:
             return self._await_flushed_abort(versions)
         if not versions.is_preparing:
             reason = f"version {versions.machine} has taken effect, and a version cannot be taken back"
@@ -379,7 +384,11 @@ class Upgrades:
             return UpgradeState.REFUSED, reason, None
         if progress.is_aborting and not progress.error:
             return UpgradeState.PROPOSED, f"the abort is running, and {progress.steps:,} steps are done", None
-        return UpgradeState.PROPOSED, _NOT_APPLIED, AbortActivation(versions.newest_machine, versions.aborts)
+        return (
+            UpgradeState.PROPOSED,
+            _NOT_APPLIED,
+            AbortActivation(versions.newest_machine, versions.aborts, is_dry_run),
+        )
 
     def _await_flushed_abort(self, versions: Versions) -> _Plan:
         membership = self._replica.membership

@@ -8,7 +8,7 @@ import trio
 from replog.client.admin import upgrade
 from replog.errors import OutcomeUnknown, Unavailable
 from replog.net.rpc import RpcResult
-from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeState
+from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeState
 from replog.wire.version_negotiation import WIRE_VERSION_5
 
 
@@ -34,6 +34,18 @@ async def test_the_wait_ends_when_the_steps_stop(monkeypatch, autojump_clock):
     answer_with(monkeypatch, lambda now_s: min(20, int(now_s)))
     with pytest.raises(OutcomeUnknown, match="20 steps are done"):
         await upgrade.request_upgrade(["127.0.0.1:1"], 2, timeout_s=5)
+
+
+async def test_a_dry_run_asks_to_abort_only_itself(monkeypatch, autojump_clock):
+    states, requests = iter([UpgradeState.PROPOSED, UpgradeState.PASSED, UpgradeState.DONE]), []
+
+    async def ask(_finder, request, _deadline_s):
+        requests.append(request)
+        return UpgradeAnswer(request.request, next(states), "", 12, 1, 0, aborts=3)
+
+    monkeypatch.setattr(upgrade._LeaderFinder, "ask", ask)
+    await upgrade.request_dry_run(["127.0.0.1:1"], 2, timeout_s=5)
+    assert (requests[-1].action, requests[-1].aborts) == (UpgradeAction.ABORT_DRY_RUN, 3)
 
 
 @pytest.mark.parametrize(

@@ -256,6 +256,26 @@ def test_an_abort_is_done_only_when_every_member_has_flushed_it() -> None:
     assert ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.DONE
 
 
+def test_the_end_of_a_dry_run_aborts_it() -> None:
+    cluster, leader = after_a_dry_run()
+    assert ask(cluster, leader, action=UpgradeAction.ABORT_DRY_RUN, aborts=0).state is UpgradeState.PROPOSED
+    cluster.until(lambda: leader.driver.applier.versions.migration is None)
+    assert (leader.driver.applier.versions.machine, leader.driver.applier.versions.aborts) == (1, 1)
+
+
+@pytest.mark.parametrize("turns", [0, 7])
+def test_the_end_of_a_dry_run_does_not_abort_the_activation_that_has_replaced_it(turns: int) -> None:
+    cluster, leader = after_a_dry_run()
+    leader.request(UpgradeRequest(1, 2))
+    for _ in range(turns):  # at first, the leader has not applied the activation yet
+        for node in cluster.nodes:
+            node.turn()
+    ask(cluster, leader, action=UpgradeAction.ABORT_DRY_RUN, aborts=0)
+    cluster.until(lambda: leader.driver.applier.versions.migration is None)
+    answer = ask(cluster, leader, action=UpgradeAction.ABORT_DRY_RUN, aborts=0)
+    assert (answer.state, answer.machine_version, answer.aborts) == (UpgradeState.REFUSED, 2, 0)
+
+
 def test_a_request_that_was_waiting_does_not_start_an_aborted_activation_again() -> None:
     cluster, leader = after_a_dry_run()
     ask(cluster, leader, action=UpgradeAction.ABORT)

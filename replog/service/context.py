@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.errors import error_text
 
 if TYPE_CHECKING:
     from replog.apply.execution.state_access import Reader, StagedState
@@ -36,6 +37,8 @@ class Frame(msgspec.Struct, gc=False):
             ``id``. A validator may have become stricter since, and the command can still return or store them.
         upgraded_rows: The table, stored key and bytes of each row that a command has read through the ``up`` of a
             version that is not active yet. See ``round_trip_check``.
+        failed_conversion: The first exception of such a version's ``up`` or ``down``, as text, even if it was caught.
+            See ``postponed_timers``.
     """
 
     layout: Any
@@ -51,6 +54,7 @@ class Frame(msgspec.Struct, gc=False):
     replaced_rows: dict[bytes, dict[int, bytes]] = {}
     stored_records: dict[int, Any] | None = None
     upgraded_rows: list[tuple[Any, bytes, bytes]] | None = None
+    failed_conversion: str = ""
 
     @property
     def staged(self) -> StagedState:
@@ -82,6 +86,13 @@ def has_cluster_version(version: int) -> bool:
     """
     frame = running.get(None)
     return frame is not None and frame.state.versions.cluster >= version
+
+
+def note_failed_conversion(to: int, what: str, error: Exception) -> None:
+    """Remember that ``what``, the ``up`` or ``down`` of version ``to``, has failed before that version is active."""
+    frame = running.get(None)
+    if frame is not None and frame.version < to <= frame.layout.version and has_cluster_version(CLUSTER_VERSION_12):
+        frame.failed_conversion = frame.failed_conversion or f"{what} has failed: {error_text(error).decode()}"
 
 
 def next_id(last: int) -> int:

@@ -19,7 +19,7 @@ from replog.errors import Rejected, SchemaChanged
 from replog.state_machine import Command, Migration, StateView, version_range
 
 from . import idempotency
-from .calls.methods import OUTDATED_REPLY, KeyedRequest, Method, Request, decode_request, encode_rejection
+from .calls.methods import NO_RESULT, OUTDATED_REPLY, KeyedRequest, Method, Request, decode_request, encode_rejection
 from .class_members import Attachable, Layout, scope_of, unlisted_command
 from .context import Frame, current_frame, entered, running
 from .handlers import handlers_of
@@ -37,6 +37,7 @@ from .versions import caller_version_check, index_repair
 from .versions import migration as row_migration
 from .versions.converted_methods import add_converted_methods
 from .versions.lost_field_check import check_lost_fields
+from .versions.postponed_timers import postpone_timer
 from .versions.preparation import Preparation, abort_step, running_preparation
 from .versions.round_trip_check import check_round_trips
 
@@ -374,6 +375,8 @@ def _dispatch(
             upcoming.follow_timers(frame)
         return reply
     except Rejected as rejection:
+        if postpone_timer(frame, method, data, rejection):
+            return NO_RESULT
         if is_timer and state.versions.cluster >= CLUSTER_VERSION_11:
             raise  # no caller could receive the rejection, so it is reported like any other failure
         if is_logged:
@@ -381,6 +384,10 @@ def _dispatch(
         else:
             state.has_method_rejected = True
         return encode_rejection(rejection, version)
+    except Exception as error:
+        if postpone_timer(frame, method, data, error):
+            return NO_RESULT
+        raise
     finally:
         running.reset(token)
 

@@ -25,9 +25,10 @@ def list_timers(
 ) -> int:
     """Show the last 100 timers that failed, oldest first, and then the pending timers, the next one first.
 
-    A failed timer is shown with its arguments and error, and is not retried. A pending timer is shown with the id that
-    `replog timer cancel` takes. Both lists are part of the replicated state, so they survive restarts and failovers.
-    They show user data, and need the same role as a query. Long arguments are shortened, except with --json.
+    A failed timer is shown with its arguments and error, and is not retried unless the error says so. A pending timer
+    is shown with the id that `replog timer cancel` takes. Both lists are part of the replicated state, so they survive
+    restarts and failovers. They show user data, and need the same role as a query. Long arguments are shortened, except
+    with --json.
 
     Example: `replog timer list --method remind`
 

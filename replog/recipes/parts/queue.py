@@ -50,6 +50,7 @@ from replog.service.tables.table import Table, row_version_checked
 from replog.service.values import keys
 from replog.service.values.value_codecs import NONE, Shape, pack, unpack
 from replog.service.versions.caller_version_check import compatible_since
+from replog.service.versions.postponed_timers import POSTPONED_MS
 from replog.state_machine import VERSION_MAX
 
 from .cluster_version_gate import added_in, not_finalized
@@ -764,11 +765,17 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return self._by_taker._first(self._by_taker._position(taker)) if taker else None
 
     def _first_decodable(self) -> Job[T] | None:
-        """Return the first ready job. Move undecodable ones before it to the dead-letter list, up to a limit."""
+        """Return the first ready job. Move undecodable ones before it to the dead-letter list, up to a limit.
+
+        A job is only delayed if ``up`` refuses it before the activation, because the old code could still run it.
+        """
         for _ in range(SET_ASIDE_MAX):
             job = self._first_ready()
             if job is None or type(job.value) is not Undecodable:
                 return job
+            if current_frame("a queue").failed_conversion:
+                self._change(job, "delayed", self.now + timedelta(milliseconds=POSTPONED_MS), taker="")
+                continue
             self._end_dead(job, failures=job.failures + 1, error="the nodes cannot decode the job", taker="")
         return None
 

@@ -57,7 +57,7 @@ _F = TypeVar("_F", bound=Callable[..., Any])
 _SEQUENCES: Final = (list, tuple)
 _RESULT: Final = 0
 _REJECTION: Final = 1
-_NO_RESULT: Final = pack((_RESULT, None))
+NO_RESULT: Final = pack((_RESULT, None))
 OUTDATED_REPLY: Final = pack((_REJECTION, ("replog.OtherVersionActive", ("tuple", ()), ("dict", ()), 0)))
 """The reply to a request with ``only_in`` that did not run. It has the form of a rejection, so tools can show it."""
 _ARRAY_OF_THREE: Final = b"\x93"
@@ -430,7 +430,7 @@ class Method:
 
         Pass ``is_trusted=False`` for bytes that a client supplied, which limits the classes that they can instantiate.
         """
-        if reply == _NO_RESULT and self.result is NONE:
+        if reply == NO_RESULT and self.result is NONE:
             return None
         if len(reply) >= REPLY_BYTES_MIN and self._reply_decoder is not None:
             try:
@@ -481,7 +481,7 @@ class Method:
             bound.apply_defaults()
             result = self.function(owner, *bound.args, **bound.kwargs)
         if result is None and self.result is NONE:
-            return _NO_RESULT
+            return NO_RESULT
         try:
             is_large = type(result) in _SEQUENCES and len(result) >= large_results.ITEMS_MIN
             if is_large and not self.is_command and large_results.is_sequence_shape(self.result, result):

@@ -14,7 +14,7 @@ from operator import itemgetter
 from typing import Any, Generic, NamedTuple, TypeVar, overload
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_12
-from replog.service.context import Frame, current_frame, has_cluster_version, running
+from replog.service.context import Frame, current_frame, has_cluster_version, note_failed_conversion, running
 from replog.service.values import keys
 from replog.service.values.annotations import Resolver
 from replog.service.values.record_codecs import Keyed, Record
@@ -215,16 +215,20 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         return bool(self._migrations) and self._migrations[-1].to > version
 
     def _encode_row(self, row: Any, version: int) -> bytes:
-        shape = self._codec.row
+        shape, undone = self._codec.row, 0
         try:
             for migration in reversed(self._migrations):
                 if migration.to > version and migration.down is not None:
                     shape.unstructure(row)
+                    undone = migration.to
                     row, shape = migration.down(row), self._codec.old_rows[migration.to]
             row_version = self._row_version_at(version) if self._migrations else self._row_version
             return pack((row_version, shape.unstructure(row)))
-        except Mismatch as error:
-            raise error.of(f"{self.name}[...]") from None
+        except Exception as error:
+            note_failed_conversion(undone, f"down= of the table {self.name}", error)
+            if isinstance(error, Mismatch):
+                raise error.of(f"{self.name}[...]") from None
+            raise
 
     def _decode_row(self, data: bytes) -> V:
         version, plain = unpack(data)
@@ -233,7 +237,11 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         row = (self._row_shape(version) if self._migrations else self._codec.row).structure(plain)
         for migration in self._migrations:
             if migration.to > version:
-                row = migration.up(row)
+                try:
+                    row = migration.up(row)
+                except Exception as error:
+                    note_failed_conversion(migration.to, f"up= of the table {self.name}", error)
+                    raise
         return row  # type: ignore[no-any-return]
 
     def _check_row_version(self, version: int) -> None:

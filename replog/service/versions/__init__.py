@@ -7,4 +7,5 @@
 - ``caller_version_check`` refuses a caller whose version of a method has other types than the active version.
 - ``lost_field_check`` fails a command that would reset a field which its caller does not know.
 - ``round_trip_check`` fails a command that would lose data through ``down`` before the activation.
+- ``postponed_timers`` keeps a timer pending if it fails for that reason, or because ``up`` or ``down`` raises.
 """

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from replog.service.calls.methods import Marker, Method
 from replog.service.class_members import Attachable, Layout
+from replog.service.context import note_failed_conversion
 from replog.service.tables.table import RowMigration, Table
 from replog.service.values.annotations import Replacement
 from replog.service.values.record_codecs import Record
@@ -62,15 +63,23 @@ class _Migrated(Shape):
 
     def unstructure(self, value: Any) -> Any:
         self._new.unstructure(value)  # ``down`` must get only what it expects
-        for migration in reversed(self._migrations):
-            assert migration.down is not None  # ``Layout`` has checked it
-            value = migration.down(value)
-        return self._old.unstructure(value)
+        try:
+            for migration in reversed(self._migrations):
+                assert migration.down is not None  # ``Layout`` has checked it
+                value = migration.down(value)
+            return self._old.unstructure(value)
+        except Exception as error:
+            note_failed_conversion(migration.to, "down= of an argument or result", error)
+            raise
 
     def structure(self, plain: Any) -> Any:
         value = self._old.structure(plain)
         for migration in self._migrations:
-            value = migration.up(value)
+            try:
+                value = migration.up(value)
+            except Exception as error:
+                note_failed_conversion(migration.to, "up= of an argument", error)
+                raise
         return value
 
 

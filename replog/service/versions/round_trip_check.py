@@ -13,7 +13,7 @@ row that it replaces does not survive.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final, Literal
+from typing import Any, Literal
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_12
 from replog.service.calls.methods import Method, decode_request
@@ -24,9 +24,6 @@ from replog.service.values.record_codecs import LOCAL_ERRORS
 from replog.service.values.value_codecs import pack, unpack
 
 from .converted_methods import ConvertedMethod
-
-TIMER_RETRY_MS: Final = 60_000
-"""How long a refused timer waits before it tries again. It succeeds after the activation or a rollback."""
 
 
 def round_trip(table: Table[Any, Any], data: bytes, version: int) -> Literal["kept", "changed", "unreadable"]:
@@ -64,35 +61,32 @@ def overwrite_refusal(frame: Frame, table: Table[Any, Any], data: bytes | None) 
 def check_round_trips(frame: Frame, method: Method, request: bytes) -> None:
     """Raise ``TypeError`` if the command that has just run may have stored a value that ``down`` did not restore.
 
-    A timer has no caller who could try again. So its writes are undone, and it is set again for a little later.
+    Also raise it for a timer that has caught the exception of a conversion. See ``postponed_timers``.
     """
-    try:
-        _check(frame, method, request)
-    except TypeError:
-        state = frame.staged
-        if not frame.is_timer or state.timers is None:
-            raise
-        state.discard_writes()
-        state.schedule(state.timers.firing_name, (frame.time_ms or 0) + TIMER_RETRY_MS, request)
-
-
-def _check(frame: Frame, method: Method, request: bytes) -> None:
     if frame.state.versions.cluster < CLUSTER_VERSION_12:
         return
-    written = list(_written_rows(frame))
-    if not written and not _has_set_converted_timer(frame):
-        return
+    if frame.is_timer and frame.failed_conversion:
+        raise TypeError(frame.failed_conversion)
+    has_stored = any(_written_rows(frame)) or _has_set_converted_timer(frame)
+    if has_stored and (what := lost_value(frame, method, request)):
+        raise _refusal(frame, method, what)
+
+
+def lost_value(frame: Frame, method: Method, request: bytes) -> str:
+    """Name the first row or argument of the running command that does not survive the round trip, or return ""."""
+    written = _written_rows(frame)
     for table, stored_key, data in [*written, *(frame.upgraded_rows or ())]:
         # No command can have used a row that ``up`` refuses. Overwriting it is how an application repairs it.
         if data is not None and round_trip(table, data, frame.version) == "changed":
-            raise _refusal(frame, method, f"{table.name}[{table._key_of(stored_key)!r:.100}]")
+            return f"{table.name}[{table._key_of(stored_key)!r:.100}]"
     if isinstance(method, ConvertedMethod) and method.until > frame.version:
         arguments = decode_request(request).arguments
         arguments.pop(NEEDS_VERSION_12, None)
         for name, plain in arguments.items():
             old, converting = method.parameters[name], method.converting.parameters[name]
             if pack(converting.unstructure(converting.structure(plain))) != pack(old.unstructure(old.structure(plain))):
-                raise _refusal(frame, method, f"its argument {name}")
+                return f"its argument {name}"
+    return ""
 
 
 def _written_rows(frame: Frame) -> Iterator[tuple[Table[Any, Any], bytes, bytes | None]]:

@@ -8,6 +8,7 @@ import attrs
 import pytest
 
 import replog
+from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.recipes import KV, Locks, Queue
 from replog.recipes.parts.isolation import TIMER_RETRY
 from replog.testing import Sandbox
@@ -88,6 +89,9 @@ def test_a_timer_that_fails_runs_again() -> None:
 
     app = Sandbox(Versioned(), version=1)
     app.submit(Versioned.kv._replog_methods[KV.put].earlier.encode_call(("a", Old(1), HOUR), {}))
+    app._apply(ActivateMachine(2, 1))
+    while app._applier.versions.machine == 1:  # the version takes effect, and the row is not migrated yet
+        app._apply(MigrateStep(2, app._applier.versions.migration.steps))
     refused.add(1)
     app.advance(HOUR)
     refused.clear()

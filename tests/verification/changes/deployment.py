@@ -45,6 +45,8 @@ class Model:
         self.rows: dict[int, Fields] = {}
         self.settings: dict[str, Any] = {}
         self.timers: dict[int, str] = {}
+        self.visits: dict[int, str] = {}
+        """The results of the timers that are due between the deploy and the activation."""
 
     def bad_keys(self) -> list[int]:
         """Return the keys of the rows that the new version cannot convert, or whose unique code it would repeat."""
@@ -91,6 +93,7 @@ class Deployment:
             # Every stored row has kept its value. The old code could not read the entries of other rows.
             self._check(classes.new() if pair.style == "undeclared" else classes.old, "after the deploy", is_new=True)
             return "deployed"
+        self._visit_awkward_rows()
         self._calls(6)
         if pair.style == "undeclared" and random.random() < 0.5:
             self._check(classes.new(), "after the deploy", is_new=True)
@@ -156,6 +159,13 @@ class Deployment:
         change, key = TIMER_CHANGES[self.pair.timer], len(self._model.timers)
         self._call(self._client.remind, key, value := self._random.choice(change.values))
         self._model.timers[key] = repr(change.meaning(value))
+
+    def _visit_awkward_rows(self) -> None:
+        """Let timers read and write the rows that the new code may be unable to convert or restore."""
+        for key in range(17, ROWS):
+            self._sandbox.call(self._client.visit_later, key)
+            self._model.visits[-key] = "visited"
+        self._sandbox.advance(timedelta(minutes=1))
 
     def _repair(self) -> None:
         """Delete the bad rows and correct the bad settings. With ``down``, only the old code can read them."""
@@ -240,7 +250,7 @@ class Deployment:
             require(sandbox.call(cls.indexed, name) == order, f"an index is wrong {when}", name)
         sandbox.advance(timedelta(days=2))
         results = sandbox.rows(results_of(cls))
-        require(results == model.timers, f"a timer is lost or wrong {when}", sandbox.timer_failures)
+        require(results == model.timers | model.visits, f"a timer is lost or wrong {when}", sandbox.timer_failures)
 
 
 @contextmanager

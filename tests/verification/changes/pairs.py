@@ -231,6 +231,16 @@ class Classes:
             def _fire(self, key: int, value: argument) -> None:
                 results_of(self)[key] = repr(timer.meaning(value))
 
+            @replog.command
+            def visit_later(self, key: int) -> None:
+                self.after(timedelta(minutes=1), self._visit, key)
+
+            @replog.command
+            def _visit(self, key: int) -> None:
+                if (row := self.rows.get(key)) is not None:
+                    self.rows[key] = row
+                results_of(self)[-key] = "visited"
+
             @replog.query
             def indexed(self, name: str) -> list[int]:
                 return [key for key, _ in getattr(self, name).scan()]

@@ -140,7 +140,7 @@ def cleanups(frame: Frame, prefixes: Iterable[bytes]) -> list[KeyRange]:
     """
     if frame.state.versions.cluster < CLUSTER_VERSION_12:
         return deletions(frame, prefixes)
-    return [KeyRange(prefix, partial(_delete_if_prepared, frame)) for prefix in prefixes]
+    return [KeyRange(prefix, partial(_delete_if_prepared, frame), is_deletion=True) for prefix in prefixes]
 
 
 def _delete_if_prepared(frame: Frame, key: bytes, value: bytes) -> None:

@@ -346,10 +346,19 @@ def test_deepest_input_is_accepted() -> None:
         (tuple[str, Decimal], '["a", 19.90]', ("a", Decimal("19.90"))),
         (date | None, "2030-01-02", date(2030, 1, 2)),
         (Any, "[1, 1.0]", [1, 1.0]),
+        (int | float, "9007199254740993", 2**53 + 1),
+        (int | float, "1.2345678901234568e+16", 1.2345678901234568e16),
+        (Any, "1.2345678901234568e+16", 1.2345678901234568e16),
     ],
 )
 def test_text_needs_no_quotes_and_has_exact_numbers(hint: Any, text: str, value: Any) -> None:
     assert repr(from_text(shape_of(hint), text)) == repr(value)
+
+
+@pytest.mark.parametrize("power", range(16, 20))
+def test_a_large_id_that_was_rounded_to_a_float_is_no_int(power: int) -> None:
+    with pytest.raises(JsonError):
+        from_text(shape_of(int), repr(float(10**power + 234_567_890_123_457)))
 
 
 def test_arguments_are_named_by_their_parameter() -> None:

@@ -321,6 +321,8 @@ class Alternatives(Form):
             check_names(data, (TAG, "value"), ("value",))
             return [name, read_part(self._members[name], data["value"], "value")]
         kind = json_type(data)
+        if type(data) is Decimal and not data.as_tuple().exponent and self._bare.get("integer") == "int":
+            kind = "integer"  # also beyond 2**53, where a ``float`` member would round it
         if bare := self._bare.get("integer" if kind == "number" and kind not in self._bare else kind):
             return [bare, read_part(self._members[bare], data, None)]
         if tags and (kind == "object" or not self._bare):

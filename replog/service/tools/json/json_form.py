@@ -55,7 +55,7 @@ def loads(text: str | bytes, subject: str = "the value", *, is_exact: bool = Fal
             text if isinstance(text, str) else text.decode(),
             object_pairs_hook=unique_keys,
             parse_constant=_refuse_constant,
-            parse_float=Decimal if is_exact else None,
+            parse_float=_fraction if is_exact else None,
             parse_int=Decimal if is_exact else _integer,
         )
     except RecursionError:
@@ -85,6 +85,16 @@ def _integer(text: str) -> int:
     if len(text) > DIGITS_MAX:
         raise ValueError(f"a number has more than {DIGITS_MAX:,} digits")
     return int(text)
+
+
+def _fraction(text: str) -> Decimal:
+    """Parse a number that has a point or an exponent.
+
+    ``1.2345678901234568e+16`` is how Python prints a float, so its last digit may be rounded. As a ``Decimal`` it would
+    have the exponent 0, like an integer that was written in full. A trailing zero keeps the two apart.
+    """
+    number = Decimal(text)
+    return Decimal(f"{number}.0") if number.adjusted() >= 15 and not number.as_tuple().exponent else number
 
 
 def _check_depth(data: Any, subject: str) -> None:

@@ -125,8 +125,9 @@ class CsvFile:
         named = [(at, cell) for at, cell in enumerate(first.cells) if at and cell]
         self._is_padded = bool(named) and all(cell[0] == " " and at not in first.quoted for at, cell in named)
         self._first = _split(number, line, lines, self._separator, is_padded=True) if self._is_padded else first
-        self.header = [cell.strip() for cell in self._first.cells]
         self._is_export = is_export_header(first.cells, first.quoted)
+        unescapes = self._is_export or options.unescapes
+        self.header = [(cell[1:] if unescapes and is_escaped(cell) else cell).strip() for cell in self._first.cells]
         self._is_suspect = not (self._is_export or options.is_verbatim)
         self._quotes_all = len(self._first.quoted) == len(self.header) > 1
         self.columns = self._match_header(is_record=fields is not None)

@@ -75,13 +75,21 @@ class CellStyle(msgspec.Struct, frozen=True):
 
 def spellings(key: Shape, row: Shape) -> list[Spelling]:
     """Return the spelling of each column of a table: the key, and then the fields or the whole row."""
-    is_text_key = any(cls in (str, bytes) for cls in _present(key).classes)
-    found = [_spelling(key, is_empty_taken=is_text_key)]
+    found = [_spelling(key, is_empty_taken=_has_empty_text(key))]
     if not isinstance(row, Record):
         return [*found, _spelling(row)]
     for field in row.fields:
         found.append(_spelling(field.shape, is_empty_taken=isinstance(row, Keyed) and not field.is_required))
     return found
+
+
+def _has_empty_text(shape: Shape) -> bool:
+    """Return whether the empty string is the JSON form of a value, as it can also be for a member of an enum."""
+    try:
+        json_form.plain_from_json(shape, "")
+    except JsonError:
+        return False
+    return True
 
 
 def _spelling(shape: Shape, *, is_empty_taken: bool = False) -> Spelling:

@@ -1,6 +1,7 @@
 """``replog table import``, run as a command against a service in a sandbox."""
 
 import csv
+import enum
 import io
 import json
 import sqlite3
@@ -184,6 +185,16 @@ def test_awkward_text_comes_back(run_import: Import) -> None:
     assert_comes_back(run_import, int, Sparse, dict(enumerate(sparse)))
     assert_comes_back(run_import, None, int | None, {None: None})
     assert_comes_back(run_import, int, int, {})
+
+
+def test_an_empty_enum_value_and_none_are_two_keys(run_import: Import) -> None:
+    region = enum.Enum("Region", {"UNKNOWN": "", "NULL": "null"})
+    assert_comes_back(run_import, region | None, int, {None: 0, region.UNKNOWN: 1, region.NULL: 2})
+
+
+def test_a_field_whose_name_looks_like_a_formula_comes_back(run_import: Import) -> None:
+    row = TypedDict("row", {"@id": str, "'+1": int, "count": int})
+    assert_comes_back(run_import, int, row, {1: {"@id": "a", "'+1": 2, "count": 3}})
 
 
 @pytest.mark.parametrize("kind", ["jsonl", "csv"])

@@ -13,7 +13,14 @@ from replog.service.versions.round_trip_check import round_trip
 from .comparison import Comparison
 
 _SHOWN_KEYS_MAX: Final = 5
-_NUMBERS: Final = frozenset({"int", "float"})
+_NARROWER: Final = {
+    "Decimal": {"int", "float"},  # they have no trailing zeros
+    "float": {"int"},
+    "datetime": {"date", "time"},
+    "list": {"set", "frozenset"},
+    "tuple": {"set", "frozenset"},
+}
+"""For a type, those that cannot tell all its values apart."""
 _ADVICE: Final = "Keep the old class, and name it with previous=. It then runs until the activation."
 _PROBLEMS: Final = {
     "changed": ("down= does not restore", "A command that stores such a row fails until the activation."),
@@ -24,12 +31,11 @@ _PROBLEMS: Final = {
 def has_lost_facts(old: Facts, new: Facts) -> bool:
     """Return whether a new row type holds less than the old one, so that ``down`` may lose data.
 
-    It does if it has fewer fields or members, or if a ``Decimal`` has become another number, which has no trailing
-    zeros.
+    It does if it has fewer fields or members, or if a type has become a narrower one, such as a ``float`` an ``int``.
     """
     before, after = _row_kinds(old), _row_kinds(new)
-    gained = after - before
-    return after.total() < before.total() or (after["Decimal"] < before["Decimal"] and bool(gained.keys() & _NUMBERS))
+    lost, gained = before - after, after - before
+    return after.total() < before.total() or any(gained.keys() & _NARROWER.get(kind, ()) for kind in lost)
 
 
 def _row_kinds(facts: Facts) -> Counter[str]:

@@ -390,6 +390,28 @@ def test_a_decimal_that_loses_its_digits_gets_the_advice_to_keep_the_old_class(
     assert ("previous=" in printed, "down=" in printed) == (is_lossy, not is_lossy)
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "is_lossy"),
+    [
+        ("float", "int", True),
+        ("datetime", "date", True),
+        ("list[str]", "frozenset[str]", True),
+        ("date", "datetime", False),
+        ("frozenset[str]", "list[str]", False),
+    ],
+)
+def test_a_migration_to_a_type_that_holds_less_is_not_safe(
+    project: Project, old: str, new: str, is_lossy: bool
+) -> None:
+    table = f"    extra = replog.Table[str, {old}]()\n    holds = "
+    project.edit({"import timedelta": "import date, datetime, timedelta", "    holds = ": table})
+    assert project.replog("schema", "dump", project.file, "--state-machine", "store:Shop").code == 0
+    migration = f"extra.migrate(to=2, old={old}, up=lambda old: old, down=lambda new: new)"
+    project.edit({f"str, {old}]()": f"str, {new}]()\n    {migration}", "Service)": "Service, version=2)"})
+    result = project.check(project.file)
+    assert (result.code, "warning  table extra" in result.out) == (0, is_lossy)
+
+
 def test_a_lossy_down_gets_a_warning_although_it_restores_every_stored_row(project: Project) -> None:
     _deploy_decimal_prices(project)
     migration = "prices.migrate(to=2, old=Decimal, up=lambda old: int(old * 100), down=lambda new: Decimal(new) / 100)"

@@ -182,6 +182,7 @@ class LeaseMachine:
         self._is_confirmed = False
         self._warn_at_s: float | None = None
         self._has_warned = False
+        self._warn_late_at_s = -math.inf
 
     # --- acquiring ---
 
@@ -233,6 +234,8 @@ class LeaseMachine:
             if is_once:
                 self._asks.count = 0  # the request has created nothing
                 break
+            if answer is not None:
+                self._warn_late(answer.length_s, self._now_s() - sent_s)
         return False
 
     def _wait(self, place: Queued, until_s: float) -> Steps[Answer]:
@@ -248,6 +251,22 @@ class LeaseMachine:
 
     def _is_in_time(self, sent_s: float, answer: Granted | Queued) -> bool:
         return self._now_s() - sent_s < answer.length_s * GRANTED_WITHIN
+
+    def _warn_late(self, length_s: float, took_s: float) -> None:
+        """Log a grant that came too late to use, unless one was logged recently.
+
+        Another worker may get the job meanwhile, and this one then waits. So ``_too_short`` may never be reached, while
+        jobs use up their attempts without running.
+        """
+        if (now_s := self._now_s()) >= self._warn_late_at_s:
+            self._warn_late_at_s = now_s + WARN_EVERY_S
+            self._log.warning(
+                "lease_granted_late",
+                part=self._requests.subject,
+                length_s=length_s,
+                took_s=round(took_s, 3),
+                next=f"if this repeats, choose a longer {self._requests.length_name}",
+            )
 
     def _too_short(self, length_s: float, took_s: float) -> ValueError:
         name = self._requests.length_name

@@ -153,9 +153,10 @@ def test_a_ttl_shorter_than_a_round_trip_is_an_error(is_held: bool) -> None:
 def test_a_lease_shorter_than_a_round_trip_is_an_error_and_costs_no_failure() -> None:
     async def body(client: SandboxClient, _: object) -> None:
         client.latency_s = 2 * LEASE_S
-        with pytest.raises(ValueError, match="lease"):
+        with structlog.testing.capture_logs() as events, pytest.raises(ValueError, match="lease"):
             await anext(App.mail.jobs(client))
         assert client.job() == ("ready", 0)
+        assert {(event["event"], event["length_s"]) for event in events} == {("lease_granted_late", LEASE_S)}
 
     run("trio", body)
 

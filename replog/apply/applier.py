@@ -604,8 +604,8 @@ class Applier:
         return self._hooks.is_service
 
     def activation_problem(self, version: int) -> str:
-        """Return why activating this machine version would break the state's pending timers, or ""."""
-        return self._gate.activation_problem(version)
+        """Return why activating this machine version would break pending timers or destroy data, or ""."""
+        return self._gate.activation_problem(version) or self._gate.activation_loss(version)
 
     def scrub_indexes(self) -> str | None:
         """Compare the next few rows of a service with its indexes. It starts again after a migration or a reindex.

@@ -239,6 +239,7 @@ class Service(Scheduling, HookedMachine):
             repair=functools.partial(_repair, layout),
             needs_preparation=lambda old, new: bool(layout.at(new).rebuilt_indexes(old, new)),
             activation_problem=lambda view, old, new: deploy_check.activation_problem(view, layout, old, new),
+            activation_loss=lambda view, old, new: row_migration.lost_keys(view, layout, old, new),
             check_indexes=functools.partial(_check_indexes, self),
             scrub_indexes=functools.partial(_scrub_indexes, self),
             method_name=_method_name,

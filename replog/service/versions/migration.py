@@ -19,7 +19,8 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.execution.state_access import Reader
 from replog.service.class_members import Layout
 from replog.service.context import Frame
 from replog.service.tables.index import CHANGED, COPY, Index, shortened
@@ -141,6 +142,20 @@ def cleanups(frame: Frame, prefixes: Iterable[bytes]) -> list[KeyRange]:
     if frame.state.versions.cluster < CLUSTER_VERSION_12:
         return deletions(frame, prefixes)
     return [KeyRange(prefix, partial(_delete_if_prepared, frame), is_deletion=True) for prefix in prefixes]
+
+
+def lost_keys(view: Reader, layout: Layout, old: int, new: int) -> str:
+    """Return why an activation at cluster version 11 would delete a plain state machine's keys, or "".
+
+    No migration may be running, so that no key under these prefixes is the service's.
+    """
+    deletes_all = view.versions.cluster == CLUSTER_VERSION_11 and layout.at(new).rebuilt_indexes(old, new)
+    if deletes_all and (any(view.scan(COPY)) or any(view.scan(CHANGED))):
+        return (
+            "the state has keys that start with + or ! from a plain state machine, and at cluster version 11 the "
+            "migration would delete them; run `replog upgrade finalize` first"
+        )
+    return ""
 
 
 def _delete_if_prepared(frame: Frame, key: bytes, value: bytes) -> None:

@@ -407,6 +407,17 @@ def test_an_activation_deletes_only_its_own_keys(is_aborted):
     assert used.rows(b"") == clean.rows(b"") | PLAIN_KEYS
 
 
+@pytest.mark.parametrize("key", [b"+4912345", b"!urgent"])
+def test_below_cluster_version_12_an_activation_that_would_delete_other_keys_is_refused(monkeypatch, key):
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 11)
+    sandbox = after_a_plain_machine({key: b"1"})
+    with pytest.raises(replog.SchemaChanged, match="finalize"):
+        sandbox.upgrade()
+    sandbox._apply(ActivateCluster(12))
+    sandbox.upgrade()
+    assert (versions(sandbox).machine, sandbox.rows(b"")[key]) == (2, b"1")
+
+
 def test_an_abort_after_finalizing_deletes_the_rows_that_cluster_version_11_has_listed(monkeypatch):
     monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 11)
     sandbox = deployed(numbers(value_of=abs), 1)

@@ -621,7 +621,9 @@ class Applier:
         if self._scrubbed_versions != (versions.machine, versions.reindexes):
             self._scrub_cursor, self._scrubbed_versions = ScrubCursor(), (versions.machine, versions.reindexes)
         is_usable = self.log_time_ms and not (self.is_stateless or self.is_refuted or self.has_failed)
-        if self._scrub_cursor is None or not is_usable or (versions.migration and not versions.is_preparing):
+        # A running preparation needs the CPU time, and the comparison starts again after the activation anyway.
+        is_migrating = versions.migration and not (versions.is_preparing and versions.migration.is_stopped)
+        if self._scrub_cursor is None or not is_usable or is_migrating:
             return None
         try:
             self._scrub_cursor, problem = Context().run(self._reads.read, self._hooks.scrub_indexes, self._scrub_cursor)

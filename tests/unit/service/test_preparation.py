@@ -2,11 +2,13 @@
 
 from datetime import timedelta
 from typing import Literal
+from unittest import mock
 
 import pytest
 
 import replog
 from replog import testing
+from replog.apply.machine_hooks import ScrubCursor
 from replog.apply.submission_format import (
     AbortActivation,
     ActivateCluster,
@@ -17,7 +19,7 @@ from replog.apply.submission_format import (
 from replog.recipes import KV
 from replog.service.schema import timer_check
 from replog.service.values import keys
-from replog.service.versions import migration
+from replog.service.versions import index_repair, migration
 from replog.testing import Sandbox
 
 from .migrating import First, Second
@@ -204,6 +206,14 @@ def test_a_step_converts_few_rows_so_that_heartbeats_go_on(monkeypatch, cluster_
         counts.append(len(converted) if progress.steps else 0)
         converted.clear()
     assert max(counts) == rows_max
+
+
+def test_the_background_comparison_of_indexes_waits_while_steps_run():
+    sandbox = deployed(numbers(), 1, 2, 3, "x")
+    with mock.patch.object(index_repair, "scrub_step", return_value=(ScrubCursor(), "")):
+        assert {sandbox._applier.scrub_indexes() for _ in steps(sandbox)} == {None}
+        assert versions(sandbox).migration.error
+        assert sandbox._applier.scrub_indexes() == ""
 
 
 def test_an_entry_without_its_row_makes_the_migration_rebuild_a_kept_index():

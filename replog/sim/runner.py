@@ -316,7 +316,8 @@ class Simulation:
 
         A snapshot of 50 KB in chunks of 64 bytes outlasts that limit. It therefore starts again, a few times at most,
         if bytes of a snapshot have moved in its second half. That excuses only the replica that is fetching. The other
-        voters must have a leader, and if they are a quorum, the clients must be done (``is_served``).
+        voters must have a leader, and if they are a quorum, the clients must be done (``is_served``). If all their
+        disks are full, they rightly refuse commands until the fetching replica can lead.
         """
 
         def run_half() -> None:
@@ -338,7 +339,8 @@ class Simulation:
             may_lead = any(host.driver.replica.local_state.may_lead for host in voters)
             if may_lead and not (had_leader or self._has_leader()):
                 raise ViolationFound(Violation("progress", "the cluster has no leader while a node fetches a snapshot"))
-            if not is_served() and members.is_quorum({host.node for host in voters if not host.faults.is_state_full}):
+            is_quorum = members.is_quorum({host.node for host in voters if not host.faults.is_state_full})
+            if not is_served() and is_quorum and not all(host.faults.is_full for host in voters):
                 return
 
     def _fetched_bytes(self) -> dict[NodeId, int]:

@@ -163,6 +163,10 @@ def _spelled_text(shape: Shape, style: CellStyle, spelling: Spelling, read: Call
     """Read a cell of a column in which an export puts JSON quotes around some strings."""
     if _is_mixed(shape):
         is_string = style.unescapes and not _is_json(text, spelling)
+        if style.is_suspect and not style.unescapes and text[:1].isspace() and _is_json(text.lstrip(), spelling):
+            raise JsonError(
+                f"is {shown(text)}, which an export means as a string; pass --unescape for that, or delete the space"
+            )
         return json_form.plain_from_json(shape, text) if is_string else read(text)
     if not _is_json(text, spelling):
         return read(text)

@@ -197,6 +197,16 @@ def test_a_field_whose_name_looks_like_a_formula_comes_back(run_import: Import) 
     assert_comes_back(run_import, int, row, {1: {"@id": "a", "'+1": 2, "count": 3}})
 
 
+@pytest.mark.parametrize(("hint", "text"), [(int | str, " 5"), (Any, " [1]"), (Any, ' "a"'), (Any, " null")])
+def test_an_export_that_quotes_every_name_is_not_misread(run_import: Import, hint: Any, text: str) -> None:
+    """Its header looks like that of any program which quotes all cells."""
+    row = TypedDict("row", {"item count": hint})
+    source, target = service(int, row, {1: {"item count": text}}), service(int, row)
+    file = exported(source, "rows", "csv")
+    assert (run_import(target, "rows", file).code, state_of(target)) == (2, {})
+    assert (run_import(target, "rows", file, "--unescape").code, state_of(target)) == (0, state_of(source))
+
+
 @pytest.mark.parametrize("kind", ["jsonl", "csv"])
 def test_an_unfinished_export_is_refused(run_import: Import, kind: str) -> None:
     *lines, last = exported(billed(), "invoices", kind).splitlines(keepends=True)

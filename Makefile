@@ -60,6 +60,7 @@ sim-recipes: env  ## check the promises of the locks and the queue in the simula
 sim-migration: env  ## migrate a service with indexes in the simulator on 200 seeds
 	$(BIN)/replog sim --seeds 0:200 --steps 10000 --state-machine tests.unit.service.migrating:Second
 	$(BIN)/replog sim --seeds 0:200 --steps 10000 --state-machine tests.unit.service.added_command:Second
+	$(BIN)/replog sim --seeds 0:200 --steps 10000 --state-machine tests.unit.service.postponing:Second
 
 sim-keys: env  ## repeat calls with idempotency keys in the simulator on 200 seeds
 	$(BIN)/replog sim --seeds 0:200 --state-machine replog.sim.keyed_calls:Ledger

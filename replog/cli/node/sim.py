@@ -135,6 +135,7 @@ def _fields(report: SimulationReport, again: str) -> dict[str, object]:
         "reads_stale": report.reads_stale,
         "operations": report.operations,
         "timer_failures": report.findings.timer_failures,
+        "pending_timers": sorted(report.findings.pending_timers),
         "violations": violations,
         "seconds": report.seconds,
     }

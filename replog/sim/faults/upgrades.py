@@ -91,8 +91,9 @@ class UpgradeOperator:
             return UpgradeAction.REINDEX
         if self._tries is None or versions.aborts >= self._habit.aborts_max:
             return UpgradeAction.ACTIVATE
-        has_passed = versions.activation_phase == "passed"
-        if has_passed or (versions.is_preparing and self._tries.random() < self._habit.abort_rate):
+        if versions.activation_phase == "passed":
+            return UpgradeAction.ABORT_DRY_RUN
+        if versions.is_preparing and self._tries.random() < self._habit.abort_rate:
             return UpgradeAction.ABORT
         is_dry_run = machine_version and self._tries.random() < self._habit.dry_run_rate
         return UpgradeAction.DRY_RUN if is_dry_run else UpgradeAction.ACTIVATE

@@ -4,6 +4,7 @@ import pytest
 
 from replog.apply.deploys.version_gate import VersionGate
 from replog.service.versions import migration
+from replog.service.versions.postponed_timers import postpone_timer
 from replog.sim import shrinking
 from replog.sim.faults import upgrades
 from replog.sim.runner import run_seed
@@ -27,7 +28,7 @@ def test_every_index_matches_its_table_during_a_migration(monkeypatch):
     ("service", "habits", "wanted"),
     [
         ("added_command", upgrades._HABITS, {"paused", "aborting", "activated after an abort", "command_added"}),
-        ("migrating", upgrades._HABITS[1:2], {"passed"}),
+        ("migrating", upgrades._HABITS[1:2], {"passed", "aborting"}),
     ],
     ids=["awkward rows", "dry runs"],
 )
@@ -51,3 +52,19 @@ def test_preparations_pause_and_are_aborted_and_a_command_is_added_during_faults
         if seen >= wanted:
             break
     assert seen >= wanted
+
+
+def test_a_timer_that_a_migration_fails_stays_pending_during_faults(monkeypatch):
+    monkeypatch.setattr(shrinking, "EXTRA_COMMANDS", 1)
+    postponed = []
+
+    def record(*arguments):
+        postponed.append(postpone_timer(*arguments))
+        return postponed[-1]
+
+    monkeypatch.setattr("replog.service.service.postpone_timer", record)
+    for seed in range(40):
+        assert run_seed(seed, replicas=3, state_machine="tests.unit.service.postponing:Second").violation is None, seed
+        if any(postponed):
+            break
+    assert any(postponed)

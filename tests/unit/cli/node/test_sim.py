@@ -78,6 +78,8 @@ def test_a_deploy_names_the_timers_that_it_did_not_compare(replog: Replog) -> No
     machines = ("--state-machine", "module_of_mine:Reminders", "--deploy", "module_of_mine:Reminders")
     done = replog("sim", *machines, "--seeds", "1:3", "--steps", 500, "--jobs", 1)
     assert "not compared: the timers of remind " in done.out
+    done = replog("sim", *machines, "--seeds", "1:3", "--steps", 500, "--jobs", 1, "--json")
+    assert done.fields["pending_timers"] == ["remind"]
 
 
 def test_a_distant_timer_that_fails_is_reported(replog):

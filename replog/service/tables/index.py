@@ -292,8 +292,13 @@ class Index(Generic[K, V, _I]):
 
         ``source`` selects the copy of the index, as ``_source`` does. None may repeat.
         """
-        if self._is_unique and (position := entry[: -len(shortened(key))]) != self._position(None):
+        if position := self._unique_position(entry, key):
             yield from (found for found in frame.state.scan(source + position) if found[1] != key)
+
+    def _unique_position(self, entry: bytes, key: bytes) -> bytes:
+        """Return the start of a row's entry that no other row may share, or b"" if its value may repeat."""
+        position = entry[: -len(shortened(key))]
+        return position if self._is_unique and position != self._position(None) else b""
 
     def _changes(self, frame: Frame, key: bytes, old: list[V], new: list[V]) -> list[tuple[bytes, bytes | None]]:
         """Return the writes that update this index when a row changes. Raise ``Duplicate`` on a unique violation.

@@ -61,7 +61,11 @@ class _Problem(NamedTuple):
 
 
 class Preparation:
-    """The checks that the data of service version ``old`` must pass before version ``new`` takes effect."""
+    """The checks that the data of service version ``old`` must pass before version ``new`` takes effect.
+
+    Attributes:
+        tables: The names of the tables whose rows are tried.
+    """
 
     def __init__(self, layout: Layout, old: int, new: int) -> None:
         self._before, self._after, self._old, self._new = layout.at(old), layout.at(new), old, new
@@ -69,7 +73,7 @@ class Preparation:
         self._commands = ChangedCommands(layout, old, new)
         self._converted = {name for name, one in self._after.tables.items() if layout.is_converted(one, old, new)}
         redeclared = {name for name, one in self._after.tables.items() if self._before.tables.get(name, one) is not one}
-        self._tables = self._converted | redeclared | self._indexes.by_table.keys()
+        self.tables = self._converted | redeclared | self._indexes.by_table.keys()
 
     # --- steps ---
 
@@ -92,7 +96,7 @@ class Preparation:
 
     def _ranges(self, frame: Frame) -> list[KeyRange]:
         ranges = _prepared_entries(frame, self._before, self._old)
-        for name in sorted(self._tables):
+        for name in sorted(self.tables):
             ranges.append(KeyRange(self._after.tables[name]._prefix, partial(self._check_row, frame, name)))
             for index in self._indexes.by_table.get(name, ()):
                 is_kept = self._indexes.is_kept(frame, index)
@@ -105,10 +109,10 @@ class Preparation:
 
     def follow(self, frame: Frame, table: str, stored_key: bytes, old: bytes | None, new: bytes | None) -> None:
         """Check the row ``new``, with which a command has replaced the row ``old``. None is no row."""
-        if table not in self._tables:
+        if table not in self.tables:
             return
         if old is not None and table in self._indexes.by_table:
-            entries = self._trial(table, stored_key, old)
+            entries = self.trial(table, stored_key, old)
             self._indexes.update(frame, table, stored_key, entries if isinstance(entries, list) else None, None)
         if new is not None:
             self._check_row(frame, table, stored_key, new)
@@ -123,7 +127,7 @@ class Preparation:
 
     def _check_row(self, frame: Frame, name: str, stored_key: bytes, data: bytes) -> _Problem | None:
         """Try a row and build its index entries. If the new version cannot use it, list it as a suspect."""
-        entries = self._trial(name, stored_key, data)
+        entries = self.trial(name, stored_key, data)
         if isinstance(entries, Exception):
             _add_suspect(frame, _SUSPECT_ROW, stored_key)
             return _Problem(row_name(stored_key), error_text(entries).decode(), entries)
@@ -140,9 +144,9 @@ class Preparation:
                 problem = _Problem(row_name(stored_key), reason)
         return problem
 
-    def _trial(self, name: str, stored_key: bytes, data: bytes) -> list[bytes] | Exception:
+    def trial(self, name: str, stored_key: bytes, data: bytes) -> list[bytes] | Exception:
         """Do everything to a row that the migration will do, without a write. Return its index entries or the error."""
-        table, indexes = self._after.tables[name], self._indexes.by_table.get(name, [])
+        table, indexes = self._after.tables[name], self.indexes_of(name)
         try:
             key, row = stored_key[len(table._prefix) :], table._decode_row(data)
             entries = [index._entry(key, row) for index in indexes]
@@ -153,6 +157,10 @@ class Preparation:
         except Exception as error:
             return error
         return entries
+
+    def indexes_of(self, name: str) -> list[Index[Any, Any, Any]]:
+        """Return the indexes of a table for which ``trial`` returns entries, in the same order."""
+        return self._indexes.by_table.get(name, [])
 
     def _check_entry(self, frame: Frame, index: Index[Any, Any, Any], entry: bytes, key: bytes) -> None:
         """Mark an index as changed if the new version would not have this stored entry."""

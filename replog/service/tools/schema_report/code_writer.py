@@ -1,7 +1,7 @@
 """Writes the Python code that ``replog schema check`` proposes: copies of old classes, and conversions between types.
 
 The old classes no longer exist, so it works from their stored description (``schema.facts``). It writes ``TODO`` for a
-value that it cannot derive. A guess that can lose data is written as ``TODO(guess)``. The check fails
+value that it cannot derive. A guess that can lose or falsify data is written as ``TODO(guess)``. The check fails
 until the user has replaced each ``TODO``.
 """
 
@@ -65,6 +65,15 @@ def pair_by_type(old: Mapping[str, Type], new: Mapping[str, Type]) -> dict[str, 
         if len(alike) == 1 == sum(new[one].annotation == new[step].annotation for one in added):
             pairs[step] = alike[0]
     return pairs
+
+
+def mark_if_replaced(code: str, old: tuple[str, Type], new: tuple[str, Type]) -> str:
+    """Mark the conversion of a field or parameter whose name and type have both changed. Each is given with its type.
+
+    Its unit has then often changed too, as from ``cents: int`` to ``amount: Decimal``.
+    """
+    is_replaced = old[0] != new[0] and not is_same(old[1], new[1])
+    return f"{TODO}({code})" if is_replaced and not code.startswith(TODO) else code
 
 
 class CodeWriter:
@@ -270,6 +279,8 @@ class _Conversion:
         for step, part in target.parts.items():
             if step in given or part.is_required:
                 name, code = aliases.get(step[1:], step[1:]), self.of(*given[step], part) if step in given else TODO
+                if step in pairs:
+                    code = mark_if_replaced(code, (pairs[step], given[step][1]), (step, part))
                 if step in pairs and source.is_keyed and not source.parts[pairs[step]].is_required:
                     yield f"**({{{name!r}: {code}}} if {pairs[step][1:]!r} in {value} else {{}})"
                 else:

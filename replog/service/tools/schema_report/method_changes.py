@@ -15,7 +15,7 @@ from replog.service.schema.description import INTERNAL, UNTIL, form_for, key_for
 from replog.service.schema.facts import REMOVED, Facts, differences, type_at
 from replog.service.schema.rejection_finder import rejection_classes
 
-from .code_writer import TODO, is_same, pair_by_type
+from .code_writer import TODO, is_same, mark_if_replaced, pair_by_type
 from .comparison import Comparison, Verdict, is_library, summary
 from .table_changes import previous_differs
 from .unfinished_code import timer_setters
@@ -257,7 +257,10 @@ def _propose_older_form(comparison: Comparison, name: str, successor: str) -> st
     pairs, arguments = pair_by_type(before, after), []
     for step, part in after.items():
         if step in pairs or part.is_required:
-            value = writer.upgrade(pairs[step][1:], before[pairs[step]], part) if step in pairs else TODO
+            value = TODO
+            if earlier := pairs.get(step):
+                value = writer.upgrade(earlier[1:], before[earlier], part)
+                value = mark_if_replaced(value, (earlier, before[earlier]), (step, part))
             arguments.append(_argument(method.signature.parameters[step[1:]], value, method.signature))
     call = f"self.{method.function.__name__}({', '.join(arguments)})"
     result = type_at(old, "result")

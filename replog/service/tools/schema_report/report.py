@@ -22,6 +22,7 @@ from .method_changes import report_http_callers, report_methods, report_rejectio
 from .schema_file import Deployed
 from .table_changes import report_parts, report_tables
 from .unfinished_code import report_early_timers, report_undefined_names
+from .unusable_rows import report_unusable_rows
 
 
 @attrs.frozen
@@ -63,6 +64,7 @@ def compare(layout: Layout, deployed: Deployed, state: CheckedState | None = Non
     report_rejections(comparison)
     report_undefined_names(comparison)
     report_early_timers(comparison)
+    context.run(report_unusable_rows, comparison)
     edits = comparison.edits()
     return Report(comparison.changes, edits, list(_steps(comparison, edits)))
 
@@ -94,7 +96,7 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
             "lambda" in edit.code or "until=" in edit.code for edit in edits
         )
         if any(f"{TODO}(" in edit.code for edit in edits):
-            guesses += f" The guess inside {TODO}(...) can lose data."
+            guesses += f" The guess inside {TODO}(...) can lose or falsify data."
         yield f"Make the changes above{todo}, and run this check again.{guesses}"
     if not comparison.changes and version == active:
         return

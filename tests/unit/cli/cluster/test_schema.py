@@ -14,9 +14,10 @@ from typing import Any
 
 import pytest
 
-from replog import Rejected, SchemaChanged
+from replog import CommandFailed, Rejected, SchemaChanged
 from replog.apply.deploys import schema_query
 from replog.apply.submission_format import ListCommands
+from replog.cli.support.cluster_state import ClusterState
 from replog.testing import Sandbox
 from tests.unit.cli.conftest import CommandResult, Replog
 
@@ -427,6 +428,53 @@ def test_the_rows_show_a_migration_that_would_lose_data(project: Project, up: st
     project.edit({"Table[int, str]()": table, "Service)": "Service, version=2)"})
     result = project.check()
     assert (result.code, problem in result.out, "previous=store_v1.Shop" in result.out) == (1, True, True)
+
+
+def test_a_parameter_with_another_name_and_type_needs_the_users_conversion(project: Project) -> None:
+    project.edit({"count: int = 1": "kilos: Decimal = Decimal(1)", "count >": "kilos >", "count *": "kilos *"})
+    printed = project.check().out
+    assert "kilos=TODO(Decimal(count))" in printed
+    project.follow(printed)
+    assert project.check().code == 1
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "count"),
+    [
+        ("Table[int, str]()", "Table[int, int]()\n    notes.migrate(to=2, old=str, up=len)", 0),
+        ("Table[int, str]()", "Table[int, int]()\n    notes.migrate(to=2, old=str, up=int)", 1),
+        ("Table[int, str]()", "Table[int, int]()\n    notes.migrate(to=2, old=str, up=str)", 1),
+        ("item.stock)", "item.title, unique=True)", 0),
+        ("item.stock)", "None, unique=True)", 0),
+        ("item.stock)", "item.stock, unique=True)", 8),
+        ("item.stock)", "1 // (item.title not in 'ab'))", 2),
+    ],
+)
+def test_the_cluster_shows_the_rows_that_would_stop_an_activation(
+    project: Project, old: str, new: str, count: int
+) -> None:
+    for name in "abcdefg":
+        project.cluster.call(project.old.Shop.add, name)
+    project.write(DEPLOYED, "store_v1")
+    project.write("import store_v1\n" + DEPLOYED.replace("Service)", "Service, version=2, previous=store_v1.Shop)"))
+    module = project.edit({old: new})
+    result = project.check()
+    assert (project.check(project.file).code, result.code) == (0, int(count > 0)), result.out
+    assert (f"cannot use {count} of its rows" in result.out, "safe  " in result.out and count > 0) == (count > 0, False)
+    project.cluster.restart(module.Shop())
+    with pytest.raises(CommandFailed, match=f"cannot use {count} row") if count else nullcontext():
+        project.cluster.upgrade()
+
+
+def test_a_unique_value_that_moves_during_the_check_is_no_duplicate(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    project.cluster.call(project.old.Shop.add, "second")
+    unique = "    by_size = items.index(lambda item: item.size, unique=True, since=2)\n    holds = "
+    project.edit({"    holds = ": unique, "Service)": "Service, version=2)"})
+    assert project.check().code == 1
+    monkeypatch.setattr(ClusterState, "get", lambda _state, _key: None)  # the first holder was deleted meanwhile
+    assert project.check().code == 0
 
 
 def test_a_changed_parameter_of_timers_comes_with_advice_for_the_code_that_sets_them(project: Project) -> None:

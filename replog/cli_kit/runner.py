@@ -182,8 +182,10 @@ def _report(error: BaseException, *, is_json: bool) -> int:
     match error:
         case BaseExceptionGroup():
             return _report_group(error, is_json=is_json)
-        case SystemExit():
-            return error.code if isinstance(error.code, int) else ExitCode.OK
+        case SystemExit(code=int() | None as code):
+            return code or ExitCode.OK
+        case SystemExit():  # an application has called sys.exit with a message, which means a failure
+            return _report_error("SystemExit", str(error), "", ExitCode.BUG, is_json=is_json)
         case KeyboardInterrupt():
             _print_error("interrupted", kind="")
             return ExitCode.INTERRUPTED

@@ -85,6 +85,12 @@ def test_ctrl_c_exits_with_130_and_no_traceback(capsys: pytest.CaptureFixture[st
     assert "Traceback" not in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(("given", "code"), [(None, 0), (3, 3), ("bad row", 1)])
+def test_sys_exit_ends_as_in_python(given, code: int, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(raising(SystemExit(given)), []) == code
+    assert ("bad row" in capsys.readouterr().err) == (code == 1)
+
+
 def test_a_bug_shows_its_traceback(capsys: pytest.CaptureFixture[str]) -> None:
     """An unexpected exception exits with 1 and prints its traceback."""
     assert run(raising(ZeroDivisionError("division")), []) == 1

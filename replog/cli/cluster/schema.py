@@ -45,8 +45,9 @@ def check(
     """Compare a service's code with a running cluster or a schema file, and print what each change needs.
 
     A change to a table, index, method, rejection or part is safe, or the command prints the declarations to add and the
-    order of the steps. It exits with code 1 if a declaration is missing. It changes nothing. Only a check against a
-    cluster reads rows and pending timers. No check sees a change in what a method does.
+    order of the steps. It exits with code 1 if a declaration is missing, or if the new version cannot use a row or
+    timer. It changes nothing. Only a check against a cluster reads rows and pending timers. No check sees a change in
+    what a method does.
 
     Example: `replog schema check schema.json --state-machine app:Accounts`
 
@@ -72,7 +73,12 @@ def check(
             report = compare(layout, _of_same_service(deployed, layout, source))
         else:
             with _cluster(endpoints, timeout) as state:
-                report = compare(layout, deployed := _of_same_service(state.deployed, layout, source), state)
+                try:
+                    report = compare(layout, deployed := _of_same_service(state.deployed, layout, source), state)
+                except SystemExit as error:  # its exit code may be 0, which would mean that the change is safe
+                    raise ConfigError(
+                        f"{state_machine} called sys.exit({error.code!r:.100}) for a stored value; remove that call."
+                    ) from error
     if json:
         findings = {"changes": report.changes, "edits": report.edits, "steps": report.steps}
         print_json({"is_complete": report.is_complete, "deployed_version": deployed and deployed.version, **findings})

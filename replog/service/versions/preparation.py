@@ -65,12 +65,14 @@ class Preparation:
 
     Attributes:
         tables: The names of the tables whose rows are tried.
+        timer_prefixes: The bytes with which the names of the tried timers start.
     """
 
     def __init__(self, layout: Layout, old: int, new: int) -> None:
         self._before, self._after, self._old, self._new = layout.at(old), layout.at(new), old, new
         self._indexes = UpcomingIndexes(layout, old, new)
         self._commands = ChangedCommands(layout, old, new)
+        self.timer_prefixes = self._commands.timer_prefixes
         self._converted = {name for name, one in self._after.tables.items() if layout.is_converted(one, old, new)}
         redeclared = {name for name, one in self._after.tables.items() if self._before.tables.get(name, one) is not one}
         self.tables = self._converted | redeclared | self._indexes.by_table.keys()
@@ -102,7 +104,7 @@ class Preparation:
                 is_kept = self._indexes.is_kept(frame, index)
                 ranges.append(KeyRange(index._prefix, partial(self._check_entry, frame, index) if is_kept else None))
         check_timer = partial(self._check_timer, frame)
-        ranges += [KeyRange(prefix, check_timer, has_timers=True) for prefix in self._commands.timer_prefixes]
+        ranges += [KeyRange(prefix, check_timer, has_timers=True) for prefix in self.timer_prefixes]
         return [*ranges, KeyRange(_SUSPECTS, partial(self._count_if_unusable, frame))]
 
     # --- the writes of the old version ---
@@ -177,11 +179,11 @@ class Preparation:
 
     def _check_timer(self, frame: Frame, name: bytes, payload: bytes) -> str:
         """Return why the new version would break a timer, and list it as a suspect. Return "" if it would not."""
-        if reason := self._commands.timer_problem(frame.state.versions, name, payload) or self._try_arguments(payload):
+        if reason := self._commands.timer_problem(frame.state.versions, name, payload) or self.try_arguments(payload):
             _add_suspect(frame, _SUSPECT_TIMER, name)
         return reason
 
-    def _try_arguments(self, payload: bytes) -> str:
+    def try_arguments(self, payload: bytes) -> str:
         """Convert the rows in a timer's arguments, as the new version does when it fires. Return the problem, or ""."""
         method = None
         try:

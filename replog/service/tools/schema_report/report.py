@@ -64,7 +64,7 @@ def compare(layout: Layout, deployed: Deployed, state: CheckedState | None = Non
     report_rejections(comparison)
     report_undefined_names(comparison)
     report_early_timers(comparison)
-    context.run(report_unusable_rows, comparison)
+    report_unusable_rows(comparison)
     edits = comparison.edits()
     return Report(comparison.changes, edits, list(_steps(comparison, edits)))
 
@@ -97,7 +97,7 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
         )
         if any(f"{TODO}(" in edit.code for edit in edits):
             guesses += f" The guess inside {TODO}(...) can lose or falsify data."
-        yield f"Make the changes above{todo}, and run this check again.{guesses}"
+        yield f"{'Make the changes' if edits else 'Follow the advice'} above{todo}, and run this check again.{guesses}"
     if not comparison.changes and version == active:
         return
     target = f"{layout.cls.__module__}:{layout.cls.__name__}"

@@ -1,15 +1,21 @@
-"""Reports the rows of a cluster at which the activation of the new version would stop.
+"""Reports the rows and timers of a cluster at which the activation of the new version would stop.
 
-It runs the row checks of ``preparation`` before the deploy, and writes nothing. The activation repeats them, because
-the deployed code can still write such a row.
+It runs the checks of ``preparation`` before the deploy, and writes nothing. The activation repeats them, because the
+deployed code can still write such a row.
 """
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator
 from itertools import islice
+from typing import Any
 
+from msgspec.structs import replace
+
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.errors import error_text
+from replog.service.context import Frame, entered
 from replog.service.schema.checked_state import CheckedState
 from replog.service.versions.preparation import SHOWN_PROBLEMS_MAX, Preparation, row_name
 
@@ -17,23 +23,35 @@ from .comparison import Comparison
 
 
 def report_unusable_rows(comparison: Comparison) -> None:
-    """Try the new version on every row. A table that fails is no longer reported as safe."""
-    state, version = comparison.state, comparison.layout.version
-    if state is None or version == comparison.active or any(one.verdict == "missing" for one in comparison.changes):
+    """Try the new version on every row, and on the rows in the arguments of timers."""
+    layout, version = comparison.layout, comparison.layout.version
+    if comparison.state is None or version == comparison.active:
+        return
+    if any(one.verdict == "missing" for one in comparison.changes):
         return  # the code needs all its declarations before it can be tried
-    preparation = Preparation(comparison.layout, comparison.active, version)
-    for name in sorted(preparation.tables & comparison.old.tables.keys()):
-        problems = _problems(state, preparation, name, comparison.layout.tables[name]._prefix)
-        if first := list(islice(problems, SHOWN_PROBLEMS_MAX)):
-            subject, count = f"table {name}", len(first) + sum(1 for _ in problems)
-            failed = {subject, *(f"index {index.name}" for index in preparation.indexes_of(name))}
-            comparison.changes = [
-                one for one in comparison.changes if one.verdict != "safe" or one.subject not in failed
-            ]
-            difference = f"version {version} cannot use {count:,} of its rows: {'; '.join(first)}"
-            difference += "; ..." * (count > len(first))
-            advice = "The activation would stop there. Correct the new code, or repair those rows."
-            comparison.report("missing", subject, difference, advice)
+    state: Any = copy.copy(comparison.state)
+    state.versions = replace(state.versions, cluster=NEWEST_CLUSTER_VERSION)  # the steps finalize before they activate
+    preparation = Preparation(layout, comparison.active, version)
+    with entered(Frame(layout, state, version, None)):
+        for name in sorted(preparation.tables & comparison.old.tables.keys()):
+            subjects = [f"table {name}", *(f"index {index.name}" for index in preparation.indexes_of(name))]
+            _report(
+                comparison, subjects, "of its rows", _problems(state, preparation, name, layout.tables[name]._prefix)
+            )
+        payloads = (payload for prefix in preparation.timer_prefixes for payload in state.timer_payloads(prefix))
+        _report(comparison, ["pending timers"], "of them", filter(None, map(preparation.try_arguments, payloads)))
+
+
+def _report(comparison: Comparison, subjects: list[str], what: str, problems: Iterator[str]) -> None:
+    """Report any problems under the first subject. None of the subjects is then reported as safe."""
+    if not (first := list(islice(problems, SHOWN_PROBLEMS_MAX))):
+        return
+    others = sum(1 for _ in problems)
+    comparison.changes = [one for one in comparison.changes if one.verdict != "safe" or one.subject not in subjects]
+    shown = "; ".join(first + ["..."] * (others > 0))
+    difference = f"version {comparison.layout.version} cannot use {len(first) + others:,} {what}: {shown}"
+    advice = "The activation would stop there. Correct the new code, or repair that data."
+    comparison.report("missing", subjects[0], difference, advice)
 
 
 def _problems(state: CheckedState, preparation: Preparation, name: str, prefix: bytes) -> Iterator[str]:
@@ -43,10 +61,19 @@ def _problems(state: CheckedState, preparation: Preparation, name: str, prefix: 
         """Return the name of each unique index by the row's position in it, or the error of the trial."""
         if data is None:
             return {}
-        if isinstance(entries := preparation.trial(name, stored_key, data), Exception):
+        try:
+            entries = preparation.trial(name, stored_key, data)
+        except RecursionError as error:
+            return error
+        if isinstance(entries, Exception):
             return entries
         pairs, key = zip(preparation.indexes_of(name), entries, strict=True), stored_key[len(prefix) :]
         return {position: index.name for index, entry in pairs if (position := index._unique_position(entry, key))}
+
+    def still_holds(stored_key: bytes, position: bytes) -> bool:
+        """Read a row again. The scan is no snapshot, so a command may have moved its value to a later row."""
+        values = unique_values(stored_key, state.get(stored_key))
+        return isinstance(values, dict) and position in values
 
     holders: dict[bytes, bytes] = {}
     duplicates: set[bytes] = set()
@@ -55,9 +82,8 @@ def _problems(state: CheckedState, preparation: Preparation, name: str, prefix: 
             yield f"{row_name(stored_key)}: {error_text(values).decode():.140}"
             continue
         for position, index in values.items():
-            # The scan is no snapshot, so a command may have moved the value here since its first holder was read.
             first = holders.get(position)
-            if not (first and isinstance(held := unique_values(first, state.get(first)), dict) and position in held):
+            if first is None or not (first in duplicates or still_holds(first, position)):
                 holders[position] = stored_key
                 continue
             for one, other in ((first, stored_key), (stored_key, first)):

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from replog import CommandFailed, Rejected, SchemaChanged
 from replog.apply.deploys import schema_query
@@ -466,15 +467,94 @@ def test_the_cluster_shows_the_rows_that_would_stop_an_activation(
         project.cluster.upgrade()
 
 
+def _add_unique_index(project: Project, version: int) -> None:
+    unique = f"    by_size = items.index(lambda item: item.size, unique=True, since={version})\n    holds = "
+    project.edit({"    holds = ": unique, "Service)": f"Service, version={version})"})
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_a_repeated_value_is_confirmed_by_one_more_read(
+    project: Project, version: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in "abc":
+        project.cluster.call(project.old.Shop.add, name)
+    _add_unique_index(project, version)
+    reads, get = [], ClusterState.get
+    monkeypatch.setattr(ClusterState, "get", lambda state, key: reads.append(key) or get(state, key))
+    assert (project.check().code, len(reads)) == (1, 1)
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
 def test_a_unique_value_that_moves_during_the_check_is_no_duplicate(
-    project: Project, monkeypatch: pytest.MonkeyPatch
+    project: Project, is_deleted: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     project.cluster.call(project.old.Shop.add, "second")
-    unique = "    by_size = items.index(lambda item: item.size, unique=True, since=2)\n    holds = "
-    project.edit({"    holds = ": unique, "Service)": "Service, version=2)"})
-    assert project.check().code == 1
-    monkeypatch.setattr(ClusterState, "get", lambda _state, _key: None)  # the first holder was deleted meanwhile
+    _add_unique_index(project, 2)
+    get = ClusterState.get
+    monkeypatch.setattr(
+        ClusterState, "get", lambda state, key: None if is_deleted else get(state, key).replace(b"LARGE", b"SMALL")
+    )
     assert project.check().code == 0
+
+
+@pytest.mark.parametrize(
+    ("body", "code"), [("raise SystemExit", 2), ("raise SystemExit('bad')", 2), ("return convert(text)", 1)]
+)
+def test_a_conversion_that_exits_or_recurses_fails_the_check(project: Project, body: str, code: int) -> None:
+    project.write(DEPLOYED, "store_v1")
+    project.write(f"import store_v1\ndef convert(text): {body}\n{DEPLOYED}")
+    table = "Table[int, int]()\n    notes.migrate(to=2, old=str, up=convert)"
+    project.edit({"Table[int, str]()": table, "Service)": "Service, version=2, previous=store_v1.Shop)"})
+    result = project.check()
+    assert (result.code, "notes[1]: RecursionError" in result.out) == (code, code == 1), result.out + result.err
+
+
+@pytest.mark.parametrize(("address", "code"), [("7", 0), ("seven", 1)])
+def test_the_rows_in_the_arguments_of_timers_are_tried(project: Project, address: str, code: int) -> None:
+    commands = """
+    tags = replog.Table[int, Receipt]()
+
+    @replog.command
+    def later(self, note: str) -> None:
+        self.after(timedelta(days=1), self._keep, Receipt(1, note))
+
+    @replog.command
+    def _keep(self, receipt: Receipt) -> None:
+        self.tags[1] = receipt
+"""
+    module = project.edit({END: END + commands})
+    project.cluster = Sandbox(module.Shop())
+    project.cluster.call(module.Shop.later, address)
+    migration = (
+        "\n    tags.migrate(to=2, old=Old, up=lambda old: Receipt(old.total, int(old.note or 0)),"
+        " down=lambda new: Old(new.total, str(new.note)))"
+    )
+    old_class = '@dataclass(frozen=True)\nclass Old:\n    total: int\n    note: str = ""\nclass SoldOut'
+    changes = {'note: str = ""': "note: int = 0", "class SoldOut": old_class, "Service)": "Service, version=2)"}
+    module = project.edit(changes | {"Receipt]()": "Receipt]()" + migration})
+    result = project.check()
+    assert (result.code, "pending timers: version 2 cannot use 1" in result.out) == (code, code == 1), result.out
+    project.cluster.restart(module.Shop())
+    with pytest.raises(CommandFailed, match="cannot use 1 row or timer") if code else nullcontext():
+        project.cluster.upgrade()
+
+
+def test_the_rows_are_tried_by_the_rules_that_hold_after_finalize(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    project.write(DEPLOYED, "store_v1")
+    project.write(f"import store_v1\nfrom replog.service.context import has_cluster_version\n{DEPLOYED}")
+    table = "Table[int, int]()\n    notes.migrate(to=2, old=str, up=lambda _: 1 // has_cluster_version(12))"
+    project.edit({"Table[int, str]()": table, "Service)": "Service, version=2, previous=store_v1.Shop)"})
+    ask = ClusterState._ask
+
+    def at_version_10(state, request):
+        answer = ask(state, request)
+        return replace(answer, versions=replace(answer.versions, cluster=10))
+
+    monkeypatch.setattr(ClusterState, "_ask", at_version_10)
+    result = project.check()
+    assert (result.code, "upgrade finalize" in result.out) == (0, True), result.out
 
 
 def test_a_changed_parameter_of_timers_comes_with_advice_for_the_code_that_sets_them(project: Project) -> None:

@@ -27,8 +27,21 @@ replies which the new code has not reproduced yet."""
 CLUSTER_VERSION_12: Final = 12
 """Adds the changed results of release 0.4. A preparation covers all data of a service, and can be aborted. The log
 lists a service's commands, so that adding one needs no version."""
-NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_12
+CLUSTER_VERSION_13: Final = 13
+"""Adds the changed results of release 0.5. Code asks for each of them by one of the names below."""
+NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_13
 """Add a version whenever a change could make the same slot produce a different state or reply."""
+
+CHECKED_DOWN_WRITES: Final = CLUSTER_VERSION_13
+"""Each write through a migration's ``down`` is checked when it is made, and the written row must read back."""
+EXACT_MIGRATIONS: Final = CLUSTER_VERSION_13
+"""A migration converts rows only up to its own version, and deletes the dropped tables last."""
+IDLE_WHILE_PAUSED: Final = CLUSTER_VERSION_13
+"""Commands do no work for a paused preparation, so corrected code computes the same writes."""
+BOUNDED_STEP_RANGES: Final = CLUSTER_VERSION_13
+"""The steps of a service stop at the key that was last when they began a range, and count their rows."""
+VERSIONED_JOB_RESULTS: Final = CLUSTER_VERSION_13
+"""A queue keeps a job's result in the type of the active version. A version that would misread it does not start."""
 
 VERSIONS_KEY: Final = b"versions"
 

@@ -24,7 +24,7 @@ from .cluster_fingerprint_file import GENESIS_FILE
 from .layout import IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE
 
 CLUSTER_BYTES: Final = 16
-FOUNDING_VERSION: Final = 12
+FOUNDING_VERSION: Final = 13
 """The cluster version that a new cluster starts at. It equals ``apply.deploys.versions.NEWEST_CLUSTER_VERSION``."""
 
 

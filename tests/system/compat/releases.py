@@ -54,6 +54,7 @@ RELEASES = (
     Release("b0af8f34", "0.1.0", 9),
     Release("46631f8c", "0.2.0.dev0", 10),
     Release("1597d9a7", "0.3.0.dev0", 11),
+    Release("f21e9673", "0.4.0.dev0", 12),
 )
 """Oldest first. To add a release, add a row."""
 

@@ -19,6 +19,8 @@ from tests.unit.cli.conftest import Replog
 from .imports import ROOT
 
 PAGES = {path.stem: path.read_text() for path in sorted((ROOT / "docs/operate").glob("*.md"))}
+HELP = {}
+"""The result of ``--help`` for each command that a page has named so far."""
 COMMAND_GROUPS = {"backup", "cert", "config", "debug", "leader", "log", "member", "recover", "table", "timer"}
 
 
@@ -33,6 +35,7 @@ def commands(text: str) -> set[str]:
     return {*fenced, *re.findall(r"`replog ([^`]+)`", text)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES)
 def test_every_command_and_option_exists(page: str, replog: Replog) -> None:
     app = build_app()
@@ -42,7 +45,8 @@ def test_every_command_and_option_exists(page: str, replog: Replog) -> None:
         assert words[0] in app, line
         is_nested = len(words) > 1 and re.fullmatch("[a-z-]+", words[1]) and words[1] in app[words[0]]
         assert is_nested or len(words) == 1 or words[0] not in COMMAND_GROUPS, line
-        done = replog(*words[: 2 if is_nested else 1], "--help")
+        name = tuple(words[: 2 if is_nested else 1])
+        done = HELP[name] = HELP.get(name) or replog(*name, "--help")
         assert done.code == 0, line
         for option in re.findall(r"--[a-z-]+", line):
             assert option in done.out, line

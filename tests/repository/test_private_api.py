@@ -15,6 +15,7 @@ DOCUMENTED = {"_exit", "_replace", "_asdict", "_fields", "_field_defaults", "_ma
 """Public despite the underscore: ``os._exit`` and the methods of named tuples."""
 EXPORTED = {name for name in asyncio.__all__ if name.endswith("_running_loop")}
 """asyncio exports these for programs that run event loops of their own."""
+KINDS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.Import, ast.ImportFrom, ast.Attribute, ast.Call)
 LOOKUPS = {"getattr", "setattr", "hasattr", "delattr", "attrgetter", "methodcaller", "import_module", "__import__"}
 
 
@@ -22,9 +23,18 @@ def is_private(name: str) -> bool:
     return name.startswith("_") and not name.endswith("__") and name not in DOCUMENTED | EXPORTED
 
 
-def defined_names(tree: ast.AST) -> Iterator[str]:
+def nodes_of(source: str) -> list[ast.AST]:
+    """Return the nodes that can define or use a name, in one walk of the tree."""
+    return [
+        node
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, KINDS) or (type(node) is ast.Name and type(node.ctx) is ast.Store)
+    ]
+
+
+def defined_names(nodes: list[ast.AST]) -> Iterator[str]:
     """Yield the functions, classes, variables and instance attributes that a module defines."""
-    for node in ast.walk(tree):
+    for node in nodes:
         match node:
             case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
                 yield name
@@ -32,31 +42,32 @@ def defined_names(tree: ast.AST) -> Iterator[str]:
                 yield name
 
 
-def private_uses(tree: ast.AST, ours: set[str]) -> Iterator[tuple[int, str]]:
+def private_uses(nodes: list[ast.AST], ours: set[str]) -> Iterator[tuple[int, str]]:
     """Yield the line and the name of each use of a foreign private name.
 
     A name is foreign if the code reaches it through a foreign import, or if this project defines it nowhere.
     """
     imported = set()
-    for node in ast.walk(tree):
+    for node in nodes:
         if isinstance(node, ast.Import) or (isinstance(node, ast.ImportFrom) and not node.level):
             for alias in node.names:
                 path = [*(node.module.split(".") if isinstance(node, ast.ImportFrom) else ()), *alias.name.split(".")]
                 if path[0] not in PACKAGES:
                     imported.add(alias.asname or alias.name.partition(".")[0])
                     yield from ((node.lineno, name) for name in path if is_private(name))
-    for node in ast.walk(tree):
+    for node in nodes:
         if isinstance(node, ast.Attribute) and is_private(node.attr):
             if node.attr not in ours or ast.unparse(node).partition(".")[0] in imported:
                 yield node.lineno, node.attr
-        elif isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] in LOOKUPS:
+        elif isinstance(node, ast.Call) and getattr(node.func, "attr", getattr(node.func, "id", "")) in LOOKUPS:
             texts = [item.value for item in node.args if isinstance(item, ast.Constant) and isinstance(item.value, str)]
             names = [name for text in texts for name in text.split(".")]
             yield from ((node.lineno, name) for name in names if is_private(name) and name not in ours)
 
 
+@pytest.mark.slow
 def test_no_source_file_uses_a_foreign_private_name() -> None:
-    trees = {path.relative_to(ROOT): ast.parse(path.read_text()) for path in files(*PACKAGES)}
+    trees = {path.relative_to(ROOT): nodes_of(path.read_text()) for path in files(*PACKAGES)}
     ours = {name for tree in trees.values() for name in defined_names(tree)}
     assert not [f"{path}:{line}: {name}" for path, tree in trees.items() for line, name in private_uses(tree, ours)]
 
@@ -76,4 +87,4 @@ def test_no_source_file_uses_a_foreign_private_name() -> None:
     ],
 )
 def test_the_check_finds_each_kind_of_use(source: str, is_found: bool) -> None:
-    assert any(private_uses(ast.parse(source), {"_ours"})) == is_found
+    assert any(private_uses(nodes_of(source), {"_ours"})) == is_found

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import functools
 import re
 import symtable
 from pathlib import Path
@@ -16,6 +17,7 @@ from .detection import Verdict, judge
 from .mutation import ROOT, UNCHECKED, Change, Mutant
 
 
+@functools.lru_cache(maxsize=64)
 def undefined_names(text: str) -> set[str]:
     """Return the global names and the private attributes of ``self`` that a module uses but never defines."""
     module = symtable.symtable(text, "mutant", "exec")
@@ -29,6 +31,7 @@ def undefined_names(text: str) -> set[str]:
     return (used - defined - set(vars(builtins))) | (attributes - assigned)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name.replace(" ", "-"))
 def test_every_mutation_matches_exactly_once_and_still_parses(mutant: Mutant) -> None:
     """A mutant whose text no longer matches, or uses a name that is gone, would test nothing.
@@ -64,6 +67,7 @@ def test_the_core_assertions_can_be_disabled() -> None:
     assert (ROOT / "replog" / UNCHECKED.path).read_text().count(UNCHECKED.old) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("holds", "first", "is_caught"),
     [

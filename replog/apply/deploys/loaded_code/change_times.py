@@ -75,12 +75,14 @@ def may_have_moved(path: str, since_ns: int) -> bool:
 
 def _touched(path: Path, since_ns: int) -> Iterator[tuple[Path, os.stat_result]]:
     """Yield the files, links and directories on the way to ``path`` whose status has changed."""
-    for step in (path, *path.parents[:-1]):
-        status = step.lstat()
+    step = str(path)  # a node walks thousands of paths at startup, and ``Path.parents`` is slow
+    while (parent := os.path.dirname(step)) != step:
+        status = os.lstat(step)
         if status.st_ctime_ns > since_ns:
-            yield step, status
+            yield Path(step), status
         if stat.S_ISLNK(status.st_mode):
-            yield from _touched(step.parent.resolve() / step.readlink(), since_ns)
+            yield from _touched(Path(parent).resolve() / os.readlink(step), since_ns)
+        step = parent
 
 
 def _was_moved(directory: Path, status: os.stat_result, since_ns: int) -> bool:

@@ -59,6 +59,7 @@ AWAY = NOBODY[:2]
 """The endpoint option alone, for commands that have no timeout."""
 NOTHING = ("--state-machine", "nowhere:Nothing")
 """A state machine that does not exist, so that no node starts even if the other arguments are valid."""
+SERVICE = ("--state-machine", "replog.recipes:Store")
 MEMBER = ("--node", "n1", "--member", "n1=127.0.0.1:7101")
 
 
@@ -152,6 +153,34 @@ NAMED: Sequence[tuple[str, ...]] = (
     ("replog", "cert", "node", "@", "n1"),
     ("replog", "cert", "check", "@"),
     ("replog", "debug", "bundle", "@", *NOBODY),
+    ("replog", "cert", "client", "d", "@"),
+    ("replog", "cert", "list", "@"),
+    ("replog", "cert", "renew", "@", "n1"),
+    ("replog", "rejoin", "@", *NOBODY),
+    ("replog", "member", "promote", "@", *NOBODY),
+    ("replog", "member", "replace", "n1", "@", *NOBODY),
+    ("replog", "member", "wait", "@", *NOBODY),
+    ("replog", "gateway", "--tokens", "{T}/file", "--listen", "@", *AWAY),
+    ("replog", "call", "@", *NOBODY),
+    ("replog", "call", "add", "name=@", *NOBODY, "--json"),
+    ("replog", "watch", "@", *NOBODY),
+    ("replog", "table", "get", "@", "@", *NOBODY),
+    ("replog", "table", "scan", "t", "--index", "@", *NOBODY),
+    ("replog", "table", "export", "t", "--output", "@", *NOBODY),
+    ("replog", "table", "import", "t", "@", *NOBODY),
+    ("replog", "table", "import", "t", "{T}/file", "--format", "csv", "--encoding", "@", *NOBODY),
+    ("replog", "table", "set", "t", "k", "@", "--reason", "r", *NOBODY),
+    ("replog", "table", "delete", "t", "k", "--reason", "@", *NOBODY),
+    ("replog", "timer", "list", "--method", "@", *NOBODY),
+    ("replog", "timer", "cancel", "@", *NOBODY),
+    ("replog", "compact", "@"),
+    ("replog", "history", "t", "k", *SERVICE, "--backup", "@"),
+    ("replog", "bisect", *SERVICE, "--backup", "{T}/file", "--archive", "@"),
+    ("replog", "schema", "check", "@", *SERVICE, *QUICK),
+    ("replog", "schema", "dump", "@", *SERVICE),
+    ("replog", "upgrade", "activate", "--backup", "@", *NOBODY),
+    ("replog", "upgrade", "proceed", "--without", "@", *NOBODY),
+    ("replog", "upgrade", "rehearse", "@", *SERVICE),
     ("replog", "completion", "@"),
     ("replog", "@"),
     ("shop", "load", "@", *NOBODY),
@@ -211,6 +240,14 @@ NUMBERED: Sequence[tuple[tuple[str, ...], tuple[str, ...]]] = (
     (("replog", "archive", "d", "--every=@", *AWAY), ()),
     (("replog", "restore", "{T}/file", "d", "--slot=@"), ()),
     (("replog", "cert", "ca", "d", "--cluster", "x", "--days=@"), ()),
+    (("replog", "top", *NOBODY, "--interval=@"), ("1.5", "1e3")),
+    (("replog", "table", "scan", "t", *NOBODY, "--limit=@"), ()),
+    (("replog", "table", "list", *AWAY, "--timeout=@"), ("1e3",)),
+    (("replog", "upgrade", "activate", *NOBODY, "--", "@"), ()),
+    *(
+        (("replog", "upgrade", name, *AWAY, "--timeout=@"), ("1e3",))
+        for name in ("status", "finalize", "abort", "reindex")
+    ),
     (("replog", "dev", "--replicas=@"), ()),
     (("replog", "dev", "--base-port=@"), ()),
     (("replog", "sim", "--seeds=@", "--steps", "10"), ()),

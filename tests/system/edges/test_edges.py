@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.repository.reference.commands import commands
+
 from .rows import Row, every_row
 from .runner import run_row, template
 
@@ -44,6 +46,7 @@ def templates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return template(tmp_path_factory.mktemp("edges"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", list(chosen()), ids=lambda row: row.what)
 def test_a_failing_command_prints_a_message_and_a_documented_exit_code(
     row: Row, templates: Path, tmp_path: Path
@@ -51,6 +54,11 @@ def test_a_failing_command_prints_a_message_and_a_documented_exit_code(
     """The command prints a message and exits with a documented code, without a traceback."""
     ended = run_row(row, templates, tmp_path)
     assert not ended.fault, f"{ended.fault}: {ended.sentence}"
+
+
+def test_the_matrix_has_rows_for_every_command() -> None:
+    covered = {" ".join(row.words[:length]) for row in every_row() for length in (2, 3)}
+    assert not commands().keys() - covered
 
 
 def test_the_checker_detects_bad_exit_codes_and_bad_output() -> None:

@@ -8,10 +8,40 @@ import hypothesis
 import pytest
 from hypothesis.internal.conjecture import junkdrawer
 
-from tests import fork_server, isolation, loop_clock, ports, tiers
+from tests import collection, fork_server, isolation, loop_clock, ports
 from tests.system.faults.required_tests import pytest_runtest_logreport, pytest_sessionfinish, pytest_terminal_summary
 
 __all__ = ["pytest_addoption", "pytest_runtest_logreport", "pytest_sessionfinish", "pytest_terminal_summary"]
+
+FORKED = tuple(
+    f"tests/{start}"
+    for start in (
+        "repository/monitoring/",
+        "system/admin_http/",
+        "system/backup/",
+        "system/cli/cluster/",
+        "system/cli/data/",
+        "system/http_gateway/",
+        "system/migration/",
+        "system/processes/test_activation.py",
+        "system/processes/test_blocking_client.py",
+        "system/processes/test_faults.py",
+        "system/processes/test_full_restarts.py",
+        "system/processes/test_member",
+        "system/processes/test_recording.py",
+        "system/processes/test_reformatted_majority.py",
+        "system/processes/test_schema_check.py",
+        "system/processes/test_service",
+        "system/processes/test_slow_queries.py",
+        "system/processes/test_tables.py",
+        "system/processes/test_tls.py",
+        "system/processes/test_watch.py",
+        "system/processes/test_worker_pool.py",
+        "system/shop_sm/test_processes.py",
+        "system/storage/test_erasure.py",
+    )
+)
+"""These tests are not about how a process starts, so their nodes and commands come from ``fork_server``."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -24,6 +54,7 @@ def pytest_configure(config: pytest.Config) -> None:
     """Make the run independent of its caller and of the machine's speed. Each xdist worker calls this too."""
     isolation.reset_signals(is_worker=hasattr(config, "workerinput"))
     isolation.reset_environment()
+    config.pluginmanager.register(collection)
     hypothesis.settings.register_profile(
         "untimed", hypothesis.settings(), deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
     )
@@ -44,11 +75,6 @@ def _isolated_file() -> None:
     isolation.freeze_heap()
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
-    if tiers.is_slow(item.nodeid):
-        item.add_marker(pytest.mark.slow)
-
-
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run every async test on a ``LoopClock``. pytest-trio has marked them by now and obeys the first marker."""
@@ -59,8 +85,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
-    """Fork the nodes and commands of the tests in ``tiers.FORKED``, including those that their fixtures start."""
-    if not item.nodeid.startswith(tiers.FORKED):
+    """Fork the nodes and commands of the tests in ``FORKED``, including those that their fixtures start."""
+    if not item.nodeid.startswith(FORKED):
         return (yield)
     with fork_server.forking_commands(item.config._tmp_path_factory.getbasetemp()):
         return (yield)

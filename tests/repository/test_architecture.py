@@ -60,6 +60,7 @@ def test_roles_never_import_each_other() -> None:
     assert not {role: others for role in ROLES if (others := imports[role] & ROLES)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", SANS_IO)
 def test_a_sans_io_package_does_no_io(package: str) -> None:
     assert (ROOT / package / "__init__.py").exists()
@@ -99,6 +100,7 @@ def test_the_library_never_configures_logging() -> None:
             assert "structlog.configure" not in path.read_text(), path
 
 
+@pytest.mark.slow
 def test_the_global_random_generator_is_not_used() -> None:
     """A host program that seeds it expects the same numbers again, and two such programs would draw the same ids."""
     for path in files("replog", "shop_sm"):

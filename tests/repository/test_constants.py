@@ -23,6 +23,7 @@ def _constants(path: Path) -> dict[str, str]:
     return {name: value for name, value in found.items() if name.isupper() and not name.startswith("_")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", ["replog", "shop_sm", "bench"])
 def test_constants_with_the_same_name_have_the_same_value(program: str) -> None:
     """Equally named constants are equal, so grep finds the real limit and two sides of a protocol cannot disagree."""

@@ -29,6 +29,7 @@ def test_every_path_in_the_coverage_check_exists() -> None:
     assert failed(good()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("low", [counted(covered=PERCENT_MIN - 1), counted(branches=PERCENT_MIN - 1)])
 def test_coverage_is_checked_separately_for_each_part(low: dict[str, int]) -> None:
     """A part fails if either its statement or its branch coverage is too low, regardless of the other parts."""

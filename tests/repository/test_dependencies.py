@@ -18,6 +18,7 @@ ALL_GROUPS = [requirement for group in GROUPS.values() for requirement in group]
 FASTAPI = [text for text in GROUPS["dev"] if text.startswith("fastapi")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("folder", "requirements"),
     [

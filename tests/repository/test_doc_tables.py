@@ -17,6 +17,7 @@ def test_generated_tables_are_up_to_date(page: Path) -> None:
     assert with_tables(page) == page.read_text()
 
 
+@pytest.mark.slow
 def test_every_module_has_a_summary() -> None:
     assert not [module_of(path) for path in files("replog", "shop_sm", "bench") if not summary(path)]
 

@@ -73,6 +73,7 @@ def checkers() -> Iterator[str]:
             yield from (given.value for given in node.args[at : at + 1] if isinstance(given, ast.Constant))
 
 
+@pytest.mark.slow
 def test_the_verification_page_lists_every_checker() -> None:
     table = (ROOT / "docs/internals/verification.md").read_text().partition("\n| checker |")[2].partition("\n\n")[0]
     documented = [name for cell in re.findall(r"^\| ([^|-]+) \|", table, re.MULTILINE) for name in cell.split(", ")]

@@ -34,6 +34,7 @@ def test_a_child_process_starts_with_defaults() -> None:
     subprocess.run([sys.executable, "-c", CHILD], check=True)
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("workers", ["0", "1"])
 def test_the_settings_of_the_caller_do_not_reach_child_processes(workers: str) -> None:

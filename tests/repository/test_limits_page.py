@@ -150,6 +150,7 @@ class Writer(replog.StateMachine):
         return bytes(int(request))
 
 
+@pytest.mark.slow
 async def test_command_limits_are_enforced_at_the_documented_values(tmp_path: Path) -> None:
     """A command at each limit succeeds. A command beyond it fails, and the replica keeps running."""
     (port,) = reserved_ports(1)

@@ -105,6 +105,7 @@ def test_is_transient_is_an_alias_of_may_pass() -> None:
     assert not error.may_pass
 
 
+@pytest.mark.slow
 def test_a_submodule_does_not_shadow_the_function_of_the_same_name() -> None:
     """``replog.local_cluster`` stays callable, although importing the submodule of that name replaces the attribute."""
     names = {

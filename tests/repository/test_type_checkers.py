@@ -21,6 +21,7 @@ PROGRAMS = [
 CHECKERS = {"mypy": ["--strict", "--no-pretty"], "pyright": ["--pythonpath", sys.executable]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("checker", CHECKERS)
 def test_exactly_the_planted_mistakes_are_reported(checker: str) -> None:
     done = subprocess.run(

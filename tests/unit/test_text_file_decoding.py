@@ -94,6 +94,7 @@ def test_mixed_encodings_are_refused(data: bytes) -> None:
         list(read_lines(io.BytesIO(data), on_windows_1252=lambda _: None))
 
 
+@pytest.mark.slow
 def test_memory_does_not_grow_with_the_file(tmp_path: Path) -> None:
     path = tmp_path / "large"
     path.write_bytes((b"x" * 999 + b"\r") * 20_000)

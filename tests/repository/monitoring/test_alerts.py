@@ -81,6 +81,7 @@ def test_prometheus_accepts_every_dashboard_query(tmp_path: Path) -> None:
     promtool("check", "rules", path)
 
 
+@pytest.mark.slow
 @needs_promtool
 def test_the_alert_rules_pass_their_unit_tests() -> None:
     """Each alert fires when it should, and no other does."""
@@ -210,6 +211,7 @@ def expected(minute: int, alerts: dict[str, int]) -> dict[str, object]:
     }
 
 
+@pytest.mark.slow
 @needs_promtool
 @pytest.mark.processes
 async def test_alerts_fire_when_the_leader_is_killed(tmp_path: Path) -> None:
@@ -235,6 +237,7 @@ async def test_alerts_fire_when_the_leader_is_killed(tmp_path: Path) -> None:
         )
 
 
+@pytest.mark.slow
 @needs_promtool
 @pytest.mark.processes
 @pytest.mark.network_namespace
@@ -267,6 +270,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "--lazy", disk], check=True)
 
 
+@pytest.mark.slow
 @needs_promtool
 @pytest.mark.processes
 async def test_alerts_fire_when_the_disk_is_full(tmp_path: Path, small_disk: Path) -> None:

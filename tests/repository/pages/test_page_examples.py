@@ -12,9 +12,9 @@ from tests.repository.imports import ROOT
 
 from .page_runner import Block, blocks, commands, matches_expected_output, missing_packages
 
-QUICK = ("README.md", "docs/tutorial.md")
+README, TUTORIAL = "README.md", "docs/tutorial.md"
 GUIDES = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/guide/*.md"))
-LESSONS = (*QUICK, *GUIDES)
+LESSONS = (README, TUTORIAL, *GUIDES)
 APART = ["unshare", "--user", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
 """The pages name ports that another cluster of this machine may have."""
 
@@ -28,7 +28,14 @@ def _can_isolate() -> bool:
 
 @pytest.mark.processes
 @pytest.mark.timeout(900)  # a person's first hour; on a machine that does something else besides, for long
-@pytest.mark.parametrize("page", [*QUICK, *(pytest.param(page, marks=pytest.mark.long) for page in GUIDES)])
+@pytest.mark.parametrize(
+    "page",
+    [
+        README,
+        pytest.param(TUTORIAL, marks=pytest.mark.slow),
+        *(pytest.param(page, marks=pytest.mark.long) for page in GUIDES),
+    ],
+)
 def test_the_code_blocks_of_a_page_run_as_documented(page: str, tmp_path: Path) -> None:
     """From its first block to its last; what needs a package that is not here is compiled, and said."""
     command = [sys.executable, "-m", "tests.repository.pages.page_runner", str(ROOT / page), str(tmp_path / "lesson")]

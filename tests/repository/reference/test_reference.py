@@ -17,6 +17,7 @@ from .markdown import from_docstring
 from .pages import FOLDER, PAGES, regenerated
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_a_generated_page_is_up_to_date(page: Path) -> None:
     changes = "\n".join(difflib.unified_diff(page.read_text().split("\n"), regenerated(page).split("\n"), n=0))

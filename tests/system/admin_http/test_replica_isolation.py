@@ -28,6 +28,7 @@ async def send_without_reading(address: str, what: bytes) -> None:
             pass
 
 
+@pytest.mark.slow
 async def test_a_flood_on_the_admin_listener_disrupts_no_command_or_leadership() -> None:
     """While twenty tasks flood the leader's admin listener, it keeps its leadership and answers every command."""
     async with local_cluster(

@@ -22,6 +22,7 @@ from tests.unit.apply.projects import (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("member", ["taxes.rate", "taxes.Rates()"])
 def test_a_member_that_the_host_program_adds_to_the_class_is_covered(tmp_path: Path, member: str) -> None:
     def fingerprint(rate: int) -> list[Finding]:
@@ -34,6 +35,7 @@ def test_a_member_that_the_host_program_adds_to_the_class_is_covered(tmp_path: P
     assert old != new
 
 
+@pytest.mark.slow
 def test_real_libraries_are_sure_and_the_host_program_makes_no_difference(tmp_path: Path) -> None:
     write(tmp_path, {"bank.py": "import attrs, msgspec, numpy, pydantic, shop_sm\ndef later(): import yaml" + MACHINE})
     plain = run(tmp_path, "-c", "import replog.config; from bank import Bank" + REPORT, PYTHONHASHSEED="1")
@@ -42,6 +44,7 @@ def test_real_libraries_are_sure_and_the_host_program_makes_no_difference(tmp_pa
     assert not plain[0].doubt
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [["app/__main__.py"], ["-m", "app"], ["app.pyz"]], ids=["script", "-m", "zipapp"])
 def test_a_machine_in_the_main_module_is_covered(tmp_path: Path, arguments: list[str]) -> None:
     def fingerprint(name: str, rate: int, fee: int) -> str:
@@ -57,6 +60,7 @@ def test_a_machine_in_the_main_module_is_covered(tmp_path: Path, arguments: list
     assert first not in (fingerprint("rate", 20, 1), fingerprint("fee", 10, 2))
 
 
+@pytest.mark.slow
 def test_the_source_of_replog_is_covered(tmp_path: Path) -> None:
     def fingerprint() -> list[Finding]:
         return run(tmp_path, "-c", "from bank import Bank" + REPORT)

@@ -29,6 +29,7 @@ MOMENTS = {
 PRELUDE = "import os, shutil, sys, time; sys.path.insert(0, os.path.abspath('current')); "
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", MOMENTS)
 @pytest.mark.parametrize("deploy", DEPLOYS)
 def test_a_deploy_after_the_import_is_a_doubt(tmp_path: Path, deploy: str, moment: str) -> None:
@@ -39,6 +40,7 @@ def test_a_deploy_after_the_import_is_a_doubt(tmp_path: Path, deploy: str, momen
     assert "restart" in finding.doubt
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", MOMENTS)
 def test_other_changes_in_the_directories_are_no_doubt(tmp_path: Path, moment: str) -> None:
     steps = MOMENTS[moment].format(deploy="os.mkdir('data'); os.mkdir('old/logs'); open('old/notes.py', 'w')")
@@ -46,6 +48,7 @@ def test_other_changes_in_the_directories_are_no_doubt(tmp_path: Path, moment: s
     assert not finding.doubt
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("imports", ["import replog; import taxes", "pass"])
 def test_a_deploy_before_the_import_is_no_doubt(tmp_path: Path, imports: str) -> None:
     """This is a worker that an old server forks, or a start script that installs the code and then calls ``exec``."""

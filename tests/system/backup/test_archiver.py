@@ -103,6 +103,7 @@ async def test_a_restore_reaches_the_archive_end_a_slot_or_a_time(tmp_path: Path
     assert not any((tmp_path / "other").iterdir())
 
 
+@pytest.mark.slow
 async def test_the_archiver_reports_its_progress_to_new_members(tmp_path: Path) -> None:
     """The archiver keeps running and reports its progress to new members after all original members are replaced."""
     options = ArchiveOptions(segment_s=0.5)
@@ -145,6 +146,7 @@ async def test_the_archiver_resumes_after_an_outage(tmp_path: Path) -> None:
     assert "cannot follow the log: no node is responding" in troubles[0]
 
 
+@pytest.mark.slow
 async def test_the_archiver_detects_a_deleted_or_corrupt_segment(tmp_path: Path) -> None:
     """The archiver raises ``Damaged`` while the cluster is still there to be backed up again.
 
@@ -174,6 +176,7 @@ async def test_the_archiver_detects_a_deleted_or_corrupt_segment(tmp_path: Path)
                 await trio.sleep(30)
 
 
+@pytest.mark.slow
 async def test_an_idle_archiver_detects_corruption_in_an_old_segment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -201,6 +204,7 @@ async def test_an_idle_archiver_detects_corruption_in_an_old_segment(
                 await trio.sleep(30)
 
 
+@pytest.mark.slow
 async def test_the_archiver_refuses_a_recreated_cluster(tmp_path: Path) -> None:
     """The archiver refuses a recreated cluster with the same name and id, and leaves the archive unchanged.
 
@@ -237,6 +241,7 @@ async def test_the_archiver_refuses_a_recreated_cluster(tmp_path: Path) -> None:
         assert (await client.status()).archived_through == 0, "nothing of this cluster is in an archive"
 
 
+@pytest.mark.slow
 async def test_the_archive_command_ships_every_segment(tmp_path: Path) -> None:
     """``replog archive --command`` ships every segment, exits cleanly on SIGTERM, and resumes on the next run."""
     store = tmp_path / "store"
@@ -269,6 +274,7 @@ async def test_the_archive_command_ships_every_segment(tmp_path: Path) -> None:
     assert len(list(store.iterdir())) >= 3
 
 
+@pytest.mark.slow
 def test_a_stalled_archive_is_reported_once() -> None:
     """A stall is reported once, when the archive is behind and makes no progress. An idle or slow log is no stall."""
     standstill = StallDetector()

@@ -21,7 +21,7 @@ from tests.unit.cli.conftest import CommandResult, Replog, replog
 
 __all__ = ["replog"]
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 MODULE = "tests.unit.backup.billing"
 

@@ -29,7 +29,7 @@ from replog.wire.addresses import split_address
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
 from tests.unit.node.machines import Ledger
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 MACHINE = "tests.unit.node.machines:Ledger"
 NAMES = ("n1", "n2", "n3", "n4", "n5")

@@ -19,6 +19,7 @@ from tests.unit.backup.test_install import backup, logged
 __all__ = ["backup"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("left_bytes", [0, 20_000, 100_000, 200_000])
 def test_a_full_disk_leaves_no_partial_state(quick_path: Path, backup: Path, left_bytes: int) -> None:
     """If the disk fills up at any stage, the install is refused and leaves no partial state that would use space."""

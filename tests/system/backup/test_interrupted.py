@@ -27,6 +27,7 @@ def refusal_of(directory: Path) -> str:
     return ""
 
 
+@pytest.mark.slow
 def test_a_killed_restore_cannot_start_a_node_and_can_be_repeated(quick_path: Path) -> None:
     """No node starts from a partly restored directory, and repeating the command completes the restore."""
     backup, directory = quick_path / "one.backup", quick_path / "n1"
@@ -47,6 +48,7 @@ def test_a_killed_restore_cannot_start_a_node_and_can_be_repeated(quick_path: Pa
         restore()
 
 
+@pytest.mark.slow
 def test_a_killed_backup_leaves_no_partial_file_under_its_final_name(quick_path: Path) -> None:
     """A backup appears under its final name only when it is complete."""
     life = sample_history(quick_path / "state")

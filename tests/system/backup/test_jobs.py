@@ -26,7 +26,7 @@ from tests.unit.backup.sample_backups import sample_history, save
 from tests.unit.cli.conftest import Replog, replog
 
 __all__ = ["replog"]
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 MACHINE = "tests.unit.node.machines:Ledger"
 REPLOG = [sys.executable, "-m", "replog"]

@@ -19,7 +19,7 @@ from tests.ports import base_port
 from tests.system.processes.load import CALLERS, DEADLINE_S, MACHINE, Load, check, load, settled, status_of
 from tests.unit.gateway.bank import Account, Bank, Overdrawn
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 FOUNDERS = (NodeId(1), NodeId(2), NodeId(3))
 

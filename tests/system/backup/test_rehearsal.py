@@ -15,6 +15,8 @@ import pytest
 from tests.unit.backup.test_rehearsal import history, rehearse
 from tests.unit.cli.conftest import Replog, replog
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["replog"]
 
 ROOT = Path(__file__).parents[3]

@@ -9,10 +9,14 @@ from datetime import timedelta
 from decimal import Decimal
 from pathlib import Path
 
+import pytest
+
 from tests.unit.backup import billing
 from tests.unit.backup.billing import Billing, Log, call
 from tests.unit.backup.test_service_rehearsal import log, rehearse
 from tests.unit.cli.conftest import Replog, replog
+
+pytestmark = pytest.mark.slow
 
 __all__ = ["log", "replog"]
 

@@ -15,6 +15,8 @@ import pytest
 from bench.partial_results import INTERRUPTED
 from tests.unit.bench.test_ending_early import measure
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 
 

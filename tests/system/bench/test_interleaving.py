@@ -26,6 +26,8 @@ from bench.rounds import Cell
 from bench.run_options import RunOptions
 from bench.systems import Cluster, Host, System
 
+pytestmark = pytest.mark.slow
+
 GENERATOR = """
 import json, sys
 def emit(**fields): print(json.dumps(fields), flush=True)

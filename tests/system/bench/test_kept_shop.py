@@ -9,6 +9,7 @@ import pytest
 from bench.scenarios.membership_change import fill_shop
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_a_shop_whose_fill_failed_is_not_cached(tmp_path: Path) -> None:
     """A failed fill, provoked by a negative order count, is not cached. A complete shop is reused."""

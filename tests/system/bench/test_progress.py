@@ -17,6 +17,7 @@ with progress("title", 1) as step:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_figures_go_to_stdout_while_a_terminal_shows_the_progress() -> None:
     """``--json > file`` works when stderr is a terminal."""

@@ -9,7 +9,7 @@ from bench.peers import pysyncobj
 from bench.systems import LOOPBACK, Host
 from tests.ports import reserved_ports
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 @pytest.fixture(autouse=True)

@@ -26,7 +26,7 @@ IS_WHOLE = bool(os.environ.get("BENCH_SMOKE"))
 """Whether to include the tests that take most of a minute, as ``make bench-smoke`` does."""
 whole_only = pytest.mark.skipif(not IS_WHOLE, reason="takes most of a minute: make bench-smoke")
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 def run_bench(*words: str) -> subprocess.CompletedProcess[str]:

@@ -12,6 +12,8 @@ import pytest
 
 from replog.cli_kit import ExitCode
 
+pytestmark = pytest.mark.slow
+
 PROGRAMS = {"replog": "replog", "shop": "shop_sm"}
 WORDS = {"replog": {"submit", "status", "completion"}, "shop": {"order", "demo", "completion"}}
 

@@ -50,6 +50,7 @@ def probe(file: Path, count: int) -> None:
         socket.create_connection((host, int(port)), DEADLINE_S).close()
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "where",

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("full", ["/dev/full", "closed"])
 def test_an_unwritable_stdout_does_not_fail_a_completed_command(full: str, tmp_path: Path) -> None:
     """An unwritable stdout does not fail a command whose work is done, and never causes a traceback.
@@ -29,6 +30,7 @@ def test_an_unwritable_stdout_does_not_fail_a_completed_command(full: str, tmp_p
         assert "defect" not in ended.stderr
 
 
+@pytest.mark.slow
 def test_a_refusal_is_still_reported_if_stdout_is_unwritable(tmp_path: Path) -> None:
     """If a refusal cannot be written to stdout, stderr and the exit code still say that the command was refused."""
     program = (

@@ -17,6 +17,7 @@ import pytest
 from replog.cli_kit import ExitCode
 
 
+@pytest.mark.slow
 def test_help_lists_every_command_without_importing_it() -> None:
     """``replog --help`` stays fast, because it imports neither the event loop nor the storage libraries."""
     heavy = "{'trio', 'lmdb', 'msgspec', 'cattrs', 'structlog'}"
@@ -53,6 +54,7 @@ def test_a_closed_pipe_exits_with_141_and_no_message() -> None:
         assert child.wait(timeout=120) == 141
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "module"),
     [
@@ -71,6 +73,7 @@ def test_the_working_directory_does_not_shadow_installed_modules(program: str, m
     assert (done.returncode, done.stderr) == (ExitCode.OK, "")
 
 
+@pytest.mark.slow
 def test_a_module_only_in_the_working_directory_is_found(tmp_path: Path) -> None:
     """The working directory is still searched for a module that exists nowhere else."""
     (tmp_path / "counter.py").write_text("raise SystemExit(99)")

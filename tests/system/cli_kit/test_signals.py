@@ -16,6 +16,8 @@ import pytest
 from replog.cli_kit.signals import stopped_by_signals
 from tests.unit.cli_kit.test_signals import hangups
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["hangups"]
 
 

@@ -9,6 +9,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 
 def in_a_process(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
@@ -16,6 +18,7 @@ def in_a_process(program: str, *arguments: str) -> subprocess.CompletedProcess[s
     )
 
 
+@pytest.mark.slow
 def test_an_unclosed_blocking_client_does_not_block_interpreter_exit() -> None:
     """An unclosed blocking client does not keep the interpreter from exiting."""
     program = """
@@ -30,6 +33,7 @@ except replog.Unavailable:
     assert in_a_process(program).stdout.strip() == "done"
 
 
+@pytest.mark.slow
 def test_a_blocking_client_can_be_finalized_in_its_own_thread() -> None:
     """The garbage collector can finalize an unreferenced client in the client's own thread, which then ends."""
     program = """
@@ -48,6 +52,7 @@ print("lives" if runner._thread.is_alive() else "ended")
     assert (ended.stdout.strip(), ended.stderr) == ("ended", "")
 
 
+@pytest.mark.slow
 def test_a_call_during_interpreter_shutdown_raises() -> None:
     """A call from ``__del__`` during interpreter shutdown raises instead of hanging the program.
 
@@ -65,6 +70,7 @@ told = Told()
     assert "the interpreter is shutting down" in ended.stderr
 
 
+@pytest.mark.slow
 def test_an_inherited_async_client_raises_in_a_forked_child() -> None:
     """In a forked child, an inherited async client raises, because the connection belongs to the parent."""
     program = """
@@ -84,6 +90,7 @@ trio.run(main)
     assert "fork" in in_a_process(program).stdout
 
 
+@pytest.mark.slow
 def test_a_forked_child_can_exit_the_parents_connect_block_on_asyncio() -> None:
     """A forked child can leave the parent's ``connect`` block with ``sys.exit`` and prints no error."""
     program = """
@@ -117,6 +124,7 @@ except OSError as error:
     assert "Too many open files" in in_a_process(program).stdout
 
 
+@pytest.mark.slow
 def test_ctrl_c_interrupts_follow_while_it_connects() -> None:
     """Ctrl-C raises ``KeyboardInterrupt`` while ``follow`` is connecting to a listener with a full backlog."""
     program = """

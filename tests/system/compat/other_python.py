@@ -18,7 +18,7 @@ from packaging.requirements import Requirement
 from tests.repository.lowest.requirements import CORE
 
 VERSION = "3.11" if sys.version_info[:2] == (3, 12) else "3.12"
-_CONSTRAINTS = Path(__file__).parents[3] / "constraints/dev.txt"
+_CONSTRAINTS = Path(__file__).parents[3] / "constraints/core.txt"
 _FOLDER = Path(sys.prefix) / f"compat-python-{VERSION}"
 
 

@@ -54,6 +54,7 @@ def test_a_moved_module_is_importable_by_its_earlier_path(earlier: str, current:
     assert module.__spec__.name == current
 
 
+@pytest.mark.slow
 def test_a_new_process_loads_a_pickle_that_names_an_earlier_path() -> None:
     program = (
         "import pickle; page = pickle.loads(b'creplog.service.pages\\nPage\\n.'); "
@@ -63,6 +64,7 @@ def test_a_new_process_loads_a_pickle_that_names_an_earlier_path() -> None:
     assert TODAY.run("-c", program).split() == ["True", "True"]
 
 
+@pytest.mark.slow
 def test_inspect_prints_a_session_key_as_nonce_too(tmp_path: Path) -> None:
     dataset = unpack(fixture_path("b0af8f34", "ledger", "stopped"), tmp_path)
     slots = TODAY.replog("inspect", dataset / "n1", "--slots", "1:20")["log"]["slots"]
@@ -71,6 +73,7 @@ def test_inspect_prints_a_session_key_as_nonce_too(tmp_path: Path) -> None:
     assert all(each["nonce"] == each["key"] for each in opened)
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_bench_steady_takes_minutes_and_prints_the_original_keys(tmp_path: Path) -> None:
     flags = ["--clients", 2, "--connections", 1, "--replicas", 1, "--results", tmp_path, "--data", tmp_path, "--json"]
@@ -81,6 +84,7 @@ def test_bench_steady_takes_minutes_and_prints_the_original_keys(tmp_path: Path)
     assert summary.keys() >= {"commits_per_slot", "leader_mib_first", "leader_mib_last", "leader_mib_highest"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("minutes", ["0", "nan"])
 def test_bench_steady_refuses_an_impossible_duration(minutes: str) -> None:
     output = TODAY.run("-m", "bench", "steady", "--minutes", minutes, "--json", exit_codes=(2,))

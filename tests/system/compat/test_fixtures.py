@@ -13,10 +13,18 @@ from .datasets import ENDINGS, check_directories, check_restore
 from .fixtures import fixture_path, unpack
 from .releases import RELEASES, TODAY, Release
 
+QUICK = (RELEASES[-1], "ledger")
+
 # The tests of the migration have the fixtures of the first release.
 pytestmark = pytest.mark.parametrize(
     ("release", "machine"),
-    [pytest.param(one, machine, id=f"{one.commit}-{machine}") for one in RELEASES[1:] for machine in one.machines],
+    [
+        pytest.param(
+            one, machine, id=f"{one.commit}-{machine}", marks=() if (one, machine) == QUICK else pytest.mark.slow
+        )
+        for one in RELEASES[1:]
+        for machine in one.machines
+    ],
 )
 
 
@@ -29,6 +37,7 @@ def test_a_directory_opens(release: Release, machine: str, ending: str, tmp_path
     check_directories(release, dataset, machine, size=1)
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("source", ["backup", "archive"])
 def test_a_cluster_is_restored(release: Release, machine: str, source: str, tmp_path: Path) -> None:

@@ -41,6 +41,7 @@ def readable(replies: list[str | None]) -> list[bytes | str]:
     return ["failed" if reply is None else bytes.fromhex(reply) for reply in replies]
 
 
+@pytest.mark.slow
 @each_release
 def test_a_replica_that_restarts_after_every_slot_computes_the_same_results(release: Release) -> None:
     """The replica runs the version of the service that was deployed at each slot."""

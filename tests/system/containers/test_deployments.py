@@ -24,6 +24,7 @@ from .engine import DEADLINE_S, Engine
 from .manifests import Container, admin_pod, compose_containers, health_command, probe, replica_pod
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.processes,
     pytest.mark.network_namespace,
     pytest.mark.timeout(1200),

@@ -25,7 +25,7 @@ from examples.scheduler import Scheduler
 from replog.testing import Sandbox
 from tests.ports import reserved_ports
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 DEADLINE_S = 120.0

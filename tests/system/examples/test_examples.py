@@ -37,6 +37,7 @@ def test_every_example_is_tested() -> None:
     assert EXAMPLES == ["accounts_v1", "accounts_v2", "counter", "feature_flags", "scheduler", "script"]
 
 
+@pytest.mark.slow
 def test_the_counter_example_continues_across_a_replica_restart() -> None:
     """Totals in the order of the log, on two of three replicas too, and on the third once it has caught up."""
     lines = lines_of("examples/counter.py")
@@ -50,6 +51,7 @@ def test_the_counter_example_continues_across_a_replica_restart() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_a_script_shares_one_client_between_its_threads() -> None:
     """Every call from every thread counts once."""
     lines = lines_of("examples/script.py")
@@ -61,6 +63,7 @@ def test_a_script_shares_one_client_between_its_threads() -> None:
     assert lines[3].endswith(" leads")
 
 
+@pytest.mark.slow
 def test_the_typed_shop_gets_the_totals_of_the_real_orders_through_a_leader_kill() -> None:
     lines = lines_of("-m", "examples.typed_shop.demo")
     assert lines[0].startswith("killed the leader, n")

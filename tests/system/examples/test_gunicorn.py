@@ -21,7 +21,7 @@ from tests.ports import reserved_ports
 
 from .test_applications import DEADLINE_S, eventually
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 FLASK = """
 import os, replog.blocking

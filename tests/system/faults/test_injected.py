@@ -50,7 +50,9 @@ def skip_reason() -> str:
     return "" if tried.returncode == 0 else f"strace can't trace here: {tried.stderr.strip()}"
 
 
-@pytest.fixture(scope="module", params=[(), ("--journal",)], ids=["lmdb", "journal"])
+@pytest.fixture(
+    scope="module", params=[pytest.param((), marks=pytest.mark.slow), ("--journal",)], ids=["lmdb", "journal"]
+)
 def words(request: pytest.FixtureRequest) -> tuple[str, ...]:
     """Provide the workload's extra arguments: none, or ``--journal``."""
     told: tuple[str, ...] = request.param
@@ -86,7 +88,9 @@ def traced(
 
 @pytest.mark.injected
 @pytest.mark.parametrize("first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(10, COUNT, 10))])
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize(
+    "fault", [one if one == "EIO" else pytest.param(one, marks=pytest.mark.slow) for one in FAULTS]
+)
 def test_a_failed_storage_call_exits_and_loses_no_acknowledged_write(
     quick_path: Path, storage_calls: list[str], words: tuple[str, ...], fault: str, first: int
 ) -> None:

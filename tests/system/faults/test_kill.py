@@ -15,6 +15,7 @@ from .directories import ROOT, formatted, workload
 ROUNDS = 24
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [(), ("--journal",)], ids=["lmdb", "journal"])
 def test_repeated_sigkills_lose_no_acknowledged_write(quick_path: Path, words: tuple[str, ...]) -> None:
     """After each SIGKILL, all acknowledged records and promises survive, and the state matches its applied slot."""

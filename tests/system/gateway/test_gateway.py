@@ -33,7 +33,7 @@ from .servers import (
     running_gateways,
 )
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 @pytest.fixture(scope="module")

@@ -17,6 +17,8 @@ from examples.etcd_gateway.errors import Code, EtcdError
 from examples.etcd_gateway.store import Store
 from replog.testing import Sandbox
 
+pytestmark = pytest.mark.slow
+
 VALUE = bytes(900_000)
 KEYS = [b"k%03d" % number for number in range(120)]
 PEAK_BYTES_MAX = 80 * 2**20

@@ -137,6 +137,7 @@ def test_a_transaction_changes_a_key_at_most_once(other: m.RequestOp) -> None:
     assert sandbox.call(Store.txn, m.TxnRequest(success=(put_op(b"b"),), failure=(other,))).succeeded
 
 
+@pytest.mark.slow
 def test_the_service_keeps_its_invariants_under_simulated_faults(replog_sim: Callable[..., Any]) -> None:
     report = replog_sim(Store, seeds=5)
     assert report.commands_applied > 0

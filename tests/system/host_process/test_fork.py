@@ -22,6 +22,8 @@ from tests.ports import reserved_ports
 from tests.unit.node.in_process_cluster import DEADLINE_S
 from tests.unit.node.machines import Ledger
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import multiprocessing, os, signal, sys, time
 import trio

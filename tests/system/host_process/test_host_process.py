@@ -46,6 +46,7 @@ def run_host(folder: Path, program: str) -> subprocess.CompletedProcess[str]:
     return done
 
 
+@pytest.mark.slow
 def test_importing_and_using_the_library_changes_no_module_and_no_setting(tmp_path: Path) -> None:
     """The dependencies are imported first, so that only replog's own effects count."""
     program = """
@@ -96,6 +97,7 @@ def test_importing_and_using_the_library_changes_no_module_and_no_setting(tmp_pa
     run_host(tmp_path, program)
 
 
+@pytest.mark.slow
 def test_an_unconfigured_host_sees_only_warnings_and_errors_on_stderr(tmp_path: Path) -> None:
     """The limit on the size of files causes a real warning."""
     program = """
@@ -125,6 +127,7 @@ def test_a_host_without_stderr_sees_nothing_on_stdout(tmp_path: Path) -> None:
     assert run_host(tmp_path, program).stdout == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "steps",
     [

@@ -33,6 +33,7 @@ print(has_memory(2**30))
     assert done.stdout.split() == ["True", "True", "False"]
 
 
+@pytest.mark.slow
 def test_a_pid_collision_across_containers_is_not_reported_as_corruption(tmp_path: Path) -> None:
     """A reader with the same PID in another container causes ``Lacking``, not a corruption error.
 

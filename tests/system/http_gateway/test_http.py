@@ -53,6 +53,7 @@ def exchange(http: HttpCaller, *pieces: bytes, half_closes: bool = False) -> byt
 # --- calls ---
 
 
+@pytest.mark.slow
 def test_a_caller_can_name_its_version(http: HttpCaller) -> None:
     assert [http.post("account", b"", {"replog-version": text}).status for text in ("1", "9", "x")] == [200, 400, 400]
 
@@ -217,6 +218,7 @@ def test_a_parameter_in_the_url_is_never_ignored_by_mistake(start_gateway: Start
     assert by_token.call("sign_out?token=x").status == 200
 
 
+@pytest.mark.slow
 def test_readiness_follows_the_cluster(
     start_gateway: Start, portal: BlockingPortal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -244,6 +246,7 @@ def test_an_unreachable_cluster_is_503(start_gateway: Start) -> None:
     assert (reply.problem, reply.headers["retry-after"]) == ((503, "unavailable"), "1")
 
 
+@pytest.mark.slow
 def test_the_gateway_goes_on_with_a_cluster_that_replaced_its_own(start_gateway: Start, portal: BlockingPortal) -> None:
     port, statuses = base_port(), []
     http = HttpCaller(start_gateway(endpoints=[f"127.0.0.1:{port}"]))
@@ -254,6 +257,7 @@ def test_the_gateway_goes_on_with_a_cluster_that_replaced_its_own(start_gateway:
     assert statuses == [200, 200, 503, 200]
 
 
+@pytest.mark.slow
 def test_a_stream_that_resumes_gets_a_snapshot_of_a_new_cluster(start_gateway: Start, portal: BlockingPortal) -> None:
     """Every answer is a stream, because a browser does not reconnect after another status."""
     port, headers, seen = base_port(), {}, []
@@ -489,6 +493,7 @@ def test_the_gateway_can_be_mounted_behind_other_authentication(cluster: LocalCl
         assert [HttpCaller(url, headers).call("count").status for headers in ({}, {"user": "banned"})] == [401, 403]
 
 
+@pytest.mark.slow
 def test_a_call_that_a_shutdown_cancels_is_not_reported_as_undone(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,7 +25,7 @@ from tests.ports import base_port
 
 from .http_caller import HttpCaller, gateway_process
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 BANK = "tests.unit.gateway.bank:Bank"
 CALLERS = 8
 

@@ -28,6 +28,7 @@ class ExitingCluster(replog.LocalCluster):
         return ["false"]
 
 
+@pytest.mark.slow
 async def test_another_clusters_node_at_the_same_address_is_not_mistaken_for_ours(tmp_path: Path) -> None:
     """A local cluster does not mistake another cluster's node at its address for its own.
 

@@ -66,6 +66,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.slow
 def test_a_cluster_survives_a_forked_child_exiting_its_context_manager() -> None:
     """The nodes and the temporary folder belong to the parent, and are cleaned up only when it leaves the block."""
     done = subprocess.run(
@@ -92,6 +93,7 @@ threading.Thread(target=work).start()
 """
 
 
+@pytest.mark.slow
 def test_a_child_outlives_the_main_thread() -> None:
     """Children keep running after the main thread ends, so another thread can still use a cluster."""
     said = subprocess.run([sys.executable, "-c", OUTLIVES_MAIN, "sleep", "60"], stdout=subprocess.PIPE, timeout=30)

@@ -16,7 +16,7 @@ from replog.storage.state.lmdb_store import LmdbStateStore
 
 from .test_directory import run
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 TALLY = "tests.system.migration.tally:Tally"
 PATIENCE_S = 120

@@ -128,6 +128,7 @@ def test_a_snapshot_install_that_was_interrupted_is_finished(old: Path) -> None:
     assert state.installed_through == state.applied_through > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["fsync", "posix_fallocate", "pwrite"])
 def test_a_full_disk_at_any_call_loses_nothing(node: Path, call: str, monkeypatch: pytest.MonkeyPatch) -> None:
     expected, real = start_copy(node), getattr(os, call)
@@ -178,6 +179,7 @@ def test_a_power_cut_after_any_storage_call_loses_nothing(node: Path, power_cut:
     assert stages == {(False, True), (True, True), (True, False)}
 
 
+@pytest.mark.slow
 def test_only_an_old_directory_may_listen_beyond_loopback_without_tls(node: Path) -> None:
     """Nothing listens here: the addresses are only judged."""
     settings = node.with_name("n2.toml")

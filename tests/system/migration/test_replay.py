@@ -50,6 +50,7 @@ def migrated_store() -> MemoryStateStore:
     return store
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "machine"), [("tally", Tally()), ("shop", Shop())], ids=["tally", "shop"])
 def test_old_slots_give_the_old_rows_and_one_digest(old: Path, name: str, machine: StateMachine) -> None:
     """One replica was migrated and restarts often. The other one joined later and starts from an empty state."""

@@ -8,7 +8,10 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
 
+
+@pytest.mark.slow
 def test_a_hung_lookup_does_not_block_interpreter_exit() -> None:
     """A hung lookup thread does not keep the interpreter from exiting."""
     program = """

@@ -19,6 +19,8 @@ from replog.errors import Refused
 from tests.unit.node.machines import Ledger
 from tests.unit.node.test_embedding import formatted, opened
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_second_open_of_the_data_directory_is_refused(tmp_path: Path, unused_ports: list[int]) -> None:
     """A second open of the directory is refused, in this process or another, and the first replica keeps running."""

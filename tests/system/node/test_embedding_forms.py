@@ -44,6 +44,7 @@ def in_a_block_that_ignores_interrupts():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["trio.run(under_trio)", "in_a_block_that_ignores_interrupts()"])
 def test_exit_on_failure_ends_the_process_with_the_errors_code(single: replog.ReplicaConfig, call: str) -> None:
     command = [sys.executable, "-c", EXITING + call, str(single.data_dir), *single.members.values()]

@@ -49,6 +49,7 @@ async def test_local_cluster_rejects_invalid_arguments(tmp_path: Path, wrong: di
     assert not (tmp_path / "d").exists()
 
 
+@pytest.mark.slow
 def test_a_state_machine_module_that_starts_a_cluster_on_import_fails(tmp_path: Path) -> None:
     """A state machine module that starts a cluster on import fails with advice.
 
@@ -69,6 +70,7 @@ asyncio.run(main())
     assert """put that under `if __name__ == "__main__":`""" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_local_cluster_in_an_asyncio_program(tmp_path: Path) -> None:
     """A local cluster supports the same operations under asyncio as under trio."""
 

@@ -9,12 +9,16 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import replog
 from replog.apply.applier import Applier
 from tests.unit.apply.harness import Run
 from tests.unit.node.in_process_cluster import DEADLINE_S
 from tests.unit.node.test_embedding import formatted
 from tests.unit.node.test_node_thread import Probe
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_command_has_the_same_stack_on_every_kind_of_node(tmp_path: Path, unused_ports: list[int]) -> None:

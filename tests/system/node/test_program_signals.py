@@ -9,6 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.unit.node.in_process_cluster import DEADLINE_S
 from tests.unit.node.test_embedding import formatted
 
@@ -50,6 +52,7 @@ def answers(ended: subprocess.CompletedProcess[str]) -> list[str]:
     return [line for line in ended.stdout.splitlines() if line.isdecimal()]
 
 
+@pytest.mark.slow
 def test_a_signal_handler_that_exits_does_not_fail_the_running_command(tmp_path: Path, unused_ports: list[int]) -> None:
     """A signal handler that exits during a command does not fail it. The command is applied after the restart."""
     config = formatted(tmp_path, 1, unused_ports[:1])

@@ -12,7 +12,7 @@ from replog.local_cluster import local_cluster
 
 from .systems import IMITATION, ROOT, python, variables
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 MACHINE = "examples.counter:Counter"
 CLIENT = """

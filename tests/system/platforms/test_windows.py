@@ -24,7 +24,7 @@ from replog.process.operating_system import stream_error
 
 from .systems import DEADLINE_S, python, start
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 PROGRAM = Path(__file__).with_name("client_program.py")
 STORE = "replog.recipes:Store"

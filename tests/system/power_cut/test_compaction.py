@@ -22,6 +22,7 @@ from tests.unit.storage.test_durable_open import cut
 pytestmark = pytest.mark.power_cut
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [LIMITS, JOURNALED], ids=["no journal", "journal"])
 def test_an_acceptance_after_a_log_compaction_survives_a_power_cut(power_cut: PowerCut, limits: LogLimits) -> None:
     accepted = record(2, 100)

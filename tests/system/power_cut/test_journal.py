@@ -47,6 +47,7 @@ def is_open(directory: Path) -> bool:
         return log.position().journal.is_open
 
 
+@pytest.mark.slow
 def test_acknowledged_writes_survive_a_power_cut_at_any_moment(power_cut: PowerCut, quick_path: Path) -> None:
     """The crash images cover journal writes, checkpoints, ring wraparound, compaction and oversized records."""
     formatted(power_cut)
@@ -65,6 +66,7 @@ def test_acknowledged_writes_survive_a_power_cut_at_any_moment(power_cut: PowerC
     assert ahead >= MOMENTS_MIN  # in these images, some writes were only in the journal
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_power_cut_during_journal_recovery_loses_nothing(
     power_cut: PowerCut, quick_path: Path, seed: int | None
@@ -83,6 +85,7 @@ def test_a_power_cut_during_journal_recovery_loses_nothing(
         check(directory, max(before, said, key=lambda one: one.slot))
 
 
+@pytest.mark.slow
 def test_a_power_cut_during_first_start_or_clean_stop_is_recoverable(power_cut: PowerCut, quick_path: Path) -> None:
     """The node creates the journal before the log refers to it (J1).
 
@@ -98,6 +101,7 @@ def test_a_power_cut_during_first_start_or_clean_stop_is_recoverable(power_cut: 
     assert seen == {(False, False), (False, True), (True, True)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [("--journal",), ()], ids=["journal", "no journal"])
 def test_a_power_cut_during_a_format_upgrade_is_recoverable(
     power_cut: PowerCut, quick_path: Path, words: tuple[str, ...]
@@ -150,6 +154,7 @@ def test_unsynced_journal_records_are_fsynced_before_the_node_replies(power_cut:
     assert check_log(power_cut.node, Acknowledged(slot=6), JOURNALED) == answered
 
 
+@pytest.mark.slow
 def test_the_harness_detects_a_journal_without_fsync(power_cut: PowerCut, quick_path: Path) -> None:
     """The harness detects lost acknowledged writes when journal writes are not synchronous."""
     formatted(power_cut)

@@ -20,7 +20,7 @@ from tests.system.faults.acknowledged import CLUSTER, MEMBERSHIP, NODE, Acknowle
 from tests.system.faults.directories import adopt
 from tests.unit.storage.power_cut import ROOT, PowerCut
 
-pytestmark = pytest.mark.power_cut
+pytestmark = [pytest.mark.slow, pytest.mark.power_cut]
 
 MOMENTS_MIN = 20
 

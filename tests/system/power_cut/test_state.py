@@ -17,7 +17,7 @@ from replog.storage.files.atomic import fsync_directory
 from tests.unit.storage.power_cut import ROOT, PowerCut
 from tests.unit.storage.state_writer import Acknowledged, check
 
-pytestmark = pytest.mark.power_cut
+pytestmark = [pytest.mark.slow, pytest.mark.power_cut]
 
 CUTS_MIN = 20
 OLD, NEW = 4, 30

@@ -15,7 +15,7 @@ from tests.unit.service.awkward_rows import First, Second
 
 from .test_deploys import PATIENT, SETTINGS, deploy, until, until_code_is
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 async def test_a_bad_row_is_named_and_the_old_code_returns_after_an_abort(tmp_path: Path) -> None:

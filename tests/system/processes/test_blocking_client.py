@@ -15,6 +15,7 @@ from replog.recipes import Store
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.slow
 def test_each_command_runs_at_most_once_and_in_order(replog_cluster: Callable[..., Cluster]) -> None:
     cluster = replog_cluster(Store, tls=True)
     client, acknowledged, is_armed = cluster.client.with_options(timeout=120), [], False

@@ -14,7 +14,7 @@ import trio
 
 from . import connection_floods
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 MEMORY_MAX = 240 * 2**20
 """A node uses 165 MiB with any number of such clients, plus one or two replies under load.

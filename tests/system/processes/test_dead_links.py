@@ -13,7 +13,7 @@ from replog import LocalCluster
 from .load import DEADLINE_S, check, load, node_log_lines, wait_for_log_event
 from .namespaces import Network, namespace_cluster, run_inside
 
-pytestmark = [pytest.mark.processes, pytest.mark.network_namespace]
+pytestmark = [pytest.mark.slow, pytest.mark.processes, pytest.mark.network_namespace]
 
 LONG_S = 8.0
 """A partition that outlasts the nodes' silence timeout. By its end, TCP retransmissions are backing off."""

@@ -13,7 +13,7 @@ from tests.unit.apply.projects import Layout, compiled, distribution, imported, 
 
 from .test_deploys import PATIENT, SETTINGS, until_code_is
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 BANK = """
 import replog

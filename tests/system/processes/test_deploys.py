@@ -17,7 +17,7 @@ from replog.local_cluster import LocalCluster
 from .account_machines import Strict
 from .load import wait_for_log_event
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 OLD, NEW = (f"tests.system.processes.account_machines:{name}" for name in ("Lenient", "Strict"))
 PATIENT = replog.ClientOptions(timeout_s=120.0)

@@ -41,6 +41,7 @@ def save(path: Path, text: str) -> None:
     path.with_suffix(".new").replace(path)
 
 
+@pytest.mark.slow
 def test_an_editing_session(tmp_path: Path) -> None:
     app, rules, screen = tmp_path / "app.py", tmp_path / "rules.py", tmp_path / "screen"
     app.write_text(APP.format(version="", row="int"))

@@ -29,6 +29,7 @@ gc.collect()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["trio", "asyncio"])
 def test_a_cluster_starts_and_commits_without_warnings(tmp_path: Path, backend: str) -> None:
     """The environment variable turns the mode on in the replicas, too."""

@@ -43,6 +43,7 @@ async def submit_when_there_is_space(client: replog.Client, payload: bytes) -> N
                 await trio.sleep(0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("volume", "reserve_bytes", "batch"),
     [("64m", 8 * MB, 5), pytest.param("400m", 64 * 2**20, 100, marks=pytest.mark.long)],

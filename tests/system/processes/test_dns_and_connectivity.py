@@ -20,7 +20,7 @@ from tests.ports import reserved_ports
 from .load import DEADLINE_S, MACHINE
 from .slow_dns import DOMAIN, SLOW_S
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 async def poll_report(cluster: LocalCluster, until: Callable[[ClusterReport], bool]) -> ClusterReport:

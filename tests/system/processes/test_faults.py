@@ -49,6 +49,7 @@ async def test_a_killed_node_restarts_and_catches_up(tmp_path: Path, role: str) 
         await check(cluster, the_load)
 
 
+@pytest.mark.slow
 async def test_acknowledged_commands_survive_killing_all_nodes(tmp_path: Path) -> None:
     """Acknowledged commands survive, and pending calls complete once the nodes have restarted."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
@@ -96,6 +97,7 @@ class LinearizableReads:
             self.answered += 1
 
 
+@pytest.mark.slow
 async def test_a_leader_resumed_after_sigstop_serves_no_stale_read(tmp_path: Path) -> None:
     """A leader that resumes after SIGSTOP still believes that it leads, but must not serve reads from its old state."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
@@ -174,6 +176,7 @@ async def test_a_lagging_node_catches_up_under_load(tmp_path: Path, tail_slots: 
         await check(cluster, the_load)
 
 
+@pytest.mark.slow
 async def test_a_reformatted_node_is_rejected_by_its_peers(tmp_path: Path) -> None:
     """A reformatted node has lost its promises (P9). Its peers reject it and keep committing, and all nodes log why."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
@@ -231,6 +234,7 @@ async def test_an_empty_directory_is_refused(tmp_path: Path) -> None:
         await check(cluster, the_load)
 
 
+@pytest.mark.slow
 async def test_leadership_moves_under_load_without_a_failed_call(tmp_path: Path) -> None:
     """Six leadership transfers under load fail no call, and the replicas' digests stay equal."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:

@@ -18,7 +18,7 @@ from replog.ports import free_ports, reserve_port
 
 from .repeated_deploys import DEADLINE_S, SOURCE, WAYS, cluster_under_load
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 @pytest.fixture

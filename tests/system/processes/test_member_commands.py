@@ -24,7 +24,7 @@ from tests.unit.storage.log.test_corruption import flip, tamper
 
 from .load import DEADLINE_S, MACHINE, STABLE_LEADER
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 stable_cluster = partial(local_cluster, state_machine=MACHINE, settings=STABLE_LEADER)
 """During an election, a command may time out or report another problem than the one under test."""

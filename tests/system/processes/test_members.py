@@ -22,7 +22,7 @@ from tests.unit.storage.log.test_corruption import flip, tamper
 
 from .load import DEADLINE_S, MACHINE, Load, check, load
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 async def change(cluster: LocalCluster, voters: list[str], learners: list[str]) -> None:

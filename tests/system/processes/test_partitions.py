@@ -45,6 +45,7 @@ async def elections(cluster: LocalCluster) -> int:
     return sum([(await status_of(cluster, name)).counters["times_leader"] for name in cluster.nodes])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", [pytest.param(cut, marks=() if cut in FIRST else pytest.mark.long) for cut in CUTS])
 def test_commands_commit_while_a_quorum_is_reachable(tmp_path: Path, network: Network, cut: str) -> None:
     """No command is lost or applied twice, the leader changes at most three times, and the replicas converge."""

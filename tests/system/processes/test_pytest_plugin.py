@@ -14,6 +14,8 @@ import pytest
 
 from tests.repository.imports import ROOT
 
+pytestmark = pytest.mark.slow
+
 PROJECT = """
 import sys
 

@@ -78,6 +78,7 @@ async def replay_trace(record: Path) -> list[str]:
     return story
 
 
+@pytest.mark.slow
 async def test_traces_of_a_real_failover_replay_exactly(tmp_path: Path) -> None:
     """The traces of a killed leader, of its restart and of the surviving nodes all replay without a difference."""
     async with recorded_cluster(tmp_path) as cluster:

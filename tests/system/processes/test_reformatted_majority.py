@@ -48,6 +48,7 @@ async def abstaining(cluster: LocalCluster, names: list[str]) -> list[NodeStatus
             await trio.sleep(0.05)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("wiped", "is_paused", "tls"),
     [(["n2", "n3"], False, False), (["n1", "n2"], True, True)],

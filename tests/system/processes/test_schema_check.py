@@ -17,6 +17,7 @@ from tests.unit.cli.cluster.test_schema import DEPLOYED
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
 
+@pytest.mark.slow
 async def test_a_renamed_method_a_changed_parameter_and_a_renamed_result_field_ship_without_a_failed_call(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

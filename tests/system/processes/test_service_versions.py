@@ -61,6 +61,7 @@ async def upgrade_status(endpoints: tuple[str, ...], *options: str) -> str:
     return (await trio.run_process([*command, *options], capture_stdout=True)).stdout.decode()
 
 
+@pytest.mark.slow
 async def test_renames_and_changed_types_ship_with_no_failed_call(tmp_path: Path) -> None:
     async with (
         replog.local_cluster(state_machine=f"{V1.__module__}:Shop", data_dir=tmp_path, settings=SETTINGS) as cluster,

@@ -24,7 +24,7 @@ from replog.cli_kit.exit_codes import ExitCode
 from replog.recipes import KV, LeaseLost, Locks, Queue
 from tests.unit.service.flags import Conflict, Flag, Flags
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 both_libraries = pytest.mark.parametrize("library", ["trio", "asyncio"])
 PATIENT = replog.ClientOptions(timeout_s=120)
 LONG = timedelta(minutes=10)

@@ -15,6 +15,7 @@ from .load import DEADLINE_S
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consistency", get_args(Consistency))
 async def test_a_query_slower_than_the_hang_timeout_is_answered(tmp_path: Path, consistency: Consistency) -> None:
     """The client treats the node as hung, reconnects and waits longer. Later requests are still answered."""

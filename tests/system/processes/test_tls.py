@@ -65,6 +65,7 @@ async def reload_certificates(cluster: LocalCluster, times: int) -> None:
                 await trio.sleep(0.02)
 
 
+@pytest.mark.slow
 async def test_the_ca_is_rotated_under_load(tmp_path: Path) -> None:
     """Rotating the CA needs no restart and fails no call. Afterwards, a client of the old CA cannot connect."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path, tls=True) as cluster:

@@ -19,6 +19,8 @@ import replog.blocking
 from tests.ports import reserved_ports
 from tests.unit.node.feed_machine import Scripted, script
 
+pytestmark = pytest.mark.slow
+
 MACHINE = "tests.unit.node.feed_machine:Scripted"
 PATIENT = replog.ClientOptions(timeout_s=120.0)
 

@@ -19,7 +19,7 @@ from tests.repository.imports import ROOT
 from . import pool_worker
 from .pool_worker import App
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 PATIENT = replog.ClientOptions(timeout_s=120)
 
 

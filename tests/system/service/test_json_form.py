@@ -17,6 +17,7 @@ from replog.service.tools.json.json_form import (
 from tests.unit.service.test_json_form import assert_same, random_cases
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js")
 def test_values_survive_javascript() -> None:
     cases = list(random_cases(200))

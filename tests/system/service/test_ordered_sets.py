@@ -9,10 +9,13 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from tests.repository.imports import ROOT
 from tests.unit.service.test_ordered_sets import WORDS
 
 
+@pytest.mark.slow
 def test_results_do_not_depend_on_the_hash_seed() -> None:
     command = [sys.executable, "-c", "import tests.unit.service.test_ordered_sets as module; module.print_results()"]
     printed = {

@@ -15,6 +15,7 @@ import pytest
 DEADLINE_S = 480
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("kills", [pytest.param(0, marks=pytest.mark.long), 1, pytest.param(5, marks=pytest.mark.long)])
 def test_the_demo_ends_with_the_known_totals_on_every_replica(kills: int) -> None:

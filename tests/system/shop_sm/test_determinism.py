@@ -10,7 +10,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 
+
+@pytest.mark.slow
 def test_three_hash_seeds_give_one_digest() -> None:
     """The same log applied by three processes with different hash seeds leaves the same digest."""
     digests = []

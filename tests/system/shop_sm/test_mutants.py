@@ -6,6 +6,8 @@ import pytest
 
 from tests.unit.shop_sm.mutants import MUTANTS, Mutant, what_catches
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_every_mutant_is_caught(mutant: Mutant) -> None:

@@ -24,7 +24,7 @@ from shop_sm.tools.cdnow_dataset import Import, read_purchases, sample_file, tot
 from shop_sm.tools.cdnow_import import Loader
 from tests.system.processes.load import settled
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 DEADLINE_S = 60
 

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 SEEDS = (2246, 2239)
 """The first seed changes membership and the second keeps it fixed."""
 

@@ -37,6 +37,7 @@ def fill_volume(store: LmdbStateStore, value_bytes: int) -> list[bytes]:
     return keys
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value_bytes", [200, 100_000])
 def test_a_full_volume_can_be_compacted_after_rows_are_deleted(value_bytes: int, quick_path: Path) -> None:
     """The live rows are larger than the free disk space, so the copy needs the blocks of the free pages."""

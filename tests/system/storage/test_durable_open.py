@@ -22,6 +22,8 @@ from tests.unit.storage.power_cut import PowerCut
 from tests.unit.storage.state_cases import STEP_BYTES, chunks, fill
 from tests.unit.storage.test_durable_open import cut, disk, opened
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["disk"]
 
 SEEDS = (None, 1, 2)

@@ -117,6 +117,7 @@ async def check_erased(cluster: LocalCluster, run: Run, workload: Workload, gone
         assert (shown.code, markers_in(shown.out.encode()) & gone) == (0, set()), shown.err
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 async def test_an_erasure_leaves_no_marker_although_a_node_is_killed(replog: Replog, quick_path: Path) -> None:
     folder = quick_path / "searched"

@@ -19,6 +19,7 @@ __all__ = ["before", "old"]
 DEADLINE_S = 30
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_serve_refuses_an_unknown_format_without_a_traceback(old: Path) -> None:
     """``replog serve`` reports the unknown format without a traceback, and exits with the code of ``StorageError``."""

@@ -247,6 +247,7 @@ def run_scenarios(
     return there.complaints
 
 
+@pytest.mark.web
 async def test_each_scenario_gives_one_paid_order_and_one_capture() -> None:
     """Each scenario in ``STORIES`` gives exactly one paid order and one capture, and the final audit passes."""
     async with local_cluster(replicas=3, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:

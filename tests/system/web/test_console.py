@@ -25,7 +25,7 @@ from .test_node_page import CHROMIUM, PHONE, shot
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page, Route
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.web, pytest.mark.processes, pytest.mark.timeout(600)]
 DESKTOP = {"viewport": {"width": 1280, "height": 800}}
 TOKENS = {"operator": "o" * 32, "viewer": "v" * 32}
 Visit = Callable[..., "Page"]

@@ -92,6 +92,7 @@ async def test_invalid_request_lines_and_headers_cause_no_server_error(site: Sho
         check(await ann.get(f"/api/orders?{query}"))
 
 
+@pytest.mark.slow
 async def test_random_requests_cause_no_server_error_and_keep_invariants(site: ShopSite) -> None:
     """Random requests with unusual values cause no server error and leave the shop's invariants intact."""
     rng = random.Random(5)

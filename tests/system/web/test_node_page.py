@@ -103,6 +103,7 @@ def watch(pages: dict[str, str], leader: str, cluster: LocalCluster, backups: Pa
     return complaints
 
 
+@pytest.mark.web
 async def test_the_status_page_tracks_cluster_health(tmp_path: Path) -> None:
     """The page's headline tracks the cluster's health, and the healthy page logs no script or CSP error."""
     settings = {"admin": {"address": "127.0.0.1:0"}}

@@ -18,6 +18,7 @@ from tests.unit.shop_sm.test_replicas import OlderShop
 from .asgi_clients import FakeBrowser
 
 
+@pytest.mark.slow
 async def test_the_shop_returns_503_until_all_replicas_support_its_commands(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

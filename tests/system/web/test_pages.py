@@ -282,6 +282,7 @@ async def test_two_tabs_pay_once(site: ShopSite) -> None:
     assert len(site.payments("authorised")) == len(site.payments()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 async def test_lost_replies_cause_no_duplicate_order_or_payment(tmp_path: Path, seed: int) -> None:
     """A purchase gives one order and one payment although 30 % of commands fail, half of them after being applied."""

@@ -31,6 +31,7 @@ pytestmark = pytest.mark.processes
 PASSWORD = "correct horse"
 
 
+@pytest.mark.slow
 async def test_killing_processes_mid_purchase_gives_one_order_and_one_capture() -> None:
     """The leader is killed during checkout and the web processes during payment. One order and one capture result."""
     async with local_cluster(replicas=3, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:
@@ -117,6 +118,7 @@ async def test_shop_dev_keeps_restarting_a_replica_that_dies_during_startup(
     assert started[1] - started[0] >= RESTART_AFTER_S
 
 
+@pytest.mark.slow
 def test_shop_dev_serves_until_ctrl_c_and_leaves_no_process(tmp_path: Path) -> None:
     """``shop dev`` serves its catalogue at one address until Ctrl-C, and leaves no process behind."""
     port = reserved_ports(1)[0]

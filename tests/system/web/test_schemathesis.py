@@ -26,6 +26,7 @@ CHECKS_LEFT_OUT = "ignored_auth,positive_data_acceptance"
 """Most operations need no token. JSON Schema counts 250.0 as an integer, but the API refuses it as an amount."""
 
 
+@pytest.mark.web
 async def test_responses_match_the_openapi_document() -> None:
     """Statuses, content types, headers and refusals match the OpenAPI document, and there is no server error."""
     pytest.importorskip("schemathesis", reason="schemathesis is not installed: `make web` brings it")

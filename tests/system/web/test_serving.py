@@ -54,6 +54,7 @@ def test_an_idle_or_incomplete_request_times_out(monkeypatch: pytest.MonkeyPatch
     assert bool(answer) == bool(told)
 
 
+@pytest.mark.slow
 def test_the_oldest_idle_connection_is_closed_at_the_connection_limit() -> None:
     """At the connection limit, the server closes the oldest idle or incomplete connection to admit a new one."""
     config = uvicorn.Config(slow_app, http=LimitedProtocol, lifespan="off", limit_concurrency=10)

@@ -11,6 +11,7 @@ SENCHA = "/api/products/sencha"
 DEARER = {"name": "Sencha", "price_minor": 1_380, "currency": "EUR"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE"])
 @pytest.mark.parametrize(
     ("headers", "of_read", "of_write"),

@@ -26,6 +26,8 @@ from tests.unit.node.in_process_cluster import running_cluster
 
 from .processes import PATIENCE_S, captured
 
+pytestmark = pytest.mark.slow
+
 
 class ShopVersion1(Shop, version=1, min_version=1):
     """The shop as a cluster runs it before the upgrade."""

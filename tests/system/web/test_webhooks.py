@@ -228,6 +228,7 @@ def test_signing_keys_are_derived_from_secrets() -> None:
             signing_keys(invalid)
 
 
+@pytest.mark.web
 @pytest.mark.parametrize("secret", [f"whsec_{ENCODED}", ENCODED, "0f" * 32, "a secret with-spaces and more words too"])
 def test_the_reference_library_verifies_a_webhook(secret: str) -> None:
     library = pytest.importorskip("standardwebhooks", reason="`make web` installs standardwebhooks")

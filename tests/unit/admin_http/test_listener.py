@@ -185,6 +185,7 @@ async def test_a_malformed_request_affects_only_its_own_connection(garbage: byte
         assert (await http_request(address, "/livez"))[0] == 200
 
 
+@pytest.mark.slow
 async def test_idle_connections_do_not_lock_out_a_new_client() -> None:
     """Idle connections that fill the connection limit do not lock out a new client."""
     async with listening(Node()) as address:

@@ -56,6 +56,7 @@ def test_no_snapshot_is_opened_while_the_store_cannot_provide_one(monkeypatch: p
 KEYS = st.lists(st.sampled_from(b"\0ab\xff"), max_size=4).map(bytes)
 
 
+@pytest.mark.slow
 @given(st.lists(KEYS), st.sets(KEYS).map(sorted))
 def test_each_prefix_gets_exactly_its_writes_in_log_order(keys: list[bytes], prefixes: list[bytes]) -> None:
     writes = [(key, b"%d" % number) for number, key in enumerate(keys)]

@@ -78,6 +78,7 @@ def projects(tmp_path: Path) -> Projects:
     return Projects(tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",
     [
@@ -115,6 +116,7 @@ def test_the_fingerprint_ignores_location_data_files_and_unrelated_modules(proje
     assert projects.fingerprint({**FILES, **others}) == projects.fingerprint(FILES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "source",
     [
@@ -158,6 +160,7 @@ def linked(root: Path) -> Path:
     return root
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", [zipped, compiled, linked, lambda root: zipped(compiled(root))])
 def test_every_layout_is_covered(projects: Projects, layout: Layout) -> None:
     files = {
@@ -172,11 +175,13 @@ def test_an_archive_and_a_directory_agree(projects: Projects) -> None:
     assert projects.fingerprint(FILES, zipped) == projects.fingerprint(FILES)
 
 
+@pytest.mark.slow
 def test_every_portion_of_a_namespace_package_is_covered(projects: Projects) -> None:
     files = {"bank.py": "import acme.fees" + MACHINE, "acme/fees.py": "def later():\n    from . import taxes"}
     assert projects.is_covered(files, "site-packages/acme/taxes.py")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["colorsys", "caf\xe9"])
 def test_a_module_with_a_standard_or_unusual_name_is_covered(
     projects: Projects, name: str, monkeypatch: pytest.MonkeyPatch
@@ -185,6 +190,7 @@ def test_a_module_with_a_standard_or_unusual_name_is_covered(
     assert projects.is_covered({"bank.py": f"import {name}" + MACHINE}, f"{name}.py")
 
 
+@pytest.mark.slow
 def test_an_installed_project_is_covered_like_its_source_tree(projects: Projects) -> None:
     project = {"bank/__init__.py": "import taxes" + MACHINE, "taxes/__init__.py": "def later():\n    import rates"}
     assert projects.is_covered(distribution("app", "0.1", project), "site-packages/taxes/__init__.py")
@@ -192,6 +198,7 @@ def test_an_installed_project_is_covered_like_its_source_tree(projects: Projects
     assert projects.fingerprint(distribution("app", "0.1", project)) == projects.fingerprint(project)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("installer", "is_own"), [("pip", True), ("conda", False)])
 def test_a_second_project_from_a_directory_is_own_code(projects: Projects, installer: str, is_own: bool) -> None:
     about = {"direct_url.json": '{"dir_info": {}, "url": "file:///taxes"}', "INSTALLER": installer}
@@ -199,6 +206,7 @@ def test_a_second_project_from_a_directory_is_own_code(projects: Projects, insta
     assert projects.is_covered({"bank.py": "import taxes" + MACHINE, **taxes}, "rates.py") == is_own
 
 
+@pytest.mark.slow
 def test_a_system_package_is_a_library(projects: Projects) -> None:
     files = {
         "bank.py": "import taxes" + MACHINE,
@@ -212,6 +220,7 @@ def test_a_system_package_is_a_library(projects: Projects) -> None:
     assert not projects.is_covered(files, "site-packages/extra.py")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("about", "is_covered"),
     [
@@ -228,6 +237,7 @@ def test_only_a_published_wheel_is_identified_by_its_version(
     assert projects.is_covered(files, "site-packages/taxes/fast.abi3.so") == is_covered
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "source",
     [
@@ -250,6 +260,7 @@ def test_loading_code_that_the_source_does_not_name_is_a_doubt(projects: Project
     assert not projects.examine({**files, "bank/plugins.py": "", "bank/web.py": source}).doubt
 
 
+@pytest.mark.slow
 def test_a_computed_import_is_a_doubt_in_bytecode_and_behind_another(projects: Projects) -> None:
     computed = "def later(name): __import__(name)"
     assert projects.examine({"bank.py": computed + MACHINE}, compiled).doubt
@@ -258,6 +269,7 @@ def test_a_computed_import_is_a_doubt_in_bytecode_and_behind_another(projects: P
     assert projects.examine({**within, "bank/rule.py": computed}).doubt
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "source",
     [

@@ -34,6 +34,7 @@ def releases(root: Path) -> Path:
     return root
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["bank/fees.py", "site-packages/taxes/rates.py"])
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_a_loaded_file_that_changed_is_named(tmp_path: Path, name: str, is_removed: bool) -> None:
@@ -53,6 +54,7 @@ def test_a_replaced_archive_is_a_doubt(tmp_path: Path) -> None:
         assert "old.zip" in examine(bank.Bank).doubt
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", PycInvalidationMode)
 @pytest.mark.parametrize("statement", ["import taxes.rates", "def later(): import taxes.rates"])
 def test_stale_bytecode_is_a_doubt(tmp_path: Path, mode: PycInvalidationMode, statement: str) -> None:
@@ -115,6 +117,7 @@ def serving(root: Path, statement: str) -> Iterator[Run]:
         yield node
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "changes"),
     [
@@ -139,6 +142,7 @@ def test_a_lazy_import_after_a_deploy_stops_the_node(tmp_path: Path, statement: 
             node(b"new")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", ["taxes", "vendor"])
 def test_a_lazy_import_of_the_same_code_goes_on(tmp_path: Path, package: str) -> None:
     with serving(tmp_path, f"from {package} import rates") as node:

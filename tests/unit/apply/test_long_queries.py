@@ -82,6 +82,7 @@ def test_snapshots_keep_their_rows_across_writes_flushes_and_compactions(store: 
         assert list(store.scan(b"", None)) == sorted(now.items())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["len", "count", "filter", "scan", "reverse", "index", "get"])
 def test_every_way_to_read_many_rows_is_suspended_and_sees_one_state(node: DrivenNode, way: str) -> None:
     applier, asked = node.driver.applier, request(Accounts.total, way)

@@ -254,6 +254,7 @@ def test_commands_beyond_the_slots_write_limit_must_be_resent(monkeypatch: pytes
     assert log.applier.unflushed_keys == 0
 
 
+@pytest.mark.slow
 def test_error_text_affects_no_digest_splitting_or_reply_cache() -> None:
     """Error texts can differ between replicas, so they must not affect the digest, the splitting or the reply cache."""
     logs = [Log(SizedReplyMachine("x")), Log(SizedReplyMachine("a long excuse "))]

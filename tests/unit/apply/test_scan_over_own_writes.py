@@ -103,6 +103,7 @@ STEPS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 @settings(max_examples=100, deadline=None)
 @given(steps=st.lists(STEPS, max_size=40))
@@ -212,6 +213,7 @@ def take_second(state: State) -> None:
     state.delete(next(rows)[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("take", [take_in_loop, take_and_put_back, take_second])
 @pytest.mark.parametrize("is_own", [False, True])
 def test_draining_a_queue_is_not_quadratic(take: Callable[[State], None], is_own: bool) -> None:

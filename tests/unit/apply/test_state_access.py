@@ -125,6 +125,7 @@ def test_scan_bounds_may_exceed_the_maximum_key_length(kind: str, tmp_path: Path
     store.close()
 
 
+@pytest.mark.slow
 def test_a_commands_writes_are_bounded() -> None:
     """A command that writes too many keys or bytes fails like any other. The next command gets the full limits."""
 
@@ -327,6 +328,7 @@ READS: dict[str, Callable[[State, int], bytes]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("read", READS)
 def test_a_read_near_the_recursion_limit_is_the_same_from_memory_or_file(read: str, tmp_path: Path) -> None:
     """Near the recursion limit, a read has the same result whether its row is in memory or in the file.

@@ -242,6 +242,7 @@ def test_the_digest_covers_each_part_of_a_timer_and_its_outcome() -> None:
     assert len(set(digests)) == len(digests)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 def test_random_operations_agree_with_a_model_across_flushes_and_restarts(kind: str, tmp_path: Path) -> None:
     rng, run, model = random.Random(7), Timed(new_store(kind, tmp_path)), dict[str, int]()

@@ -39,6 +39,7 @@ def write_sample_backup(path: Path, slot: int, later_ms: int = 0) -> Path:
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("slot", "through"), [(6, 10), (8, 10), (10, 10), (12, 12)])
 def test_recovery_replays_the_surviving_slots_on_the_backup(
     quick_path: Path, survivor: Path, slot: int, through: int
@@ -56,6 +57,7 @@ def test_recovery_replays_the_surviving_slots_on_the_backup(
     life.store.close()
 
 
+@pytest.mark.slow
 def test_archive_digests_detect_recovery_with_the_wrong_state_machine(quick_path: Path, survivor: Path) -> None:
     """The archive's digests reveal a recovery with the wrong state machine.
 

@@ -26,6 +26,7 @@ PAIR = Membership(version=1, voters=(NodeId(1), NodeId(2)))
 TRIO = Membership(version=2, voters=(NodeId(1), NodeId(2), NodeId(3)))
 
 
+@pytest.mark.slow
 def test_logs_of_two_clusters_with_the_same_name_are_told_apart(quick_path: Path) -> None:
     """The survey refuses logs of two clusters with the same id. Recovery would mix the commands of both."""
     short, long = (
@@ -109,6 +110,7 @@ def fill(path: Path, *values: bytes) -> None:
         log.write([LogWrite(None, records, records[-1].slot)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("left_ms", [0, 1], ids=["barriers", "barriers and what an older ballot left"])
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_a_log_ending_in_untimed_slots_is_not_taken_for_another_cluster(

@@ -47,6 +47,7 @@ def test_critical_values_match_the_table(degrees: int, bound: float) -> None:
     assert t_critical(degrees) == pytest.approx(bound, abs=0.001)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("true_ratio", "instance_bias"), [(1.0, 0.0), (1.0, 0.1), (3.0, 0.03)])
 def test_the_interval_covers_the_true_ratio_95_times_in_100(true_ratio: float, instance_bias: float) -> None:
     """An interval that treats slices as independent fails the cases with instance bias."""

@@ -68,11 +68,13 @@ MANY = [
 """Rows for all known systems, with nearly equal throughput."""
 
 
+@pytest.mark.slow
 def test_labels_do_not_overlap_for_equally_fast_systems() -> None:
     """Labels do not overlap even when two systems are equally fast."""
     assert check_labels_do_not_overlap(ROWS) == len(ROWS)
 
 
+@pytest.mark.slow
 def test_labels_do_not_overlap_in_a_crowded_chart() -> None:
     """In a crowded chart, replog's line labels every point and the other lines only their ends."""
     assert check_labels_do_not_overlap(MANY) <= len(MANY_CLIENTS) + 2 * len(SYSTEM_TITLES)
@@ -104,6 +106,7 @@ def check_labels_do_not_overlap(rows: list[dict[str, Any]]) -> int:
     return len(figure.axes[0].texts)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rows", [pytest.param(ROWS, marks=pytest.mark.long), MANY], ids=["some", "many"])
 def test_title_legend_and_caption_stay_inside_the_figure(rows: list[dict[str, Any]]) -> None:
     """The title, legend and caption stay inside the figure and do not overlap the axes."""
@@ -117,6 +120,7 @@ def test_title_legend_and_caption_stay_inside_the_figure(rows: list[dict[str, An
         assert not any(box.overlaps(axes.bbox) for axes in figure.axes)
 
 
+@pytest.mark.slow
 def test_a_caption_gives_versions_durability_and_client_routing() -> None:
     """The caption gives the Python build, one version per product, the durability and the client routing."""
     figure = chart(comparison.charts(result()), "compare-throughput-latency").draw(LIGHT)
@@ -133,6 +137,7 @@ def test_a_caption_explains_how_rounds_are_aggregated() -> None:
     assert rounds_line(result(settings={"rounds": 1, "seconds": 0.5})) == "one round of 0.5 s"
 
 
+@pytest.mark.slow
 def test_an_old_result_without_the_build_can_be_drawn() -> None:
     """The caption of a result without build information says that the build is not recorded."""
     old = result(versions={"python": "3.11.7"})
@@ -181,6 +186,7 @@ def soak_result(servers: int = 3) -> dict[str, Any]:
     return {"summary": found, "intervals": intervals, "samples": samples, "kills": kills}
 
 
+@pytest.mark.slow
 def test_the_soak_chart_shows_every_replica_and_its_downtime() -> None:
     """End labels do not overlap, downtime leaves a gap in a line, and the caption reports the checks."""
     settings = {"clients": 1_024, "connections": 16, "value_bytes": 175, "replicas": 3}

@@ -63,6 +63,7 @@ def test_an_unwritable_results_directory_is_rejected_up_front(tmp_path: Path) ->
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [name for _group, name, _target, _summary in COMMANDS if name != "plot"])
 def test_a_commands_own_defaults_stay_when_another_option_is_given(
     command: str, capsys: pytest.CaptureFixture[str]

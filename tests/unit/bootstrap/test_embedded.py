@@ -51,6 +51,7 @@ async def until_replaced(replica: replog.EmbeddedReplica, node: str) -> replog.M
     return members
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("was_initialised", [False, True], ids=["founded", "formatted-by-init"])
 async def test_a_replica_with_a_lost_directory_replaces_its_old_member(tmp_path: Path, was_initialised: bool) -> None:
     first, *others = configs(tmp_path)
@@ -67,6 +68,7 @@ async def test_a_replica_with_a_lost_directory_replaces_its_old_member(tmp_path:
             assert await replica.query(b"kept", timeout=DEADLINE_S) == b"1"
 
 
+@pytest.mark.slow
 def test_a_sole_asyncio_founder_starts_resumes_and_refuses_foreign_data(tmp_path: Path) -> None:
     (config,) = configs(tmp_path, ("only",))
 

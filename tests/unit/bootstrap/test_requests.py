@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 import replog
 from replog.bootstrap.decision import ConditionalChange
 from replog.bootstrap.requests import request_change
@@ -16,6 +18,7 @@ from tests.system.processes.ledger_machine import Ledger
 from .test_embedded import DEADLINE_S, configs
 
 
+@pytest.mark.slow
 async def test_a_change_that_was_derived_from_an_earlier_membership_is_refused(tmp_path: Path) -> None:
     """Otherwise it would undo whatever has changed in between, here the addition of a learner."""
     (config,) = configs(tmp_path, ("only",))

@@ -22,6 +22,7 @@ def with_one_founder(config: replog.ReplicaConfig) -> replog.ReplicaConfig:
     return attrs.evolve(config, bootstrap=changed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_commands", [True, False])
 async def test_the_second_cluster_stops_and_its_founder_can_rejoin(tmp_path: Path, has_commands: bool) -> None:
     with_all_founders = configs(tmp_path)

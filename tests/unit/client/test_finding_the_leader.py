@@ -71,6 +71,7 @@ def points_to(number: int) -> Script:
     return script
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [says_nothing, greets_and_hangs, speaks_nonsense, speaks_nonsense_later, hangs_up, knows_no_leader, refuses],
@@ -91,6 +92,7 @@ async def test_the_client_follows_a_redirect_from_its_only_endpoint() -> None:
         assert nodes[1].connections_accepted == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "reason"),
     [
@@ -139,6 +141,7 @@ async def test_the_client_keeps_waiting_for_a_slow_node_that_answers_pings() -> 
         assert len(node.commands) == 1
 
 
+@pytest.mark.slow
 async def test_the_client_backs_off_in_a_redirect_loop() -> None:
     """The client backs off when two nodes redirect to each other, as they briefly may."""
     async with scripted_nodes(points_to(2), points_to(1)) as nodes, connect([node.address for node in nodes]) as client:

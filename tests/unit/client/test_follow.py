@@ -77,6 +77,7 @@ async def read_slots(addresses: list[str], count: int) -> list[int]:
     return slots
 
 
+@pytest.mark.slow
 async def test_follow_raises_unavailable_if_the_only_node_hangs_after_the_handshake() -> None:
     """``follow`` raises ``Unavailable`` if the only node completes handshakes but never answers."""
     async with scripted_nodes(greets) as (node,):
@@ -114,6 +115,7 @@ async def test_the_follow_timeout_grows_for_a_consistently_slow_node() -> None:
         assert node.connections_accepted > 1, "the first timeout was long enough, so it never had to grow"
 
 
+@pytest.mark.slow
 async def test_through_outages_reports_an_outage_once_and_resumes() -> None:
     """``through_outages`` reports an outage once and then resumes. An archiver must outlive an outage."""
     told: list[str] = []
@@ -296,6 +298,7 @@ async def test_follow_stays_connected_to_an_idle_node() -> None:
         assert node.connections_accepted == 1
 
 
+@pytest.mark.slow
 async def test_follow_raises_compacted_or_unavailable_when_it_cannot_read() -> None:
     """``follow`` raises ``Compacted`` if no node has the slot, and ``Unavailable`` if no node is reachable."""
     async with scripted_nodes(has_compacted) as (node,), connect([node.address], options=QUICK) as client:
@@ -403,6 +406,7 @@ async def test_polling_an_idle_log_reports_no_outage() -> None:
         assert await count_unavailable_polls(client.follow(1), 12) == 0
 
 
+@pytest.mark.slow
 async def test_short_polls_still_report_an_outage() -> None:
     """Short polls still report an outage, once for each ``timeout_s`` without a reachable node."""
     async with connect(["127.0.0.1:9"], options=ClientOptions(timeout_s=0.2)) as client:

@@ -75,6 +75,7 @@ def test_a_refused_request_is_resent_after_the_backoff(run: Run) -> None:
     assert node.connections_accepted == 1
 
 
+@pytest.mark.slow
 def test_the_client_stops_sending_while_the_socket_is_backed_up(run: Run) -> None:
     may_read = threading.Event()
 
@@ -131,6 +132,7 @@ def test_a_bug_in_a_callback_fails_only_that_client(run: Run, method: str, monke
         run(test)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("callers", "limit"), [(1, {"in_flight_bytes_max": 1}), (600, {"in_flight_commands_max": 100})]
 )

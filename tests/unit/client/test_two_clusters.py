@@ -136,6 +136,7 @@ async def test_a_new_client_of_both_clusters_uses_the_one_that_most_endpoints_be
     assert not nodes[0].commands
 
 
+@pytest.mark.slow
 async def test_a_new_client_does_not_use_a_lone_founder_while_its_other_endpoints_are_down() -> None:
     scripts = leader(lone_founder()), hang_up, hang_up
     async with scripted_nodes(*scripts) as nodes, replog.connect([node.address for node in nodes]) as client:

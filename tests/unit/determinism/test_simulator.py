@@ -34,6 +34,7 @@ class Yearly(replog.Service):
         os.getcwd()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "deploy", "expected"),
     [

@@ -156,6 +156,7 @@ def test_a_large_reply_is_sent_again_to_a_node_that_lacks_its_pieces() -> None:
     assert not gateway_queries._pieces
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 1, 256, 257, 600])
 def test_a_collection_is_converted_in_steps(count: int) -> None:
     cluster = Cluster(Bank())
@@ -209,6 +210,7 @@ Short = Annotated[str, msgspec.Meta(max_length=0)]
 OTHER_TYPES = [Short, Short | None, list[Short], Annotated[list[int], msgspec.Meta(max_length=1)], set[int], int | str]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hint", [*PLAIN_TYPES, *OTHER_TYPES], ids=str)
 def test_the_gateway_converts_plain_types_exactly_as_a_node_does(hint: Any) -> None:
     def echo(_self: object, value: Any, again: int = 0, flag: bool = False) -> Any:

@@ -199,6 +199,7 @@ REJECTED = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("presented", "reason"), REJECTED)
 def test_a_node_never_uses_a_certificate_that_it_would_reject(
     replog: Replog, tmp_path: Path, presented: list[Issued], reason: str

@@ -182,6 +182,7 @@ async def test_a_one_shot_request_falls_back_to_the_other_addresses(
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_node_tries_the_next_address_if_the_wrong_peer_answers(
     tmp_path: Path, names: Callable[..., None]
 ) -> None:
@@ -197,6 +198,7 @@ async def test_a_node_tries_the_next_address_if_the_wrong_peer_answers(
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_the_dialer_starts_new_attempts_while_the_first_is_pending() -> None:
     """The dialer starts new attempts alongside the first, because the kernel's SYN retransmissions back off."""
     with blackhole_listener() as port:

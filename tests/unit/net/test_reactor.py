@@ -90,6 +90,7 @@ def test_serve_delivers_frames_in_order_and_then_reports_the_close(run: Run) -> 
     run(test)
 
 
+@pytest.mark.slow
 def test_serve_works_over_tls(run: Run, tmp_path: Path) -> None:
     certificates = cluster_certificates(tmp_path, "shop", nodes=1)
 

@@ -205,6 +205,7 @@ async def test_a_one_shot_request_distinguishes_a_slow_lookup_from_an_unknown_ho
     assert (await ask(f"{NAME}:9", StatusRequest(1), Status, timeout_s=DEADLINE_S)).problem == "unknown host"
 
 
+@pytest.mark.slow
 def test_closing_a_client_does_not_wait_for_a_lookup(resolver: FakeDns) -> None:
     """Neither closing the client nor ending the event loop waits for a lookup. The timeout error names the lookup."""
 

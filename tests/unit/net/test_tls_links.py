@@ -74,11 +74,13 @@ async def _talk(certificates: Path) -> None:
         assert node.bytes_sent == client.bytes_received
 
 
+@pytest.mark.slow
 async def test_small_and_large_frames_arrive_under_trio(certificates: Path) -> None:
     """Small frames and frames that span many TLS records arrive under trio."""
     await _talk(certificates)
 
 
+@pytest.mark.slow
 def test_small_and_large_frames_arrive_under_asyncio(certificates: Path) -> None:
     """Small frames and frames that span many TLS records arrive under asyncio."""
     asyncio.run(_talk(certificates))
@@ -295,6 +297,7 @@ def test_a_peer_that_floods_session_tickets_is_disconnected(certificates: Path) 
             client.recv_into(memoryview(bytearray(2**18)))
 
 
+@pytest.mark.slow
 def test_tls_records_are_counted_however_the_stream_is_chunked() -> None:
     """``Records`` counts TLS records however the stream is chunked, and limits how many one step covers."""
     sizes = [17 + 37 * number % 300 for number in range(1000)]

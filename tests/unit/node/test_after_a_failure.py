@@ -111,6 +111,7 @@ PARTS: dict[str, Callable[[Member], tuple[Any, str]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
 @pytest.mark.parametrize("part", PARTS)
 async def test_an_exception_in_a_driver_turn_stops_the_node_without_corruption(
@@ -295,6 +296,7 @@ class RaisingLedger(Ledger):
         return super().query(view, request)
 
 
+@pytest.mark.slow
 async def test_an_exception_in_a_query_does_not_stop_the_node(tmp_path: Path) -> None:
     """The node survives any exception from a query, whether the query comes over the network or in-process."""
     async with running_cluster(tmp_path, count=1, machine=lambda _number: RaisingLedger()) as cluster:
@@ -328,6 +330,7 @@ SERVING: dict[str, tuple[Callable[[Node], Any], str]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", SERVING)
 async def test_an_error_serving_a_client_closes_only_its_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, part: str
@@ -350,6 +353,7 @@ async def test_an_error_serving_a_client_closes_only_its_connection(
         assert await is_serving(cluster[1])
 
 
+@pytest.mark.slow
 async def test_an_error_handling_a_peers_messages_closes_only_its_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -402,6 +406,7 @@ class Interrupted(Ledger):
         return super().query(view, request)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["command", "query", "query in place"])
 def test_keyboard_interrupt_is_deferred_until_the_driver_turn_ends(tmp_path: Path, how: str) -> None:
     """``KeyboardInterrupt`` reaches the program after the driver turn, and fails no command or query."""

@@ -28,6 +28,7 @@ async def second_client(leader: Member) -> Link:
     return link
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["commands", "close"])
 async def test_a_session_cannot_be_used_or_closed_by_guessing_its_number(tmp_path: Path, kind: str) -> None:
     """Another client cannot use or close a session by guessing its number.
@@ -94,6 +95,7 @@ async def test_a_deeply_nested_submission_is_refused_before_it_is_proposed(tmp_p
         link.close()
 
 
+@pytest.mark.slow
 async def test_replies_larger_than_a_frame_reach_their_client(tmp_path: Path) -> None:
     """One call receives many replies, or large ones, that together exceed a frame. The client does not reconnect."""
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
@@ -119,6 +121,7 @@ async def test_a_call_with_more_commands_than_the_reply_cache_holds_completes(tm
         assert await client.query(b"total") == b"1000"
 
 
+@pytest.mark.slow
 async def test_replies_are_split_into_frames_of_bounded_size(tmp_path: Path) -> None:
     """The node splits the replies for one client in one turn into frames of bounded size."""
     async with running_cluster(tmp_path) as cluster:

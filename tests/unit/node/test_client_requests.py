@@ -120,6 +120,7 @@ async def test_concurrent_reads_are_split_across_frames(tmp_path: Path) -> None:
         assert answers == [b"0"] * 50
 
 
+@pytest.mark.slow
 async def test_query_answers_arrive_even_if_together_they_exceed_the_write_buffer(tmp_path: Path) -> None:
     """Query answers arrive even if together they exceed a frame and the write buffer. One oversized answer fails."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -207,6 +208,7 @@ async def test_a_read_above_the_limit_is_never_sent(tmp_path: Path) -> None:
             await client.query(b"x" * 2_000_000)
 
 
+@pytest.mark.slow
 async def test_the_log_can_be_followed(tmp_path: Path) -> None:
     """``follow`` yields every slot from the first, in order and without gaps."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -222,6 +224,7 @@ async def test_the_log_can_be_followed(tmp_path: Path) -> None:
         assert any(decode_entry(entry).commands for entry in seen)
 
 
+@pytest.mark.slow
 async def test_follow_resumes_after_a_node_crashes(tmp_path: Path) -> None:
     """After a node crashes, ``follow`` resumes at the next slot without gaps or duplicates."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -252,6 +255,7 @@ async def compact_all(cluster: InProcessCluster, client: Client) -> None:
     await eventually(lambda: all(member.node.replica.compacted_through > 10 for member in cluster.running))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("down", [0, 1])
 async def test_following_a_compacted_slot_is_refused(tmp_path: Path, down: int) -> None:
     """The error names the first available slot. A node that is down does not make the client wait forever."""
@@ -306,6 +310,7 @@ async def test_a_follower_asked_directly_refuses_a_transfer_and_names_the_leader
             await ask_transfer(follower.address)
 
 
+@pytest.mark.slow
 async def test_a_leadership_transfer_waits_for_a_leader_and_its_target(tmp_path: Path) -> None:
     """A transfer requested before there is a quorum completes once a leader exists and the target has started."""
     async with (
@@ -323,6 +328,7 @@ async def test_a_leadership_transfer_waits_for_a_leader_and_its_target(tmp_path:
         await eventually(lambda: cluster[3].node.replica.is_leading)
 
 
+@pytest.mark.slow
 async def test_a_leadership_transfer_to_a_node_that_is_down_fails(tmp_path: Path) -> None:
     """A transfer to a node that is down fails with the leader's reason, and the cluster keeps serving."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -333,6 +339,7 @@ async def test_a_leadership_transfer_to_a_node_that_is_down_fails(tmp_path: Path
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
 
 
+@pytest.mark.slow
 async def test_commands_run_exactly_once_across_leader_failovers(tmp_path: Path) -> None:
     """Every command runs exactly once across leader failovers."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -380,6 +387,7 @@ async def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
         await cluster.wait_until_converged()
 
 
+@pytest.mark.slow
 async def test_unavailable_lists_each_unreachable_node(tmp_path: Path) -> None:
     """A command that was never sent raises ``Unavailable``, which lists each unreachable node and the reason."""
     async with running_cluster(tmp_path, starts=False) as cluster, cluster.client() as client:
@@ -394,6 +402,7 @@ async def test_unavailable_lists_each_unreachable_node(tmp_path: Path) -> None:
             await client.status(timeout=0.2)
 
 
+@pytest.mark.slow
 async def test_a_submission_that_does_not_fit_the_leaders_queue_is_not_applied(tmp_path: Path) -> None:
     """A submission that does not fit the leader's queue raises ``Overloaded`` at the deadline and is not applied.
 
@@ -410,6 +419,7 @@ async def test_a_submission_that_does_not_fit_the_leaders_queue_is_not_applied(t
         assert await client.query(b"x" * 64) == b"0"
 
 
+@pytest.mark.slow
 async def test_a_busy_leader_applies_backpressure_and_keeps_connections_alive(tmp_path: Path) -> None:
     """A leader whose queue is stuck applies backpressure but keeps its connections alive, so no client reconnects."""
     options = {"queue_submissions_max": 2, "window_slots": 1, "election_rounds": 40}

@@ -32,6 +32,7 @@ from .transport.test_transport import hello_of, is_dropped, say_hello
 ANOTHER = Lineage(b"another command.")
 
 
+@pytest.mark.slow
 async def test_a_recreated_cluster_rejects_a_node_of_the_old_cluster(tmp_path: Path) -> None:
     """A recreated cluster rejects a node with the old cluster's longer log, and loses no acknowledged write."""
     (tmp_path / "before").mkdir()
@@ -55,6 +56,7 @@ async def test_a_recreated_cluster_rejects_a_node_of_the_old_cluster(tmp_path: P
             assert (await client.submit(b"a")).reply == b"2"
 
 
+@pytest.mark.slow
 async def test_a_node_repeats_its_handshake_once_it_learns_its_genesis(tmp_path: Path) -> None:
     """A node repeats its handshake on existing connections once it learns its genesis.
 
@@ -170,6 +172,7 @@ async def test_join_and_rejoin_refuse_another_clusters_directory(tmp_path: Path)
     assert not (directory / REJOIN_FILE).exists()
 
 
+@pytest.mark.slow
 async def test_rejoin_refuses_another_clusters_directory_with_a_members_id(tmp_path: Path) -> None:
     """``rejoin`` refuses another cluster's directory even if it is intact and n3 is a member here.
 

@@ -19,6 +19,8 @@ from tests.unit.apply.long_query_kit import ROWS, Accounts, make_every_slice_sho
 from .in_process_cluster import DEADLINE_S, eventually
 from .test_embedding import config_of
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def filled_replica(folder: Path, port: int) -> AsyncIterator[Any]:

@@ -30,6 +30,7 @@ class WatchedLedger(AllDivergeLedger):
         return super().apply(state, command)
 
 
+@pytest.mark.slow
 async def test_a_stale_read_does_not_show_a_write_that_has_no_certificate(
     tmp_path: Path, unused_ports: list[int]
 ) -> None:

@@ -80,6 +80,7 @@ async def test_a_slow_start_is_not_taken_for_a_step_of_the_clock(
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_recording_with_a_mid_slot_query_replays_identically(tmp_path: Path, unused_ports: list[int]) -> None:
     """A recording replays identically if the program queried in the middle of a slot.
 
@@ -100,6 +101,7 @@ async def test_a_recording_with_a_mid_slot_query_replays_identically(tmp_path: P
     assert (replayed.difference, replayed.ended) == (None, "")
 
 
+@pytest.mark.slow
 async def test_an_embedded_replica_has_the_client_api_and_keeps_data_on_reopen(
     tmp_path: Path, unused_ports: list[int]
 ) -> None:
@@ -139,6 +141,7 @@ async def test_a_stale_read_from_a_witness_raises_unavailable(
             await replica.query(b"a", consistency="stale")
 
 
+@pytest.mark.slow
 async def test_a_node_restarts_without_its_journal_after_a_clean_shutdown(
     tmp_path: Path, unused_ports: list[int]
 ) -> None:
@@ -151,6 +154,7 @@ async def test_a_node_restarts_without_its_journal_after_a_clean_shutdown(
         journal.unlink()
 
 
+@pytest.mark.slow
 async def test_a_failed_start_leaves_no_write_only_in_the_journal(tmp_path: Path, unused_ports: list[int]) -> None:
     """A start that fails after opening the journal leaves no write that exists only in the journal."""
     config = formatted(tmp_path, 1, unused_ports[:1])
@@ -175,6 +179,7 @@ async def test_a_single_replica_shuts_down_without_waiting_for_a_transfer(
             await replica.submit(b"a")
 
 
+@pytest.mark.slow
 async def test_three_replicas_in_one_program(tmp_path: Path, unused_ports: list[int]) -> None:
     """Each of three embedded replicas accepts commands, whichever one leads, and all reach the same state."""
     configs = [formatted(tmp_path, number, unused_ports) for number in (1, 2, 3)]
@@ -194,6 +199,7 @@ async def test_three_replicas_in_one_program(tmp_path: Path, unused_ports: list[
         assert (await first.submit(b"a", timeout=DEADLINE_S)).reply == b"4"
 
 
+@pytest.mark.slow
 async def test_an_exception_from_the_with_block_propagates_unwrapped(tmp_path: Path, unused_ports: list[int]) -> None:
     """An exception from the block is not wrapped in a group, and the replica shuts down cleanly."""
     config = formatted(tmp_path, 1, unused_ports[:1])
@@ -206,6 +212,7 @@ async def test_an_exception_from_the_with_block_propagates_unwrapped(tmp_path: P
         assert await replica.query(b"a") == b"1"
 
 
+@pytest.mark.slow
 async def test_cancelling_the_block_flushes_the_state_and_releases_the_directory(
     tmp_path: Path, unused_ports: list[int]
 ) -> None:
@@ -263,6 +270,7 @@ async def opened(config: ReplicaConfig) -> None:
             raise AssertionError("it must not start")
 
 
+@pytest.mark.slow
 async def test_a_replica_cancelled_during_startup_stops_cleanly(tmp_path: Path, unused_ports: list[int]) -> None:
     """A replica stops cleanly when it is cancelled at any step of its startup."""
     config = formatted(tmp_path, 1, unused_ports[:1])
@@ -303,6 +311,7 @@ async def test_a_configuration_that_omits_founders_is_refused(tmp_path: Path, un
         await opened(attrs.evolve(config, members={NodeId(1): "127.0.0.1:1"}))
 
 
+@pytest.mark.slow
 async def test_a_removed_node_needs_no_address(tmp_path: Path, unused_ports: list[int]) -> None:
     """A removed node starts without an address of its own, and learns from a peer that it was removed."""
     membership = Membership(version=2, voters=(NodeId(1),), next_node=NodeId(3))
@@ -321,6 +330,7 @@ async def test_binding_to_the_ipv6_wildcard_also_accepts_ipv4(tmp_path: Path, un
         await (await trio.open_tcp_stream("127.0.0.1", unused_ports[0])).aclose()
 
 
+@pytest.mark.slow
 async def test_a_port_in_use_fails_the_start_with_a_clear_error(tmp_path: Path, unused_ports: list[int]) -> None:
     """A port that is in use fails the start with a clear error, and the node releases its data directory."""
     config = formatted(tmp_path, 1, unused_ports[:1])
@@ -332,6 +342,7 @@ async def test_a_port_in_use_fails_the_start_with_a_clear_error(tmp_path: Path, 
         await replica.submit(b"a")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "kind", "words"),
     [
@@ -488,6 +499,7 @@ class ChangesDirectory(Ledger):
         return super().apply(state, command)
 
 
+@pytest.mark.slow
 async def test_a_relative_data_dir_keeps_working_after_chdir(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:

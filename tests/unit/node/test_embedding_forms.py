@@ -77,6 +77,7 @@ def fail(replica: replog.EmbeddedReplica) -> None:
 # --- reads ---
 
 
+@pytest.mark.slow
 def test_every_replica_answers_reads_itself_and_sees_all_acknowledged_writes(
     run: Run, tmp_path: Path, unused_ports: list[int]
 ) -> None:
@@ -97,6 +98,7 @@ def test_every_replica_answers_reads_itself_and_sees_all_acknowledged_writes(
     run(program)
 
 
+@pytest.mark.slow
 def test_a_network_client_reads_from_a_follower_only_if_it_asks_to(tmp_path: Path, unused_ports: list[int]) -> None:
     async def program() -> None:
         async with asyncio.timeout(4 * DEADLINE_S), three(tmp_path, unused_ports, follower_reads=False) as replicas:
@@ -113,6 +115,7 @@ def test_a_network_client_reads_from_a_follower_only_if_it_asks_to(tmp_path: Pat
     asyncio.run(program())
 
 
+@pytest.mark.slow
 def test_a_failed_read_raises_a_specific_error(run: Run, single: replog.ReplicaConfig) -> None:
     async def program() -> None:
         async with replog.open_replica(single, Ledger()) as replica:
@@ -137,6 +140,7 @@ def test_a_stale_read_under_asyncio_runs_in_the_calling_thread(single: replog.Re
     asyncio.run(program())
 
 
+@pytest.mark.slow
 def test_a_stale_read_never_sees_a_partially_applied_slot(single: replog.ReplicaConfig) -> None:
     class Slow(Ledger):
         def apply(self, state: State, command: Command) -> bytes:
@@ -173,6 +177,7 @@ def test_a_linearizable_read_waits_for_a_command_whose_caller_gave_up(single: re
     asyncio.run(program())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
@@ -192,6 +197,7 @@ async def test_a_stale_read_checks_its_arguments(
             await replica.read(**arguments, consistency="stale")
 
 
+@pytest.mark.slow
 def test_a_traced_replica_still_reads_locally(single: replog.ReplicaConfig) -> None:
     async def program() -> None:
         options = replog.ClientOptions(tracing=True, timeout_s=DEADLINE_S)
@@ -216,6 +222,7 @@ async def test_a_trio_program_may_combine_its_own_node_and_client(single: replog
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 def test_an_idempotency_key_works_from_the_first_call_of_a_new_replica(
     run: Run, tmp_path: Path, unused_ports: list[int]
 ) -> None:
@@ -233,6 +240,7 @@ def test_an_idempotency_key_works_from_the_first_call_of_a_new_replica(
     assert results == [1, 1, 1]
 
 
+@pytest.mark.slow
 def test_typed_calls_and_watches_work_on_async_and_blocking_replicas(run: Run, single: replog.ReplicaConfig) -> None:
     options = replog.ClientOptions(timeout_s=DEADLINE_S)
 
@@ -254,6 +262,7 @@ def test_typed_calls_and_watches_work_on_async_and_blocking_replicas(run: Run, s
 # --- leadership ---
 
 
+@pytest.mark.slow
 def test_each_term_is_cancelled_when_leadership_moves_and_the_next_has_a_larger_fence(
     run: Run, tmp_path: Path, unused_ports: list[int]
 ) -> None:
@@ -286,6 +295,7 @@ def test_each_term_is_cancelled_when_leadership_moves_and_the_next_has_a_larger_
     run(program)
 
 
+@pytest.mark.slow
 def test_a_term_propagates_errors_and_outer_cancellations(run: Run, single: replog.ReplicaConfig) -> None:
     async def program() -> None:
         async with replog.open_replica(single, Ledger()) as replica:
@@ -314,6 +324,7 @@ def test_a_term_propagates_errors_and_outer_cancellations(run: Run, single: repl
     run(program)
 
 
+@pytest.mark.slow
 def test_leadership_returns_to_the_replica_with_the_highest_priority(tmp_path: Path, unused_ports: list[int]) -> None:
     def config(number: int) -> replog.ReplicaConfig:
         plain = formatted(tmp_path, number, unused_ports)
@@ -354,6 +365,7 @@ def test_a_failure_cancels_the_block_once_and_is_raised(single: replog.ReplicaCo
     assert cleaned_up
 
 
+@pytest.mark.slow
 def test_the_directory_is_free_after_an_error_or_a_cancellation_at_any_step(single: replog.ReplicaConfig) -> None:
     async def embed(error: Exception | None = None) -> None:
         async with replog.open_replica(single, Ledger()) as replica:
@@ -458,6 +470,7 @@ def test_a_failure_reaches_another_thread_through_its_calls(single: replog.Repli
 # --- cancellation while the replica stops ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_failing", [False, True], ids=["stops", "fails"])
 @pytest.mark.parametrize("is_starting", [False, True], ids=["exit", "cancelled-start"])
 def test_an_asyncio_cancellation_waits_until_the_replica_has_stopped(

@@ -48,6 +48,7 @@ async def test_a_non_state_machine_argument_raises_type_error(
         await entered(run(config, machine))
 
 
+@pytest.mark.slow
 async def test_a_replica_rejects_calls_from_another_thread_or_after_close(config: replog.ReplicaConfig) -> None:
     """An embedded replica rejects calls from another thread, and calls after it was closed.
 
@@ -163,6 +164,7 @@ def lines() -> Iterator[list[structlog.types.EventDict]]:
         yield captured  # type: ignore[misc]
 
 
+@pytest.mark.slow
 async def test_every_log_event_of_an_embedded_replica_names_its_node(
     tmp_path: Path, lines: list[dict[str, Any]]
 ) -> None:

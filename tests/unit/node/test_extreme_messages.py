@@ -139,6 +139,7 @@ async def check_progress(cluster: InProcessCluster) -> None:
         assert await client.query(b"next", timeout=DEADLINE_S) == reply
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("message", kinds_of(ClientMessage), ids=lambda message: message.__name__)
 async def test_extreme_client_messages_do_not_stop_a_node(tmp_path: Path, message: type[msgspec.Struct]) -> None:
     """An extreme client message may close its connection, but the cluster still serves other clients."""
@@ -151,6 +152,7 @@ async def test_extreme_client_messages_do_not_stop_a_node(tmp_path: Path, messag
         assert len(cluster.running) == len(cluster.members)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("message", kinds_of(Message), ids=lambda message: message.__name__)
 async def test_extreme_peer_messages_do_not_stop_a_node(tmp_path: Path, message: type[msgspec.Struct]) -> None:
     """The two real nodes keep serving, whatever a fake third member sends to the leader or the follower."""

@@ -53,6 +53,7 @@ TASKS: dict[str, Callable[[Member], Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("task", TASKS)
 async def test_an_exception_in_a_task_stops_the_node_with_that_error(tmp_path: Path, task: str) -> None:
     """An exception in any task stops the node. The others keep serving, and the node catches up after a restart."""
@@ -126,6 +127,7 @@ async def test_a_failure_to_write_the_peers_file_stops_the_node(tmp_path: Path) 
         assert any(isinstance(inner, StorageError) for inner in within(error)), error
 
 
+@pytest.mark.slow
 async def test_a_failure_to_open_a_snapshot_stops_the_sender(tmp_path: Path) -> None:
     """An exception while opening a snapshot stops the sending node, like an exception in any other task."""
     async with running_cluster(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
@@ -140,6 +142,7 @@ async def test_a_failure_to_open_a_snapshot_stops_the_sender(tmp_path: Path) -> 
         assert any(isinstance(inner, Broken) for inner in within(await sender.ended()))
 
 
+@pytest.mark.slow
 async def test_a_failure_to_store_a_snapshot_chunk_stops_the_receiver(tmp_path: Path) -> None:
     """An exception while storing a snapshot chunk stops the receiving node."""
     async with running_cluster(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
@@ -174,6 +177,7 @@ async def store_as_chosen(cluster: InProcessCluster, member: Member, slot: int) 
 # --- recovery and repair ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("piece_bytes", [100, 2**20])
 async def test_a_node_behind_the_compaction_point_catches_up_from_a_snapshot(tmp_path: Path, piece_bytes: int) -> None:
     """A node behind the compaction point catches up from a snapshot of one or many chunks while commands continue."""
@@ -192,6 +196,7 @@ async def test_a_node_behind_the_compaction_point_catches_up_from_a_snapshot(tmp
             assert await reader.query(b"59", consistency="stale") == b"1"
 
 
+@pytest.mark.slow
 async def test_a_snapshot_transfer_survives_a_crash_of_its_sender(tmp_path: Path) -> None:
     """A snapshot transfer survives a crash of its sender. Some node sends the rest or a new snapshot."""
     options = {"log_tail_slots": 2, "state_piece_bytes": 50}
@@ -212,6 +217,7 @@ async def test_a_snapshot_transfer_survives_a_crash_of_its_sender(tmp_path: Path
             assert await reader.query(b"59", consistency="stale") == b"1"
 
 
+@pytest.mark.slow
 async def test_a_corrupt_chosen_slot_is_repaired_before_it_is_applied(tmp_path: Path) -> None:
     """A node that finds a corrupt slot while replaying its log fetches the slot from a peer and continues (P10)."""
     async with running_cluster(tmp_path, node={"flush_interval_s": 60.0, "scrub_interval_s": 60.0}) as cluster:
@@ -241,6 +247,7 @@ async def test_the_scrub_repairs_a_corrupt_slot_that_nothing_reads(tmp_path: Pat
         assert victim.is_running
 
 
+@pytest.mark.slow
 async def test_a_corrupt_promise_makes_a_node_abstain(tmp_path: Path) -> None:
     """A node with a corrupt promise stops voting and reports that in its status. The others keep serving (P9)."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -301,6 +308,7 @@ async def test_all_nodes_keep_running_and_report_when_all_digests_differ(tmp_pat
             await eventually(lambda: levels() == {"warning"}, "it is told at the end of a round")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [StorageFull, AddressSpaceFull])
 async def test_a_flush_that_lacks_space_is_retried(tmp_path: Path, error: type[ReplogError]) -> None:
     """A node retries a flush that lacks space, and keeps the unflushed state in memory until it succeeds.
@@ -353,6 +361,7 @@ async def test_a_graceful_stop_transfers_leadership_and_flushes(tmp_path: Path) 
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
 
 
+@pytest.mark.slow
 async def test_acknowledged_commands_survive_a_crash_of_all_nodes(tmp_path: Path) -> None:
     """Acknowledged commands survive a crash of all nodes, because a quorum logged them even if no state was flushed."""
     async with running_cluster(tmp_path, node={"flush_interval_s": 60.0}) as cluster, cluster.client() as client:
@@ -366,6 +375,7 @@ async def test_acknowledged_commands_survive_a_crash_of_all_nodes(tmp_path: Path
         await cluster.wait_until_converged()
 
 
+@pytest.mark.slow
 async def test_applying_waits_for_a_flush_at_the_limit_of_unflushed_keys(tmp_path: Path) -> None:
     """Unflushed keys are bounded: reaching the limit starts a flush early, and applying waits for that flush."""
     keys_max, commands = 8, 60

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 import replog
 from replog.config import ReplicaConfig
 from replog.embedding import EmbeddedReplica
@@ -30,6 +32,7 @@ def asked_until_done(replica: EmbeddedReplica, asked: ChangeMembers) -> bool:
     return False
 
 
+@pytest.mark.slow
 async def test_the_first_change_moves_the_addresses_into_the_log(tmp_path: Path, unused_ports: list[int]) -> None:
     """A directory from an older release gains a member whose address is in neither node's ``members`` setting."""
     unpack(ARCHIVE, tmp_path)

@@ -60,6 +60,7 @@ async def test_one_node_grows_to_three(tmp_path: Path) -> None:
         await eventually(lambda: cluster[2].node.transport.peers_connected == {1, 3}, "the newcomers are linked too")
 
 
+@pytest.mark.slow
 async def test_a_client_keeps_working_after_all_members_are_replaced(tmp_path: Path) -> None:
     """A client that was given only the founders keeps working after {1,2,3} -> {4,5,6} in one step (M11)."""
     async with running_cluster(tmp_path, count=3, newcomers=3) as cluster, cluster.client(1, 2, 3) as client:
@@ -94,6 +95,7 @@ async def test_a_client_learns_new_members_over_its_existing_connection(tmp_path
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"5"
 
 
+@pytest.mark.slow
 async def test_a_node_that_missed_a_change_catches_up_from_the_new_members(tmp_path: Path) -> None:
     """n3 catches up after missing {1,2,3} -> {3,4,5}, with n1 and n2 gone.
 
@@ -118,6 +120,7 @@ async def test_a_node_that_missed_a_change_catches_up_from_the_new_members(tmp_p
         await cluster.wait_until_converged()
 
 
+@pytest.mark.slow
 async def test_nodes_learn_a_members_new_address_from_the_log(tmp_path: Path) -> None:
     """A membership change in the log tells every node the new address of a member that moved."""
     async with running_cluster(tmp_path, count=3, newcomers=1) as cluster, cluster.client(2, 3) as client:
@@ -133,6 +136,7 @@ async def test_nodes_learn_a_members_new_address_from_the_log(tmp_path: Path) ->
         assert cluster[2].node.status().members["n1"] == moved.address
 
 
+@pytest.mark.slow
 async def test_a_removed_node_exits_and_exits_again_after_a_restart(tmp_path: Path) -> None:
     """A removed node exits once the others no longer need it, and again after a restart (M7).
 
@@ -149,6 +153,7 @@ async def test_a_removed_node_exits_and_exits_again_after_a_restart(tmp_path: Pa
         assert isinstance(await cluster[3].ended(), MemberRemoved)
 
 
+@pytest.mark.slow
 async def test_a_node_removed_while_it_was_down_learns_of_it_and_exits(tmp_path: Path) -> None:
     """A node that was removed while it was down learns of it and exits (M7).
 
@@ -200,6 +205,7 @@ async def added(client: Client, cluster: InProcessCluster, *newcomers: int) -> N
     )
 
 
+@pytest.mark.slow
 async def test_a_client_grows_a_cluster(tmp_path: Path) -> None:
     """A client grows the cluster from one voter to three and then five. Each result describes the new membership."""
     async with running_cluster(tmp_path, count=1, newcomers=4) as cluster, cluster.client(1) as client:
@@ -226,6 +232,7 @@ async def test_a_dead_node_is_replaced_in_one_step(tmp_path: Path) -> None:
         assert (await client.submit(b"a")).reply == b"4"
 
 
+@pytest.mark.slow
 async def test_an_invalid_change_is_refused_with_a_code_and_advice(tmp_path: Path) -> None:
     """An invalid change is refused with a code and advice, and changes nothing (M10).
 

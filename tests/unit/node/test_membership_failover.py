@@ -16,6 +16,7 @@ from replog.paxos.effects import NoChange
 from .in_process_cluster import DEADLINE_S, running_cluster
 
 
+@pytest.mark.slow
 async def test_join_finishes_when_the_leader_is_partitioned_while_it_proposes(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -30,11 +30,13 @@ class Probe(Ledger):
         return b"%d %d" % (deepest_json(), deepest_python())
 
 
+@pytest.mark.slow
 async def test_an_embedded_replica_applies_in_the_thread_of_its_loop(tmp_path: Path, unused_ports: list[int]) -> None:
     async with replog.open_replica(formatted(tmp_path, 1, unused_ports[:1]), Probe()) as replica:
         assert (await replica.submit(b"thread", timeout=DEADLINE_S)).reply == b"replog replica"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("start", "thread"), [("start_soon", b"replog replica"), ("start", b"replog apply")])
 async def test_run_replica_never_applies_in_the_programs_thread(
     tmp_path: Path, unused_ports: list[int], start: str, thread: bytes
@@ -49,6 +51,7 @@ async def test_run_replica_never_applies_in_the_programs_thread(
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_replica_logs_with_the_programs_context_variables(tmp_path: Path, unused_ports: list[int]) -> None:
     """The program's context variables appear on log events from both a driver turn and a node task."""
     config = formatted(tmp_path, 1, unused_ports[:1])

@@ -9,6 +9,7 @@ import pytest
 from .in_process_cluster import MemoryState, eventually, running_cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tail_slots", [2, 1000])
 async def test_a_node_rebuilds_a_deleted_state_from_its_log_or_a_snapshot(tmp_path: Path, tail_slots: int) -> None:
     """The node replays its own log if that starts at slot 1, and otherwise installs a snapshot from a peer."""

@@ -59,6 +59,7 @@ async def handshake_with_all(cluster: InProcessCluster, hello: Hello) -> list[tu
     return [await say_hello(member, hello) for member in cluster.running]
 
 
+@pytest.mark.slow
 async def test_a_new_cluster_runs_its_first_command_at_the_newest_versions(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, machine=lambda _: AccountsOnlyV2(), starts=False) as cluster:
         for member in cluster.members[:2]:
@@ -70,6 +71,7 @@ async def test_a_new_cluster_runs_its_first_command_at_the_newest_versions(tmp_p
         await reached(cluster, Versions(NEW, 2))
 
 
+@pytest.mark.slow
 async def test_finalize_needs_every_member_at_the_new_release(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
@@ -99,6 +101,7 @@ async def test_finalize_needs_every_member_at_the_new_release(tmp_path: Path) ->
         await reached(cluster, Versions(NEW))
 
 
+@pytest.mark.slow
 async def test_finalizing_admits_other_pythons_and_refuses_the_previous_release(tmp_path: Path) -> None:
     async def refusals(profile: Profile | None = None, python: str = "") -> set[str]:
         await cluster[3].stop()
@@ -118,6 +121,7 @@ async def test_finalizing_admits_other_pythons_and_refuses_the_previous_release(
         assert all(RELEASE in refusal and "0.1.0" in refusal for refusal in await refusals(BASE_PROFILE))
 
 
+@pytest.mark.slow
 async def test_finalizing_disconnects_a_joining_node_of_the_previous_release(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1, newcomers=1) as cluster, cluster.client(1) as client:
         await client.submit(b"a")
@@ -137,6 +141,7 @@ async def test_a_wire_version_mismatch_refusal_names_both_releases(tmp_path: Pat
     assert "0.9.0" in welcome.refusal
 
 
+@pytest.mark.slow
 async def test_activation_needs_every_member_including_learners(tmp_path: Path) -> None:
     async with (
         running_cluster(tmp_path, machine=lambda _: Accounts(), newcomers=1) as cluster,
@@ -168,6 +173,7 @@ async def test_activation_needs_every_member_including_learners(tmp_path: Path) 
             await client.activate_version(1)
 
 
+@pytest.mark.slow
 async def test_a_witness_needs_no_machine_version(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1, newcomers=1, machine=lambda _: Accounts()) as cluster:
         await restart(cluster[1], AccountsV2())
@@ -183,6 +189,7 @@ async def test_a_witness_needs_no_machine_version(tmp_path: Path) -> None:
             await eventually(lambda: cluster[2].node.applied_through == cluster[1].node.applied_through)
 
 
+@pytest.mark.slow
 async def test_a_paused_migration_resumes_with_corrected_code(tmp_path: Path) -> None:
     async with (
         running_cluster(tmp_path, count=1, machine=lambda _: BrokenMigration()) as cluster,
@@ -201,6 +208,7 @@ async def test_a_paused_migration_resumes_with_corrected_code(tmp_path: Path) ->
         assert await client.query(b"") == b"v1+,v1+,v1+,v1+,v1+"
 
 
+@pytest.mark.slow
 async def test_code_that_is_too_new_stops_or_gets_a_snapshot(tmp_path: Path) -> None:
     async with (
         running_cluster(tmp_path, machine=lambda _: AccountsV2(), newcomers=1) as cluster,

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.repository.imports import files, imported_modules, module_of
 
 
+@pytest.mark.slow
 def test_library_code_logs_only_through_its_own_logger() -> None:
     """A logger from ``structlog.get_logger`` would print to the stdout of a host that has not configured structlog."""
     users = {module_of(path) for path in files("replog") if "structlog" in imported_modules(path)}

@@ -51,6 +51,7 @@ def test_random_expressions_agree_with_cronsim() -> None:
     assert compared > 450
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", UNUSUAL_ZONES)
 def test_the_times_around_each_transition_agree_with_cronsim(key: str) -> None:
     expressions = ("0 0 * * *", "30 1 * * *", "15 2 * * *", "0,30 0-3,23 * * *", "*/20 * * * *", "0 * * * *")

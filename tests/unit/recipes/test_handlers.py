@@ -445,6 +445,7 @@ def test_the_gauges_have_the_job_that_has_waited_longest(app: Sandbox) -> None:
     assert gauges() == (1, 3600)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_random_calls_agree_with_a_model(seed: int) -> None:
     """The model has each job's state and failures, and the handler that it still owes."""
@@ -636,6 +637,7 @@ def test_a_part_has_handlers_and_a_subclass_overrides_them() -> None:
     assert [app.rows(part.sent) for part in parts.values()] == [{"a": "base"}, {"b": "base"}, {"c": "loud"}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "message"),
     [

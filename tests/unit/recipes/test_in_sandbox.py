@@ -47,6 +47,7 @@ def app() -> Sandbox:
     return Sandbox(App())
 
 
+@pytest.mark.slow
 @both_libraries
 def test_async_workers_end_only_when_all_are_idle(app: Sandbox, library: str) -> None:
     client, done = app.async_client(), []

@@ -124,6 +124,7 @@ class Once(Queue[str]):
         return super().push(value, delay)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster_version", [11, 12])
 def test_an_overdue_push_may_remove_the_schedule_that_is_being_replaced(cluster_version: int) -> None:
     class Overdue(replog.Service):

@@ -374,6 +374,7 @@ def test_a_waiter_has_a_short_lease_until_it_gets_the_lock() -> None:
     run("trio", body)
 
 
+@pytest.mark.slow
 @both_cluster_versions
 def test_a_job_that_cannot_be_decoded_fails_and_the_worker_goes_on(new_sandbox: NewSandbox) -> None:
     async def body(client: SandboxClient, _: object) -> None:

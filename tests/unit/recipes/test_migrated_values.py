@@ -99,6 +99,7 @@ def use_as_version_1(sandbox: Sandbox) -> None:
     assert sandbox.call(Old.mails.schedules)[0].value == OldMail("cron")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("new", [WithDown, WithPrevious])
 def test_values_and_schedules_are_migrated(new: Any) -> None:
     old, upgraded = Sandbox(Old()), Sandbox(Old())

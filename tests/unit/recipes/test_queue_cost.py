@@ -62,6 +62,7 @@ def first_by_scan(index: Index[Any, Any, Any], prefix: bytes, start: Any = None,
     return next((row for _, row in index._rows(prefix, start, stop, False)), None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_savings_change_no_write_and_no_result(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     with_savings = digests(seed)

@@ -51,6 +51,7 @@ def drain(sandbox: Sandbox) -> list[str]:
     return kinds
 
 
+@pytest.mark.slow
 def test_a_daily_schedule_gives_one_job_on_each_day_of_a_year_with_daylight_saving() -> None:
     sandbox = Sandbox(App())
     due = sandbox.call(App.reports.schedule, "nightly", "30 2 * * *", SALES, zone=BERLIN)
@@ -151,6 +152,7 @@ def test_the_methods_fail_until_the_upgrade_is_finalized() -> None:
             sandbox.call(*call)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fails_at_s", [119.9, 120.0, 120.1])
 def test_a_failover_around_the_due_time_gives_one_job(fails_at_s: float) -> None:
     cluster = Drivers(3, lambda _clock: App(), founding_version=NEWEST_CLUSTER_VERSION)

@@ -122,6 +122,7 @@ def test_a_stop_during_an_outage_waits_for_only_one_unstarted_job(library: str) 
     run(library, body)
 
 
+@pytest.mark.slow
 async def test_a_client_that_closes_right_after_break_gives_back_first(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, machine=lambda _: App()) as cluster, cluster.client() as client:
         await client.finalize_upgrade()

@@ -75,6 +75,7 @@ def random_steps(self, draw, rows, timers, depth):
                 assert sorted(scan) == sorted(rows_before.items())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_nested_blocks_follow_a_model(seed):
     draw, rows, timers = random.Random(seed), {}, set()

@@ -40,6 +40,7 @@ def outcome(decode, *arguments):
         return None
 
 
+@pytest.mark.slow
 def test_random_records_are_decoded_as_their_shapes_do_or_refused():
     decoded = 0
     for seed in range(SEEDS):

@@ -48,6 +48,7 @@ async def test_get_returns_the_json_form_or_none() -> None:
     assert await reader.get("invoices", "30") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [1, 2, 100])
 @pytest.mark.parametrize(
     ("wanted", "keys"),

@@ -125,6 +125,7 @@ def spelled(value: Any) -> Any:
     ) else value
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=400, deadline=None, suppress_health_check=list(HealthCheck))
 @given(data=st.data())
 def test_a_value_of_any_supported_type_comes_back_as_it_was_or_is_refused(data: st.DataObject) -> None:

@@ -56,6 +56,7 @@ def write_at_random(sandbox, people, draw):
         people[number] = name, age
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cluster_version", "seed"), [(10, 0), (10, 1), *((11 + seed % 2, seed) for seed in range(12))]
 )

@@ -173,6 +173,7 @@ def test_value_has_the_documented_form(index: int) -> None:
     assert dumps(to_json(shape_of(hint), value)) == dumps(data)
 
 
+@pytest.mark.slow
 def test_values_of_random_types_survive() -> None:
     for shape, value in random_cases(400):
         assert_survives(shape, value)
@@ -199,6 +200,7 @@ UNTYPED = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.sampled_from(list(SCALARS)), min_size=1, max_size=3, unique=True), st.data())
 def test_any_scalar_survives_alone_and_in_a_union(classes: list[Any], data: st.DataObject) -> None:
@@ -222,6 +224,7 @@ def damaged(data: Any, random: Random) -> Any:
     return {key: damaged(item, random) for key, item in zip(keys, data.values(), strict=True) if random.random() < 0.9}
 
 
+@pytest.mark.slow
 def test_schema_accepts_exactly_what_the_parser_accepts() -> None:
     validator = pytest.importorskip("jsonschema").Draft202012Validator
     random = Random(0)

@@ -45,6 +45,7 @@ VALUES: dict[Any, st.SearchStrategy[Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hint", VALUES, ids=str)
 @settings(derandomize=True, max_examples=60)
 @given(data=st.data())

@@ -17,6 +17,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 import pydantic
+import pytest
 
 import replog
 import replog.blocking
@@ -137,6 +138,7 @@ def disagreements(signatures: dict[str, Signature], folder: Path, random: Random
     return found, sum(refusals) / len(refusals)
 
 
+@pytest.mark.slow
 def test_every_route_agrees_with_validate_call(tmp_path: Path) -> None:
     random = Random(SEED)
     found, refused_share = disagreements(random_signatures(random, SIGNATURES), tmp_path, random)

@@ -205,6 +205,7 @@ class Run:
             self.check(source)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("newest", [Added, Changed])
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_reads_agree_with_a_dict_before_during_and_after_a_migration(seed, newest, tmp_path, monkeypatch):

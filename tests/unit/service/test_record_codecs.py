@@ -66,6 +66,7 @@ class ReleasedRecord(Record):
         return self.classes[0](**arguments)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster_version", [10, 11])
 def test_random_records_are_converted_as_in_earlier_releases(
     cluster_version: int, monkeypatch: pytest.MonkeyPatch

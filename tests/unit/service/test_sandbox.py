@@ -100,6 +100,7 @@ class Chains(replog.Service):
         return len(self.done)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "argument"), [(Chains.count_down, -1), (Chains.split, 1)])
 def test_timers_that_never_stop_setting_timers_without_a_delay_are_an_error(method: Any, argument: int) -> None:
     sandbox = Sandbox(Chains(), timer_chain_max=100)
@@ -108,6 +109,7 @@ def test_timers_that_never_stop_setting_timers_without_a_delay_are_an_error(meth
         sandbox.advance(SECOND)
 
 
+@pytest.mark.slow
 def test_the_limit_on_chains_allows_many_timers_at_once_and_any_number_with_a_delay() -> None:
     sandbox = Sandbox(Chains(), timer_chain_max=100)
     sandbox.call(Chains.fan_out, 2500, 1, SECOND)
@@ -119,6 +121,7 @@ def test_the_limit_on_chains_allows_many_timers_at_once_and_any_number_with_a_de
     assert sandbox.call(Chains.finished) == 2501
 
 
+@pytest.mark.slow
 def test_a_long_chain_of_timers_runs_to_its_end() -> None:
     sandbox = Sandbox(Chains())
     sandbox.call(Chains.count_down, 12_000)

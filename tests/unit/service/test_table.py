@@ -44,6 +44,7 @@ def run(body: Callable[[Tables], object]) -> None:
         raise failed.__cause__ from None  # type: ignore[misc]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_a_table_and_its_indexes_follow_a_model(seed: int) -> None:
     draw = random.Random(seed)

@@ -229,6 +229,7 @@ def test_a_malformed_repair_is_not_decoded(payload: bytes) -> None:
         decode_repair(payload)
 
 
+@pytest.mark.slow
 def test_the_simulator_makes_repairs_under_faults() -> None:
     results = [run_seed(seed, state_machine="tests.unit.service.billing:Invoices", steps=1500) for seed in (1, 2, 3)]
     assert [result.violation for result in results] == [None] * 3

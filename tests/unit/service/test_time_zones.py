@@ -52,6 +52,7 @@ def transitions(zone: TimeZone, *years: int) -> Iterator[datetime]:
             time_s = zone.period_at(time_s).end_s
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", UNUSUAL_ZONES)
 @pytest.mark.parametrize("source", ["host", "tzdata"])
 def test_the_rules_agree_with_zoneinfo_around_each_transition(key: str, source: str) -> None:

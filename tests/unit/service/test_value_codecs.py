@@ -101,6 +101,7 @@ def decode(hint: Any, data: bytes, *, is_strict: bool = False) -> Any:
     return Resolver(globals(), is_strict=is_strict).shape(hint, "value").structure(unpack(data))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("hint", "values"), VALUES, ids=[str(hint) for hint, _ in VALUES])
 @settings(derandomize=True, max_examples=25)
 @given(data=st.data())

@@ -75,6 +75,7 @@ def test_a_change_that_reinterprets_rows_is_refused_at_start(changes: dict[str, 
     sandbox.restart(service()())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changed", [lambda row: row.name.replace("z", "y"), lambda row: row.name * (1 // (row.name != "z"))]
 )

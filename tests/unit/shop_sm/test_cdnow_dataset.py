@@ -58,6 +58,7 @@ def test_the_import_stocks_exactly_what_its_orders_consume() -> None:
     assert stock == dict(wanted)
 
 
+@pytest.mark.slow
 def test_loading_the_first_orders_twice_gives_exact_totals() -> None:
     """Loading 500 orders twice gives the file's totals, no remaining stock and no invariant violation."""
     imported = cdnow_dataset.Import("sample", sample()[:500])

@@ -151,6 +151,7 @@ def test_help_lists_every_group_and_top_level_command(shop: Shop) -> None:
 HOSTILE = ["[/]", "[bold]x[/bold]", "\x1b[2Jgone", "a\nb", ":tea:", "\u202eevil", "\u8336", "--name", "-1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", HOSTILE, ids=ascii)
 def test_names_are_printed_without_markup_or_raw_control_characters(shop: Shop, name: str) -> None:
     """The CLI prints names literally instead of interpreting markup, and escapes their control characters."""
@@ -170,6 +171,7 @@ def test_names_are_printed_without_markup_or_raw_control_characters(shop: Shop, 
     assert shop("product", "show", "tea", "--json").fields["name"] == name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "word", ["[/]", "\x1b[2J", "a/b", "..", "-x", "", " ", "\u0661", "a\u00a0b", "[red]"], ids=ascii
 )
@@ -184,6 +186,7 @@ def test_order_commands_refuse_an_invalid_id_cleanly(shop: Shop, word: str) -> N
     assert shop("order", "place", "--customer", "c-1", "--", word, "tea-250=1").code == ExitCode.REFUSED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quantity", ["\u0662", "1.5", "1_0", "+-1", "--1", "2\u00b2", "1e3", "9" * 5_000, ""])
 def test_a_quantity_is_written_in_ascii_digits(shop: Shop, quantity: str) -> None:
     """A quantity that is not an integer in ASCII digits is a usage error; it is never rounded or converted."""
@@ -192,6 +195,7 @@ def test_a_quantity_is_written_in_ascii_digits(shop: Shop, quantity: str) -> Non
     assert shop("stock", "adjust", "--reference", "r", "--", "tea-250", quantity).code == ExitCode.USAGE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", ["nan", "inf", "-1", "0", "1e300", "\u0661", "1_0", "x"])
 def test_an_invalid_duration_is_a_usage_error(shop: Shop, seconds: str) -> None:
     """``--timeout`` and ``--pay-within-s`` reject invalid durations with a usage error."""
@@ -324,6 +328,7 @@ def test_the_load_summary_excludes_refused_orders(shop: Shop, tmp_path: Path) ->
     assert (fields["orders"], fields["units"], fields["revenue_minor"], fields["refused"]) == (1, 2, 500, 1)
 
 
+@pytest.mark.slow
 def test_only_the_password_command_changes_a_password(shop: Shop, log: MemoryLog, tmp_path: Path) -> None:
     """Only ``customer password`` changes a password.
 

@@ -22,6 +22,7 @@ def outcome_of(*replicas: ReplicaSummary) -> Outcome:
     return Outcome(KNOWN, list(replicas), [120.0], orders_per_s=5_000.4, seconds=1.5)
 
 
+@pytest.mark.slow
 def test_the_sample_file_has_the_published_totals() -> None:
     """The bundled sample file has the totals that its source publishes."""
     with sample_file() as path:

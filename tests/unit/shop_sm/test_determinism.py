@@ -81,6 +81,7 @@ def banned(tree: ast.AST) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", APPLIED)
 def test_replicated_code_uses_no_banned_nondeterministic_construct(module: str) -> None:
     """Replicated code uses no clock, randomness, float, set, ``hash()``, locale or Unicode-dependent method.
@@ -92,6 +93,7 @@ def test_replicated_code_uses_no_banned_nondeterministic_construct(module: str) 
     assert found == ([".lower()"] if module == "results" else [])
 
 
+@pytest.mark.slow
 def test_the_checked_modules_are_exactly_those_that_the_shop_imports() -> None:
     """``APPLIED`` lists exactly the modules that ``shop`` imports, directly or transitively."""
     trees = sources()

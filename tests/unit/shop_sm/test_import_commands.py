@@ -367,6 +367,7 @@ def orders_file(*rows: str) -> str:
     return "order,customer,sku,date,quantity,price\n" + "".join(f"{row},2026-02-20,1,2.00\n" for row in rows)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("stored", "given"), [("0017", "17"), ("17", "0017"), ("000", "0"), ("1.50", "1.5")])
 def test_a_sku_with_other_zeros_is_refused(run_import: Import, shop: Shop, stored: str, given: str) -> None:
     run_import("product", products_file(stored))
@@ -377,6 +378,7 @@ def test_a_sku_with_other_zeros_is_refused(run_import: Import, shop: Shop, store
     assert run_import("product", products_file(given, stored)).code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("row", "stored"), [("123,0042,A", "000123"), ("9,42,A", "0042"), ("9,,17", "0017"), ("000123,42,A", "0042")]
 )

@@ -29,6 +29,7 @@ def reported_totals(shop: ShopUnderTest) -> KnownTotals:
     return KnownTotals(row.orders, totals.customer_count, row.units, row.revenue_minor)
 
 
+@pytest.mark.slow
 async def test_loading_the_whole_sample_gives_the_exact_totals() -> None:
     """6,919 orders loaded 256 at a time show exactly the known totals, with nothing left in stock."""
     imported, log = first_orders(10_000), MemoryLog()
@@ -39,6 +40,7 @@ async def test_loading_the_whole_sample_gives_the_exact_totals() -> None:
     assert log.shop.violations() == []
 
 
+@pytest.mark.slow
 async def test_failures_neither_lose_nor_duplicate_an_order(autojump_clock: object) -> None:
     """The load gives the file's totals although a fifth of the commands fail, half of them after being applied."""
     imported, log = first_orders(600), MemoryLog(trouble=0.2)
@@ -48,6 +50,7 @@ async def test_failures_neither_lose_nor_duplicate_an_order(autojump_clock: obje
     assert log.shop.violations() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_an_interrupted_load_resumes_and_gives_the_exact_totals(seed: int, autojump_clock: object) -> None:
     """A load that is cancelled several times at random points resumes and ends with the file's totals."""
@@ -74,6 +77,7 @@ async def test_a_finished_load_run_again_sends_nothing() -> None:
     assert (log.submitted, progress.resumed_at, progress.done) == (before, 300, 300)
 
 
+@pytest.mark.slow
 async def test_lines_appended_to_a_file_are_loaded() -> None:
     """Lines added at the end are loaded, with their new customers and products."""
     log = MemoryLog()
@@ -127,6 +131,7 @@ async def test_a_history_load_marks_orders_delivered_and_lists_no_products() -> 
     assert (log.shop.totals().product_count, log.shop.totals().currencies[0].by_status[Status.DELIVERED]) == (0, 50)
 
 
+@pytest.mark.slow
 async def test_a_version_1_load_resumes_as_paid_and_can_be_marked_delivered() -> None:
     log = MemoryLog(ShopUnderTest(version=2))
     await Loader(ShopClient(log), first_orders(30)).load()

@@ -33,6 +33,7 @@ def test_apply_returns_a_result_for_arbitrary_bytes(payload: bytes) -> None:
     assert shop.violations() == []
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=300)
 @given(st.integers(0, len(ORDER) - 1), st.integers(0, 255), st.integers(0, len(ORDER)))
 def test_a_corrupted_order_command_returns_a_result(position: int, byte: int, length: int) -> None:
@@ -52,6 +53,7 @@ json_like = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=300)
 @given(st.integers(0, 13), st.lists(json_like, max_size=6))
 def test_a_command_with_arbitrary_fields_returns_a_result(tag: int, fields: list[object]) -> None:

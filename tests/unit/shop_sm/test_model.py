@@ -83,6 +83,7 @@ TestShopAndModel = ShopAndModel.TestCase
 TestShopAndModel.settings = settings(max_examples=40, stateful_step_count=40, deadline=None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_random_histories_agree_with_the_model(seed: int) -> None:
     """Long random histories give the same results, stock and money in the shop and in the model."""

@@ -46,6 +46,7 @@ def test_the_commands_of_version_1_never_change() -> None:
     assert max(int(version) for version, *_ in written) == COMMANDS_VERSION
 
 
+@pytest.mark.slow
 async def test_no_command_is_sent_while_a_live_replica_runs_older_code(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -76,6 +77,7 @@ async def test_no_command_is_sent_while_a_live_replica_runs_older_code(
     assert caplog.text.count("before sending commands") <= 3
 
 
+@pytest.mark.slow
 async def test_a_hanging_replica_is_waited_for_and_then_counts_as_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -9,6 +9,7 @@ import ast
 from pathlib import Path
 
 import msgspec
+import pytest
 
 import shop_sm
 from replog.apply.submission_format import Commands, OpenSession
@@ -284,6 +285,7 @@ FOREIGN = {"change_feed_follower.py", "payments.py"}
 """Files that call a payment provider, which may raise any exception. They log the error and retry."""
 
 
+@pytest.mark.slow
 def test_11_no_error_is_swallowed_in_the_shop() -> None:
     """The shop has no bare ``except``, no handler that only passes, and no broad handler outside ``FOREIGN``."""
     root = Path(shop_sm.__file__).parent

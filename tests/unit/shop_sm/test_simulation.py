@@ -21,6 +21,7 @@ def test_no_seed_breaks_an_invariant_of_the_shop(first: int) -> None:
     assert commands_applied > 500
 
 
+@pytest.mark.slow
 def test_a_shop_that_loses_stock_is_caught() -> None:
     """The simulator checks the shop's invariants and names the one that is violated."""
     results = [run_seed(seed, state_machine="tests.unit.shop_sm.leaky_shop:LeakyShop") for seed in range(5)]

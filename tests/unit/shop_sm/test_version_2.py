@@ -62,6 +62,7 @@ def place(name: str, pay_within_ms: int = 1_000) -> c.PlaceOrder:
     return c.PlaceOrder(name, "ann", [c.Wanted("tea", 1)], 0, pay_within_ms)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_the_old_commands_match_the_model_when_a_timer_expires_the_orders(seed: int) -> None:
     assert first_difference(seed, 300, version=2) is None

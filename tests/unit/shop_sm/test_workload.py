@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from collections import Counter
 
+import pytest
+
 from shop_sm.answers import decode_answer
 from shop_sm.commands import decode_command
 from shop_sm.order_status import Status
@@ -14,6 +16,7 @@ from shop_sm.workload import ShopWorkload
 from .shop_under_test import ShopUnderTest
 
 
+@pytest.mark.slow
 def test_the_workload_covers_every_status_and_most_refusals() -> None:
     """The workload produces a wide range of statuses and results, and no malformed or duplicate command."""
     workload, rng, shop = ShopWorkload(), random.Random(3), ShopUnderTest(version=3)

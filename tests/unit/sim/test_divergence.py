@@ -18,6 +18,8 @@ from replog.sim.runner import Simulation
 from replog.sim.workload import Register, RegisterWorkload
 from replog.state_machine import Command, State
 
+pytestmark = pytest.mark.slow
+
 
 class DivergingRegister(Register):
     """A register that also stores the marker ``hand``, if it is not empty, so that its state diverges."""

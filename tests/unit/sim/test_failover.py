@@ -9,6 +9,7 @@ import pytest
 from .failover import measure, percentile
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.long)])
 @pytest.mark.parametrize("delay_s", [pytest.param(0.0001, marks=pytest.mark.long), 0.01])
 def test_a_leader_whose_links_close_is_replaced_within_three_heartbeats_and_two_ballots(

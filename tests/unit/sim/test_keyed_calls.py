@@ -8,6 +8,8 @@ from replog.apply import limits
 from replog.service import idempotency
 from replog.sim import run_seed
 
+pytestmark = pytest.mark.slow
+
 LEDGER = "replog.sim.keyed_calls:Ledger"
 
 

@@ -6,6 +6,8 @@ import pytest
 
 from replog.sim import run_seed
 
+pytestmark = pytest.mark.slow
+
 LEASED = "replog.sim.leases:Leased"
 
 

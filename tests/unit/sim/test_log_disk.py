@@ -56,6 +56,7 @@ def some_step(store: JournaledLogStore, disk: SimDisk, chance: random.Random) ->
             store.install_floor(Slot(disk.chosen_through + chance.randrange(3)), MEMBERS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(LIVES))
 def test_recovery_returns_the_durable_data_after_a_power_cut(seed: int) -> None:
     """Recovery returns the durable data after a power cut during a write, a checkpoint, a start or a stop."""

@@ -10,6 +10,8 @@ from replog.sim import shrinking
 from replog.sim.faults import upgrades
 from replog.sim.runner import run_seed
 
+pytestmark = pytest.mark.slow
+
 
 def test_every_index_matches_its_table_during_a_migration(monkeypatch):
     monkeypatch.setattr(shrinking, "EXTRA_COMMANDS", 1)  # the sandbox that runs them starts at version 2

@@ -3,6 +3,8 @@
 from contextlib import suppress
 from datetime import timedelta
 
+import pytest
+
 import replog
 from replog.sim import run_seed, shrinking
 
@@ -54,6 +56,7 @@ class Second(First, version=2):
         self.move(payer, payee, cents)
 
 
+@pytest.mark.slow
 def test_atomic_blocks_and_an_old_form_hold_through_an_activation(monkeypatch):
     monkeypatch.setattr(shrinking, "EXTRA_COMMANDS", 1)  # the sandbox that runs them starts at version 2
     wanted = {"undone", ("old form", 1), ("old form", 2), ("new form", 2)}

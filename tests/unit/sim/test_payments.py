@@ -41,6 +41,7 @@ class Failing(replog.Service):
         raise ValueError(next(FAILURES))
 
 
+@pytest.mark.slow
 def test_each_payment_ends_once_or_needs_an_operator() -> None:
     seen: Counter[str] = Counter()
     for seed in range(3):
@@ -56,6 +57,7 @@ def short_drain(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clients, "DRAIN_LIMIT_S", 8.0)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("short_drain")
 def test_a_cluster_that_is_slower_than_the_lease_is_sped_up(monkeypatch: pytest.MonkeyPatch) -> None:
     def adapt(*arguments: object, **options: object) -> object:
@@ -68,6 +70,7 @@ def test_a_cluster_that_is_slower_than_the_lease_is_sped_up(monkeypatch: pytest.
     assert result.faults["sped_up"]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("short_drain")
 def test_a_job_that_stays_taken_after_a_failure_starves_also_after_a_speed_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Queue, "_count_failure", lambda *_, **__: None)

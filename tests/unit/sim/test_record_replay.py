@@ -143,6 +143,7 @@ def rewrite(path: Path, change: Callable[[Turn], Turn]) -> None:
     path.write_bytes(MAGIC + b"".join(map(encode_frame, frames)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_with_contents", [False, True])
 @pytest.mark.parametrize("seed", [1, 2, 8, 20, 103])
 def test_every_simulated_node_run_can_be_replayed(tmp_path: Path, seed: int, is_with_contents: bool) -> None:
@@ -153,6 +154,7 @@ def test_every_simulated_node_run_can_be_replayed(tmp_path: Path, seed: int, is_
         assert told.turns == len(list(turns_of(path))) > 0
 
 
+@pytest.mark.slow
 def test_replay_interrupts_applying_at_the_recorded_point(tmp_path: Path) -> None:
     """The recording notes where the time limit interrupted applying, so the replay stops at the same point."""
 
@@ -167,6 +169,7 @@ def test_replay_interrupts_applying_at_the_recorded_point(tmp_path: Path) -> Non
         assert replayed(path).difference is None
 
 
+@pytest.mark.slow
 def test_an_event_queued_during_a_driver_iteration_is_recorded_in_order(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -184,6 +187,7 @@ def test_an_event_queued_during_a_driver_iteration_is_recorded_in_order(
         assert replayed(path).difference is None
 
 
+@pytest.mark.slow
 def test_the_driver_can_use_every_declared_member_of_the_applier_and_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -226,6 +230,7 @@ def test_redaction_preserves_checksum_validity(is_right: bool) -> None:
     assert (crc32c.crc32c(piece.data) == piece.crc) is is_right
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_with_contents", [False, True])
 def test_contents_are_recorded_only_if_enabled(tmp_path: Path, is_with_contents: bool) -> None:
     """Commands, reads, replies, secrets and session keys are recorded only if contents are enabled."""
@@ -246,6 +251,7 @@ def test_contents_are_recorded_only_if_enabled(tmp_path: Path, is_with_contents:
     assert found == (heard if is_with_contents else set())
 
 
+@pytest.mark.slow
 def test_replay_reports_changed_code_at_the_first_differing_event(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -279,6 +285,7 @@ def test_replay_reports_a_removed_event_in_its_driver_iteration(tmp_path: Path) 
     assert "writes" in difference.recorded
 
 
+@pytest.mark.slow
 def test_replay_reports_a_state_difference_even_if_all_calls_match(tmp_path: Path) -> None:
     """The replay reports a different node state after a driver iteration, even if all calls were the same."""
     path = longest(record_runs(tmp_path))
@@ -292,6 +299,7 @@ def test_replay_reports_a_state_difference_even_if_all_calls_match(tmp_path: Pat
     assert (difference.turn, difference.recorded) == (7, f"{difference.here} or so")
 
 
+@pytest.mark.slow
 def test_a_truncated_or_corrupt_recording_replays_up_to_the_damage(tmp_path: Path) -> None:
     """The replay stops without a difference at a truncated frame, as a killed process leaves, or at a corrupt byte."""
     path = longest(record_runs(tmp_path))
@@ -316,6 +324,7 @@ def test_a_missing_or_invalid_recording_is_refused(tmp_path: Path) -> None:
         replayed(tmp_path / "missing.record")
 
 
+@pytest.mark.slow
 def test_a_recording_at_its_size_limit_drops_the_middle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """At its size limit, a recording drops the middle.
 
@@ -337,6 +346,7 @@ def test_a_recording_at_its_size_limit_drops_the_middle(tmp_path: Path, monkeypa
     assert not [line for line in story if line.startswith(f"told only: turn {told.turns} ")]
 
 
+@pytest.mark.slow
 def test_a_restart_keeps_only_the_previous_runs_recording(tmp_path: Path) -> None:
     """A restart keeps the previous run's recording as ``.before``, and replaces any older one."""
     path = longest(record_runs(tmp_path))

@@ -93,6 +93,7 @@ def test_every_fault_type_is_injected_without_a_violation() -> None:
     assert min(linearizable, stale) > 1000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3, pytest.param(5, marks=pytest.mark.long)])
 def test_the_cluster_size_is_configurable(replicas: int) -> None:
     """Clusters of each size run without a violation."""
@@ -100,6 +101,7 @@ def test_the_cluster_size_is_configurable(replicas: int) -> None:
         assert run_seed(seed, replicas=replicas).violation is None
 
 
+@pytest.mark.slow
 def test_membership_changes_can_be_enabled_or_disabled() -> None:
     """With ``changes=True`` the membership changes without a violation, and with ``changes=False`` it never changes."""
     changed = [run_seed(seed, changes=True) for seed in range(6)]
@@ -108,6 +110,7 @@ def test_membership_changes_can_be_enabled_or_disabled() -> None:
     assert not any("members_changed" in run_seed(seed, changes=False).faults for seed in range(3))
 
 
+@pytest.mark.slow
 def test_the_seed_decides_whether_membership_changes() -> None:
     """A seed run alone does exactly what it does in a range, so `--replay` reproduces it."""
     results: list[SeedResult] = []
@@ -116,6 +119,7 @@ def test_the_seed_decides_whether_membership_changes() -> None:
     assert results == [replay(seed, lambda _: None, steps=1000) for seed in range(1, 8)]
 
 
+@pytest.mark.slow
 def test_a_cluster_of_seven_changes_membership() -> None:
     """A spare node exists however many nodes found the cluster."""
     result = run_seed(1, replicas=7, changes=True)
@@ -130,6 +134,7 @@ def test_a_state_machine_that_is_not_deterministic_is_found() -> None:
     assert result.violation.checker == "equal digest"
 
 
+@pytest.mark.slow
 def test_dependence_on_set_iteration_order_is_detected() -> None:
     """Replicas in one process share a set's order, so the check uses a process with another hash seed."""
     result = run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:SetOrder")
@@ -138,6 +143,7 @@ def test_dependence_on_set_iteration_order_is_detected() -> None:
     assert "PYTHONHASHSEED" in result.violation.sentence
 
 
+@pytest.mark.slow
 def test_data_cached_in_the_state_machine_instance_is_detected() -> None:
     """A state machine instance outlives a snapshot install, so a value that it caches becomes stale."""
     machine = "tests.unit.sim.broken_machines:CachesTotal"
@@ -160,6 +166,7 @@ def test_ctrl_c_in_a_command_ends_the_run_without_a_violation() -> None:
         run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:RaisesInterrupt")
 
 
+@pytest.mark.slow
 def test_failed_commands_are_reported_but_are_not_a_violation(capsys: pytest.CaptureFixture[str]) -> None:
     """A command that raises ``SystemExit`` is no violation, but the summary reports the failed commands."""
     words = ("--replicas", "3", "--state-machine", "tests.unit.sim.broken_machines:Exits", "--jobs", "1")
@@ -206,12 +213,14 @@ def run_with_a_slow_snapshot(*, is_third_healed: bool) -> Simulation:
     return simulation
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_third_healed", [False, True])
 def test_a_slow_snapshot_extends_the_wait_for_equal_replicas(is_third_healed: bool) -> None:
     simulation = run_with_a_slow_snapshot(is_third_healed=is_third_healed)
     assert simulation.hosts[NodeId(3)].count["slow_chunk"] > 10
 
 
+@pytest.mark.slow
 def test_a_slow_snapshot_does_not_excuse_a_cluster_without_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     """The full leader hands over to the voter that is fetching."""
     for cls, name in ((LocalState, "is_fetching"), (Peer, "is_far_behind")):
@@ -220,18 +229,21 @@ def test_a_slow_snapshot_does_not_excuse_a_cluster_without_a_leader(monkeypatch:
         run_with_a_slow_snapshot(is_third_healed=False)
 
 
+@pytest.mark.slow
 def test_a_slow_snapshot_does_not_excuse_clients_that_a_quorum_could_serve(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Simulation, "_is_idle", property(lambda self: self.scheduler.now_s > 40))
     with pytest.raises(ViolationFound, match="still wait"):
         run_with_a_slow_snapshot(is_third_healed=True)
 
 
+@pytest.mark.slow
 def test_a_snapshot_that_does_not_advance_extends_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replog.sim.faults.injector.SLOW_CHUNK_S", 30.0)
     with pytest.raises(ViolationFound, match="still differ"):
         run_with_a_slow_snapshot(is_third_healed=True)
 
 
+@pytest.mark.slow
 def test_a_multi_seed_run_sums_its_results_and_stops_at_violations_max() -> None:
     """The report sums the seeds that ran, and the run stops at ``violations_max``."""
     clean = run_seeds(range(4), processes=1)
@@ -254,6 +266,7 @@ def sim(*words: str, capsys: pytest.CaptureFixture[str]) -> tuple[int, str]:
     return int(code), capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_the_command_reports_in_json(capsys: pytest.CaptureFixture[str]) -> None:
     """A clean run exits with 0, and its JSON report has the keys that build scripts read."""
     code, out = sim("--seeds", "0:3", "--replicas", "3", "--jobs", "1", "--json", capsys=capsys)
@@ -265,6 +278,7 @@ def test_the_command_reports_in_json(capsys: pytest.CaptureFixture[str]) -> None
     assert (report["seeds"], report["violations"]) == (3, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", [(), ("--state-machine", "shop_sm:Shop")])
 def test_the_default_swarm_reports_membership_faults(
     machine: tuple[str, ...], capsys: pytest.CaptureFixture[str]
@@ -275,6 +289,7 @@ def test_the_default_swarm_reports_membership_faults(
     assert {"members_changed", "member_removed", "witness_added", "wiped_disk"} <= set(json.loads(out)["faults"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("membership", ["changing", "fixed"])
 def test_the_replay_command_repeats_the_membership_option(membership: str, capsys: pytest.CaptureFixture[str]) -> None:
     """The printed command finds the same violation after the same number of events."""

@@ -6,6 +6,8 @@ from attrs import frozen
 import replog
 from replog.sim import run_seed, run_seeds
 
+pytestmark = pytest.mark.slow
+
 
 @frozen
 class Row:

@@ -22,6 +22,7 @@ from tests.unit.service.test_value_codecs import VALUES
 AUDITED = "tests.unit.recipes.audited:Audited"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["replog.recipes:Store", "tests.unit.service.flags:Flags", AUDITED])
 def test_a_correct_service_applies_commands_without_a_violation(name: str) -> None:
     results = [run_seed(seed, state_machine=name, steps=1000) for seed in (1, 2)]
@@ -60,6 +61,7 @@ class Moody(replog.Service):
 _reasons = itertools.count()
 
 
+@pytest.mark.slow
 def test_the_content_of_a_rejection_may_differ_between_replicas() -> None:
     result = run_seed(1, state_machine=f"{__name__}:Moody", steps=1000)
     assert (result.violation, result.commands_applied > 0) == (None, True)
@@ -113,6 +115,7 @@ def example(name: str) -> list[str]:
     return textwrap.dedent(next(filter(None, violations)).sentence.partition("shrunk to:\n")[2]).splitlines()
 
 
+@pytest.mark.slow
 def test_a_violated_invariant_is_shrunk_to_a_program_that_shows_it() -> None:
     lines = example(f"{__name__}:Lease")
     calls = [line.partition(",")[0] for line in lines if line.startswith("sandbox.call")]
@@ -122,6 +125,7 @@ def test_a_violated_invariant_is_shrunk_to_a_program_that_shows_it() -> None:
         exec("\n".join(lines), {**globals(), "datetime": datetime})
 
 
+@pytest.mark.slow
 def test_shrinking_keeps_a_restart_only_if_the_divergence_needs_it() -> None:
     count = "sandbox.call(Cached.count)"
     assert example(f"{__name__}:Cached")[1:-1] == [count, "sandbox.restart()", count]
@@ -132,6 +136,7 @@ def _early(self: Locks, delay: timedelta, *call: Any) -> None:
     replog.Part.after(self, delay / 2, self.release, *call[1:])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("part", "name", "bug", "message"),
     [
@@ -175,6 +180,7 @@ def sandbox_example(service: type[replog.Service], seed: int = 0) -> str:
     return textwrap.dedent(found.sentence.partition("shrunk to:\n")[2]) if found else ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_timer_of_a_day_is_reached_and_its_failure_is_shrunk(seed: int) -> None:
     program = sandbox_example(Expiring, seed)
@@ -183,6 +189,7 @@ def test_a_timer_of_a_day_is_reached_and_its_failure_is_shrunk(seed: int) -> Non
         exec(program, dict(globals()))
 
 
+@pytest.mark.slow
 def test_frequent_and_very_late_timers_do_not_keep_a_seed_running() -> None:
     fired = []
 
@@ -212,6 +219,7 @@ class Spinning(replog.Service):
         self.after(timedelta(0), self.spin)
 
 
+@pytest.mark.slow
 def test_a_timer_loop_ends_the_simulation_and_is_shrunk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shrinking, "CHAIN_MAX", 2000)
     result = run_seed(1, state_machine=f"{__name__}:Spinning")
@@ -222,6 +230,7 @@ def test_a_timer_loop_ends_the_simulation_and_is_shrunk(monkeypatch: pytest.Monk
         exec(program, {**globals(), "Sandbox": lambda *args, **options: Sandbox(*args, **options, timer_chain_max=500)})
 
 
+@pytest.mark.slow
 def test_a_long_chain_of_timers_is_not_reported_as_a_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     class Draining(replog.Service):
         left = replog.Table[None, int]()

@@ -63,6 +63,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):  # type: ignore[no-unt
     return run
 
 
+@pytest.mark.slow
 def test_commands_of_any_length_are_answered(run) -> None:  # type: ignore[no-untyped-def]
     """Some seeds use limits that fit only a few short commands, which must not make long commands look like a stall."""
     long = "b'%d.%d' % (client, number) + bytes(random.choice((300, 30_000)))"
@@ -85,6 +86,7 @@ def test_an_invalid_workload_raises_config_error(parts: dict[str, str], said: st
         run(1, **parts)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("parts", "said"),
     [

@@ -96,6 +96,7 @@ def check_log(path: Path, kept: list[AcceptedSlot]) -> None:
         assert log.read(kept[0].slot, kept[-1].slot, slots_max=1000, bytes_max=2**30) == kept
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "writing", "erasing"),
     [(0, JOURNALED, JOURNALED), (1, JOURNALED, JOURNALED), (2, JOURNALED, DIRECT), (3, DIRECT, DIRECT)],
@@ -179,6 +180,7 @@ def test_a_log_whose_erasure_failed_is_not_reported_as_erased(
 # --- the state ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_compacted_state_has_nothing_that_was_deleted_before_its_copy_began(
     seed: int, quick_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -101,6 +101,7 @@ JSON_LIKE = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(KINDS, JSON_LIKE)
 @settings(max_examples=300)
 def test_any_msgpack_is_a_message_or_an_error(kind: Kind, content: object) -> None:
@@ -108,6 +109,7 @@ def test_any_msgpack_is_a_message_or_an_error(kind: Kind, content: object) -> No
     checked(kind, msgspec.msgpack.encode(content))
 
 
+@pytest.mark.slow
 @given(KINDS, st.integers(0, 255), st.lists(JSON_LIKE, max_size=13))
 @settings(max_examples=300)
 def test_a_known_tag_with_strange_fields_is_a_message_or_an_error(kind: Kind, tag: int, fields: list[object]) -> None:

@@ -105,6 +105,7 @@ def test_decoding_any_bytes_raises_only_malformed_submission(data: bytes, start:
     assert found is None or isinstance(found, Submission)
 
 
+@pytest.mark.slow
 @given(st.sampled_from(GOOD), st.data())
 @settings(max_examples=300)
 def test_a_mutated_submission_decodes_the_same_near_the_recursion_limit(good: bytes, data: st.DataObject) -> None:

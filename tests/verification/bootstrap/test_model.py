@@ -21,6 +21,7 @@ LARGE = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("founders", "hosts", "faults"),
     [
@@ -35,6 +36,7 @@ def test_every_execution_is_safe(founders: int, hosts: int, faults: Faults) -> N
     assert Model(founders, hosts, faults).explore() > 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds", [range(15), pytest.param(range(15, 200), marks=pytest.mark.long)], ids=["few", "many"]
 )

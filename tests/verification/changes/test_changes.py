@@ -1,8 +1,11 @@
 """A quick run of the generated changes."""
 
+import pytest
+
 from .deployment import Deployment, small_steps
 
 
+@pytest.mark.slow
 def test_each_generated_change_is_refused_in_time_or_keeps_every_row_index_and_timer() -> None:
     outcomes = set()
     with small_steps():

@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -27,6 +28,7 @@ OPTIONS = ClientOptions()
 FRAMES = st.lists(st.one_of(*map(message_values, kinds_of(NodeMessage))), min_size=1, max_size=4)
 
 
+@pytest.mark.slow
 @given(st.lists(FRAMES, max_size=8))
 @SETTINGS
 def test_arbitrary_node_messages_wake_each_caller_exactly_once(said: list[list[Any]]) -> None:

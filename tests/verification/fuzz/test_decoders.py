@@ -13,6 +13,7 @@ from .decoders import Decoder, decoders, feed
 INPUTS = int(os.environ.get("FUZZ_EXAMPLES", "20")) * 1_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("decoder", list(decoders()), ids=lambda decoder: decoder.name)
 def test_fuzzed_input_raises_only_expected_errors(decoder: Decoder) -> None:
     """Twenty thousand inputs; and some of them are sound, else nothing would have been decoded."""

@@ -62,6 +62,7 @@ def check_progress(cluster: Drivers) -> None:
     cluster.until(lambda: leader.driver.applier.commands_applied > before)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(1, 3), st.one_of(CLIENT_FRAMES, SUBMITTED)), max_size=8))
 @SETTINGS
 def test_fuzzed_client_frames_do_not_crash_a_driver(said: list[tuple[int, list[Any]]]) -> None:
@@ -74,6 +75,7 @@ def test_fuzzed_client_frames_do_not_crash_a_driver(said: list[tuple[int, list[A
     check_progress(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("message", kinds_of(Message), ids=lambda message: message.__name__)
 def test_fuzzed_peer_messages_do_not_crash_a_driver(message: type[msgspec.Struct]) -> None:
     """Said in the name of the third node, which is not there; the others serve their clients."""
@@ -103,6 +105,7 @@ def test_any_payload_decodes_or_raises_frame_error(payload: bytes, kind: Kind) -
         decode_payload(kind, payload, object)
 
 
+@pytest.mark.slow
 @given(message_values(Hello))
 @SETTINGS
 def test_any_hello_decodes_or_raises_frame_error(values: Any) -> None:
@@ -111,6 +114,7 @@ def test_any_hello_decodes_or_raises_frame_error(values: Any) -> None:
         decode_payload(Kind.HELLO, msgspec.msgpack.encode(values), Hello)
 
 
+@pytest.mark.slow
 def test_enough_generated_frames_pass_the_decoder() -> None:
     """Otherwise nothing above would prove anything: most messages pass the decoder."""
     passed = total = 0

@@ -21,6 +21,8 @@ from tests.verification.scenarios.interpreter import ScenarioInterpreter
 
 from .wire_values import kinds_of, message_values
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = int(os.environ.get("FUZZ_EXAMPLES", "40"))
 SETTINGS = settings(
     max_examples=EXAMPLES, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]

@@ -6,6 +6,7 @@ import contextlib
 from typing import Any
 
 import msgspec
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -31,6 +32,8 @@ from tests.unit.node.drivers import Drivers
 
 from .test_live_driver import SETTINGS, check_progress
 from .wire_values import kinds_of, message_values
+
+pytestmark = pytest.mark.slow
 
 CLUSTERS, MACHINES = st.sampled_from([9, 10, 10, 10, 11]), st.sampled_from([1, 1, 2, 2, 3])
 ENTRIES = st.one_of(

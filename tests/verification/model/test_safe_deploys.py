@@ -6,6 +6,8 @@ import pytest
 
 from .safe_deploys import FAULTY, SMALL, Instance, search
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("instance", SMALL, ids=str)
 def test_the_model_has_no_counterexample(instance: Instance) -> None:

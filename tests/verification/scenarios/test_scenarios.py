@@ -10,10 +10,15 @@ import pytest
 from .scenario_file import run_scenario
 
 SCENARIOS = sorted(Path(__file__).parent.glob("*.txt"))
+SLOW = ("log_time_after_forward_jump", "one_way_partition_from_follower")
 PROTOCOL_PITFALLS = range(1, 24)
 
 
-@pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
+@pytest.mark.parametrize(
+    "path",
+    [pytest.param(path, marks=pytest.mark.slow) if path.stem in SLOW else path for path in SCENARIOS],
+    ids=lambda path: path.stem,
+)
 def test_each_scenario_produces_its_recorded_output(path: Path, request: pytest.FixtureRequest) -> None:
     """The real core produces the file's recorded output, line by line."""
     text = path.read_text()

@@ -8,11 +8,14 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from tests.unit.cli.cluster.test_schema import Project, project
 
 __all__ = ["project"]
 
 
+@pytest.mark.slow
 def test_the_cluster_and_the_code_give_the_same_file_with_any_hash_seed(project: Project) -> None:
     assert project.replog("schema", "dump").out == project.file.read_text()
     project.edit({"    stock: int = 0\n": '    stock: int = 0\n    labels: frozenset[str] = frozenset("abcdef")\n'})

@@ -10,9 +10,12 @@ import signal
 import subprocess
 import sys
 
+import pytest
+
 from tests.unit.cli.fake_nodes import fake_cluster
 
 
+@pytest.mark.slow
 def test_watch_polls_until_interrupted() -> None:
     """``--watch`` prints one JSON object per poll. On Ctrl-C it exits quietly with the code of the last verdict."""
     with fake_cluster(3) as nodes:

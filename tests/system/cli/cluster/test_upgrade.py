@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+import pytest
 import trio
 
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
@@ -17,6 +18,7 @@ from tests.unit.cli.conftest import CommandResult
 from tests.unit.node.in_process_cluster import running_cluster
 
 
+@pytest.mark.slow
 async def test_an_upgrade_from_the_command_line(tmp_path: Path) -> None:
     async def run(*words: object) -> CommandResult:
         """Run the command in its own process, because the node's log events go to this process's output."""

@@ -14,7 +14,7 @@ from anyio.from_thread import start_blocking_portal
 import replog as library
 from tests.unit.cli.conftest import Replog
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 Say = Callable[[bytes], None]
 

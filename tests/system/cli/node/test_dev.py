@@ -25,7 +25,7 @@ from tests.polling import wait_until
 from tests.ports import base_port
 from tests.unit.cli.conftest import Replog
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 DEADLINE_S = 60
 

@@ -10,6 +10,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from replog.storage.datadir.layout import STATE_FOLDER
 from tests.system.faults.directories import ROOT, quick_path
 from tests.unit.cli.conftest import Replog
@@ -43,6 +45,7 @@ while True:
 LOOKS = 30
 
 
+@pytest.mark.slow
 def test_inspect_and_verify_work_with_a_concurrent_writer(replog: Replog, directory: Path) -> None:
     """With a concurrent writer, both commands see a consistent log, and ``inspect`` reports the writer's pid."""
     shutil.rmtree(directory / STATE_FOLDER)

@@ -105,6 +105,7 @@ def test_a_signal_stops_the_node_cleanly(file: Path, number: signal.Signals) -> 
         assert replica.process.wait(DEADLINE_S) == 0
 
 
+@pytest.mark.slow
 def test_a_closing_terminal_stops_the_node_cleanly(file: Path) -> None:
     """A closing terminal may send several SIGHUPs. The second one does not interrupt the clean shutdown."""
     format_data(file)
@@ -119,6 +120,7 @@ def test_a_closing_terminal_stops_the_node_cleanly(file: Path) -> None:
         assert replica.process.wait(DEADLINE_S) == 0
 
 
+@pytest.mark.slow
 def test_sighup_without_a_terminal_does_not_stop_the_node(file: Path) -> None:
     """Log rotation sends SIGHUP, and a supervisor would not restart a node that exited with 0."""
     format_data(file)
@@ -130,6 +132,7 @@ def test_sighup_without_a_terminal_does_not_stop_the_node(file: Path) -> None:
         assert replica.wait_for("stopping")["signal"] == "SIGTERM"
 
 
+@pytest.mark.slow
 def test_sighup_under_nohup_does_not_stop_the_node(file: Path) -> None:
     """Under ``nohup``, SIGHUP does not stop the node."""
     format_data(file)
@@ -141,6 +144,7 @@ def test_sighup_under_nohup_does_not_stop_the_node(file: Path) -> None:
         assert replica.process.wait(DEADLINE_S) == 0
 
 
+@pytest.mark.slow
 def test_core_dumps_are_disabled(file: Path) -> None:
     """Core dumps are disabled, because they would contain the state, keys and secrets."""
     format_data(file)
@@ -149,6 +153,7 @@ def test_core_dumps_are_disabled(file: Path) -> None:
         assert resource.prlimit(replica.process.pid, resource.RLIMIT_CORE)[0] == 0
 
 
+@pytest.mark.slow
 def test_an_unformatted_directory_is_refused_with_the_hint(file: Path) -> None:
     """Starting never formats: a node whose disk is lost must not come back empty (P9)."""
     code, stderr = refused("--config", file)
@@ -162,6 +167,7 @@ def test_an_unformatted_directory_is_refused_with_the_hint(file: Path) -> None:
     assert refused("--config", file)[0] == 4
 
 
+@pytest.mark.slow
 def test_a_missing_certificate_exits_with_the_retryable_code(file: Path) -> None:
     """A missing certificate exits with 3, so that a supervisor retries while another tool is writing the files."""
     format_data(file)
@@ -171,6 +177,7 @@ def test_a_missing_certificate_exits_with_the_retryable_code(file: Path) -> None
     assert "tls.key can't be read: No such file" in stderr
 
 
+@pytest.mark.slow
 def test_a_directory_in_use_is_refused(file: Path) -> None:
     """Two processes never share a directory, and the first one goes on."""
     format_data(file)
@@ -182,6 +189,7 @@ def test_a_directory_in_use_is_refused(file: Path) -> None:
         assert replica.process.poll() is None
 
 
+@pytest.mark.slow
 def test_the_record_option_writes_a_private_replayable_trace(file: Path) -> None:
     """``--record`` writes a trace that only the owner can read, and that replays completely after a clean stop."""
     format_data(file)
@@ -197,6 +205,7 @@ def test_the_record_option_writes_a_private_replayable_trace(file: Path) -> None
     assert told.turns > 0
 
 
+@pytest.mark.slow
 def test_invalid_record_options_are_usage_errors(file: Path) -> None:
     """An unwritable trace path, ``--record-contents`` without ``--record`` and a tiny size limit are usage errors."""
     format_data(file)
@@ -208,6 +217,7 @@ def test_invalid_record_options_are_usage_errors(file: Path) -> None:
     assert (code, "not 7" in stderr) == (2, True)
 
 
+@pytest.mark.slow
 def test_an_address_in_use_exits_with_3_and_is_named(file: Path) -> None:
     """An address that is in use exits with 3, and the message contains the address."""
     format_data(file)
@@ -218,6 +228,7 @@ def test_an_address_in_use_exits_with_3_and_is_named(file: Path) -> None:
     assert address in stderr
 
 
+@pytest.mark.slow
 def test_a_startup_failure_is_logged_as_one_json_line(file: Path) -> None:
     """With JSON logging, a startup failure is one log line with the reason, the error kind and the exit code."""
     code, stderr = refused("--config", file, "--log-format", "json")
@@ -227,6 +238,7 @@ def test_a_startup_failure_is_logged_as_one_json_line(file: Path) -> None:
     assert "is not formatted" in fields["reason"]
 
 
+@pytest.mark.slow
 def test_an_os_error_is_logged_with_advice_and_no_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
     """An ``OSError`` is not a bug, so it is logged with a reason and a next step instead of a traceback."""
 
@@ -242,6 +254,7 @@ def test_an_os_error_is_logged_with_advice_and_no_traceback(monkeypatch: pytest.
     assert "exc_info" not in line
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "words", "mentions"),
     [
@@ -262,6 +275,7 @@ def test_an_invalid_or_missing_setting_exits_with_2(
     assert mentions in stderr
 
 
+@pytest.mark.slow
 def test_a_state_machine_in_the_working_directory_is_found(file: Path) -> None:
     """A user's first state machine is usually a file next to the configuration, not an installed package."""
     format_data(file)
@@ -280,6 +294,7 @@ def test_a_state_machine_in_the_working_directory_is_found(file: Path) -> None:
             process.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("imports", "expected"), [("", []), ("import rich.console", ["rich"])])
 def test_a_node_loads_rich_only_if_its_state_machine_does(file: Path, imports: str, expected: list[str]) -> None:
     """rich and pygments would add 4 MiB to a node's memory."""
@@ -300,6 +315,7 @@ def test_a_node_loads_rich_only_if_its_state_machine_does(file: Path, imports: s
             process.kill()
 
 
+@pytest.mark.slow
 def test_systemd_gets_ready_status_watchdog_and_stopping_notifications(
     file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

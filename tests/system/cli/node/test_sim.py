@@ -16,6 +16,8 @@ import pytest
 import replog
 from tests.unit.cli.node.test_sim import _folder_of_my_module
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["_folder_of_my_module"]
 
 

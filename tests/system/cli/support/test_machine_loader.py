@@ -29,6 +29,7 @@ PLAN = RecoveryPlan(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [

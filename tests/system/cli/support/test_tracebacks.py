@@ -14,6 +14,7 @@ from tests.system.cli.node.test_dev import dev, healthy
 from tests.unit.cli.conftest import Replog
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_dev_prints_the_failing_source_line(replog: Replog) -> None:
     words = ("--replicas", 1, "--base-port", base_port(), "--state-machine", "tests.unit.node.machines:Ledger")

@@ -13,6 +13,8 @@ import pytest
 
 from tests.unit.client.threads.leader import DEADLINE_S, Leader
 
+pytestmark = pytest.mark.slow
+
 
 def output_of(program: str, leader: Leader) -> str:
     """Run a program and check that it ends without an error or a leak."""

@@ -42,6 +42,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cancelled_before", [False, True])
 def test_a_forked_child_does_not_wait_for_its_parents_threads(is_cancelled_before: bool) -> None:
     """A child that returns to the event loop by mistake still exits."""

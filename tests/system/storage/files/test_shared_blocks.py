@@ -17,6 +17,8 @@ from replog.storage.files.shared_blocks import unshare_blocks
 from tests.ports import reserved_ports
 from tests.system.processes.ledger_machine import Ledger
 
+pytestmark = pytest.mark.slow
+
 DEADLINE_S = 120.0
 BLOCK_BYTES = 4096
 

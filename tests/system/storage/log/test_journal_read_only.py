@@ -8,6 +8,8 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from replog.paxos.ballot import Slot
 from replog.storage.datadir.layout import LOG_FOLDER
 from replog.storage.log.read_only import open_pinned_log
@@ -19,6 +21,7 @@ __all__ = ["directory"]
 LOOKS = 40
 
 
+@pytest.mark.slow
 def test_a_reader_sees_no_corruption_during_concurrent_writes(directory: Path) -> None:
     """A reader sees no corruption while another process wraps around the journal and checkpoints the log."""
     words = [*workload(directory, 100_000), "--journal"]

@@ -23,6 +23,8 @@ from replog.storage.datadir.layout import (
 from tests.system.faults.directories import ROOT
 from tests.unit.storage.log.test_refusals import directory, overwrite_in_place, refusal, run_and_stop, start
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["directory"]
 
 HOLD = """

@@ -50,6 +50,7 @@ with open_pinned_log(pathlib.Path(sys.argv[1])):
 """
 
 
+@pytest.mark.slow
 def test_an_open_reader_grows_the_log_past_its_bound_until_it_is_killed(quick_path: Path) -> None:
     """An open reader pins freed pages and pushes the file past the bound, which shows that the bound can fail.
 
@@ -159,6 +160,7 @@ def _promise_and_compact(store: JournaledLogStore, last: int) -> None:
         store.compact(Slot(last), slots_max=4)
 
 
+@pytest.mark.slow
 def test_a_full_disk_raises_storage_full_while_a_reader_pins_pages(quick_path: Path) -> None:
     """A reader pins the free pages, so the store must raise ``StorageFull`` before LMDB runs out during a commit."""
     with (

@@ -13,6 +13,7 @@ from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.system.storage.helpers import small_disk
 
 
+@pytest.mark.slow
 def test_a_snapshot_stays_readable_while_flushes_fail_on_a_full_disk(quick_path: Path) -> None:
     """A snapshot stays readable while flushes fail on a full disk, and the flush succeeds once space is freed."""
     with small_disk(quick_path / "disk", "160m") as disk, closing(LmdbStateStore.open(disk / "state")) as store:

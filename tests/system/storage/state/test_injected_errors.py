@@ -22,7 +22,7 @@ from tests.unit.storage.power_cut import ROOT
 from tests.unit.storage.state_cases import STEP_BYTES
 from tests.unit.storage.state_writer import Acknowledged, check, write
 
-pytestmark = pytest.mark.injected
+pytestmark = [pytest.mark.slow, pytest.mark.injected]
 
 COUNT = 40
 PARTS = 4

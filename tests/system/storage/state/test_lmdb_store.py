@@ -22,6 +22,8 @@ from tests.unit.storage.state.test_lmdb_store import ROOT, open_store, path
 from tests.unit.storage.state_cases import contents, fill, flush, transfer
 from tests.unit.storage.state_writer import Acknowledged, check
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["path"]
 
 

@@ -36,6 +36,7 @@ def test_cert_ca_node_and_client_create_valid_private_certificates(certs: Path, 
     assert "n1" in replog("cert", "list", certs / "n1").out
 
 
+@pytest.mark.slow
 def test_ca_rotation_refuses_steps_that_lock_out_a_certificate_holder(certs: Path, replog: Replog) -> None:
     """CA rotation refuses any step that would lock out a certificate holder, such as retiring the old CA too early."""
     before = (certs / "n1/ca.crt").read_bytes()
@@ -126,6 +127,7 @@ def test_a_corrupt_certificate_is_reported_and_can_be_reissued(certs: Path, repl
     assert replog("cert", "check", certs).code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "sentence"),
     [
@@ -176,6 +178,7 @@ def test_suggested_commands_quote_a_path_with_a_space(replog: Replog, tmp_path: 
     assert shlex.split(done.err.partition("next:")[2])[:2] == ["export", f"REPLOG_TLS={tmp_path / 'my certs' / 'ann'}"]
 
 
+@pytest.mark.slow
 def test_cert_check_ignores_endpoints_from_the_environment(
     replog: Replog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -127,6 +127,7 @@ def test_dry_run_json_has_the_current_and_resulting_versions(capsys: pytest.Capt
     assert (fields["version"], fields["version_before"], fields["learners"]) == (4, 3, ["n2", "n3"])
 
 
+@pytest.mark.slow
 def test_member_list_json_has_roles_lag_and_removed_nodes(replog: Replog) -> None:
     """The JSON output has each node's role and lag, and the removed nodes."""
     with fake_cluster(3) as nodes:

@@ -257,6 +257,7 @@ def project(tmp_path: Path, replog: Replog, monkeypatch: pytest.MonkeyPatch) -> 
         sys.modules.pop(name, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", NEEDING_DECLARATIONS)
 def test_the_printed_advice_is_enough_to_ship_a_change(project: Project, change: str) -> None:
     project.edit(NEEDING_DECLARATIONS[change])
@@ -272,6 +273,7 @@ def test_the_printed_advice_is_enough_to_ship_a_change(project: Project, change:
     assert project.check().out.startswith("No declaration has changed")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", SAFE)
 def test_an_addition_is_reported_and_needs_nothing(project: Project, change: str) -> None:
     module = project.edit(SAFE[change])
@@ -281,12 +283,14 @@ def test_an_addition_is_reported_and_needs_nothing(project: Project, change: str
     project.ship(module, "")
 
 
+@pytest.mark.slow
 def test_a_proposed_migration_does_not_validate_stored_rows(project: Project) -> None:
     project.edit(MODEL | {"title: str": "caption: str = pydantic.Field(min_length=9)"})
     project.cluster.upgrade(project.follow(project.check().out).Shop())
     assert [item.title for item in project.cluster.call(project.old.Shop.catalog)] == ["first"]
 
 
+@pytest.mark.slow
 def test_a_value_that_cannot_be_derived_is_left_to_the_user(project: Project) -> None:
     project.edit({"def buy(self, name: str,": "def buy(self, name: str, shop: int,"})
     printed = project.check().out
@@ -296,6 +300,7 @@ def test_a_value_that_cannot_be_derived_is_left_to_the_user(project: Project) ->
     project.ship(project.edit({"shop=TODO": "shop=1"}), printed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", ["title", "address"])
 def test_a_conversion_with_a_todo_is_missing(project: Project, field: str) -> None:
     project.edit({f"    {field}: str\n": f"    {field}: str\n    owner: int\n"})
@@ -305,6 +310,7 @@ def test_a_conversion_with_a_todo_is_missing(project: Project, field: str) -> No
     assert "undefined name TODO" in result.out
 
 
+@pytest.mark.slow
 def test_a_proposed_decorator_does_not_seem_to_replace_the_present_keywords(project: Project) -> None:
     project.edit({"command\n    def _release(": "command(internal=True)\n    def _release("})
     assert project.replog("schema", "dump", project.file, "--state-machine", "store:Shop").code == 0
@@ -314,6 +320,7 @@ def test_a_proposed_decorator_does_not_seem_to_replace_the_present_keywords(proj
     assert '@replog.query(name="held")' in printed
 
 
+@pytest.mark.slow
 def test_a_new_command_needs_a_version_only_if_a_deployed_one_sets_its_timers(project: Project) -> None:
     set_clear = "self.at(self.now, self.clear)"
     project.edit({END: NEW_COMMAND + f"\n    @replog.command\n    def plan(self) -> None:\n        {set_clear}\n"})
@@ -322,6 +329,7 @@ def test_a_new_command_needs_a_version_only_if_a_deployed_one_sets_its_timers(pr
     assert "@replog.command(since=2)\n    def clear(" in project.check().out
 
 
+@pytest.mark.slow
 def test_a_new_command_needs_a_version_until_the_upgrade_is_finalized(
     project: Project, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -331,6 +339,7 @@ def test_a_new_command_needs_a_version_until_the_upgrade_is_finalized(
     assert "@replog.command(since=2)\n    def clear(" in project.check().out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeper", ["old form", "previous class", "list"])
 def test_a_command_that_comes_back_needs_a_version_only_while_the_cluster_runs_its_name(
     project: Project, keeper: str
@@ -352,6 +361,7 @@ def test_a_command_that_comes_back_needs_a_version_only_while_the_cluster_runs_i
     assert ("safe     command clear: is new" if keeper == "previous class" else "since=3)\n    def clear(") in out
 
 
+@pytest.mark.slow
 def test_an_ordinary_change_takes_three_steps(project: Project) -> None:
     project.edit(NEEDING_DECLARATIONS["renamed row field"])
     project.follow(project.check().out)
@@ -361,6 +371,7 @@ def test_an_ordinary_change_takes_three_steps(project: Project) -> None:
         assert ("upgrade activate 2" in activate, "Upgrade the clients" in clients) == (True, True)
 
 
+@pytest.mark.slow
 def test_the_cluster_shows_an_index_function_that_changes_one_row(project: Project) -> None:
     project.cluster = Sandbox(project.edit({"item.stock)": "len(item.title) > 3)"}).Shop())
     for name in [*map(str, range(20)), "abc"]:
@@ -382,6 +393,7 @@ def _deploy_decimal_prices(project: Project) -> None:
     assert project.replog("schema", "dump", project.file, "--state-machine", "store:Shop").code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "is_lossy"), [("int", True), ("float | None", True), ("str", False)])
 def test_a_decimal_that_loses_its_digits_gets_the_advice_to_keep_the_old_class(
     project: Project, kind: str, is_lossy: bool
@@ -392,6 +404,7 @@ def test_a_decimal_that_loses_its_digits_gets_the_advice_to_keep_the_old_class(
     assert ("previous=" in printed, "down=" in printed) == (is_lossy, not is_lossy)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "is_lossy"),
     [
@@ -414,6 +427,7 @@ def test_a_migration_to_a_type_that_holds_less_is_not_safe(
     assert (result.code, "warning  table extra" in result.out) == (0, is_lossy)
 
 
+@pytest.mark.slow
 def test_a_lossy_down_gets_a_warning_although_it_restores_every_stored_row(project: Project) -> None:
     _deploy_decimal_prices(project)
     migration = "prices.migrate(to=2, old=Decimal, up=lambda old: int(old * 100), down=lambda new: Decimal(new) / 100)"
@@ -423,6 +437,7 @@ def test_a_lossy_down_gets_a_warning_although_it_restores_every_stored_row(proje
         assert (result.code, "warning  table prices" in result.out, "previous=" in result.out) == (0, True, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("up", "problem"), [("len", "down= does not restore 1"), ("int", "up= cannot convert 1")])
 def test_the_rows_show_a_migration_that_would_lose_data(project: Project, up: str, problem: str) -> None:
     table = f"Table[int, int]()\n    notes.migrate(to=2, old=str, up={up}, down=str)"
@@ -431,6 +446,7 @@ def test_the_rows_show_a_migration_that_would_lose_data(project: Project, up: st
     assert (result.code, problem in result.out, "previous=store_v1.Shop" in result.out) == (1, True, True)
 
 
+@pytest.mark.slow
 def test_a_parameter_with_another_name_and_type_needs_the_users_conversion(project: Project) -> None:
     project.edit({"count: int = 1": "kilos: Decimal = Decimal(1)", "count >": "kilos >", "count *": "kilos *"})
     printed = project.check().out
@@ -439,6 +455,7 @@ def test_a_parameter_with_another_name_and_type_needs_the_users_conversion(proje
     assert project.check().code == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "count"),
     [
@@ -472,6 +489,7 @@ def _add_unique_index(project: Project, version: int) -> None:
     project.edit({"    holds = ": unique, "Service)": f"Service, version={version})"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [2, 3])
 def test_a_repeated_value_is_confirmed_by_one_more_read(
     project: Project, version: int, monkeypatch: pytest.MonkeyPatch
@@ -484,6 +502,7 @@ def test_a_repeated_value_is_confirmed_by_one_more_read(
     assert (project.check().code, len(reads)) == (1, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_deleted", [True, False])
 def test_a_unique_value_that_moves_during_the_check_is_no_duplicate(
     project: Project, is_deleted: bool, monkeypatch: pytest.MonkeyPatch
@@ -497,6 +516,7 @@ def test_a_unique_value_that_moves_during_the_check_is_no_duplicate(
     assert project.check().code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "code"), [("raise SystemExit", 2), ("raise SystemExit('bad')", 2), ("return convert(text)", 1)]
 )
@@ -509,6 +529,7 @@ def test_a_conversion_that_exits_or_recurses_fails_the_check(project: Project, b
     assert (result.code, "notes[1]: RecursionError" in result.out) == (code, code == 1), result.out + result.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("address", "code"), [("7", 0), ("seven", 1)])
 def test_the_rows_in_the_arguments_of_timers_are_tried(project: Project, address: str, code: int) -> None:
     commands = """
@@ -539,6 +560,7 @@ def test_the_rows_in_the_arguments_of_timers_are_tried(project: Project, address
         project.cluster.upgrade()
 
 
+@pytest.mark.slow
 def test_the_rows_are_tried_by_the_rules_that_hold_after_finalize(
     project: Project, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -557,6 +579,7 @@ def test_the_rows_are_tried_by_the_rules_that_hold_after_finalize(
     assert (result.code, "upgrade finalize" in result.out) == (0, True), result.out
 
 
+@pytest.mark.slow
 def test_a_changed_parameter_of_timers_comes_with_advice_for_the_code_that_sets_them(project: Project) -> None:
     project.edit(
         {"name: str) -> None:\n        del self.holds[name]": "key: str) -> None:\n        del self.holds[key]"}
@@ -574,6 +597,7 @@ SET_TIMER = "self.after(timedelta(days=1), self._release, name)"
 SET_OLD_TIMER = SET_TIMER.replace("_release", "_release_v1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "statement", "code"),
     [
@@ -596,6 +620,7 @@ def test_a_timer_cannot_take_its_new_form_before_the_activation(
     assert project.check(project.file).code == code
 
 
+@pytest.mark.slow
 def test_an_early_timer_is_found_in_a_command_that_has_a_set_as_a_default(project: Project) -> None:
     release = "name: str) -> None:\n        del self.holds[name]"
     hold = "def hold(self, name: str"
@@ -606,6 +631,7 @@ def test_an_early_timer_is_found_in_a_command_that_has_a_set_as_a_default(projec
     assert "hold would set or cancel" in " ".join(project.check(project.file).out.split())
 
 
+@pytest.mark.slow
 def test_a_method_is_retired_in_two_deploys(project: Project) -> None:
     project.edit({"    @replog.query\n    def held(self) -> list[str]:\n" + END: ""})
     printed = project.check().out
@@ -618,6 +644,7 @@ def test_a_method_is_retired_in_two_deploys(project: Project) -> None:
     assert project.check().code == 0
 
 
+@pytest.mark.slow
 def test_only_the_cluster_shows_that_pending_timers_block_an_activation(project: Project) -> None:
     project.write(DEPLOYED, "store_v1")
     project.write("import store_v1\n" + DEPLOYED.replace("Service)", "Service, version=2, previous=store_v1.Shop)"))
@@ -627,6 +654,7 @@ def test_only_the_cluster_shows_that_pending_timers_block_an_activation(project:
     assert project.check().code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "code"), [("LARGE", 0), ("HUGE", 1)])
 def test_a_rollback_is_judged_by_all_rows_as_on_a_node(
     project: Project, size: str, code: int, monkeypatch: pytest.MonkeyPatch
@@ -645,6 +673,7 @@ def test_a_rollback_is_judged_by_all_rows_as_on_a_node(
         project.cluster.restart(rolled_back.Shop())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("replacements", "advice"),
     [
@@ -661,6 +690,7 @@ def test_a_change_without_a_declaration_is_explained(project: Project, replaceme
     assert advice in " ".join(result.out.split())
 
 
+@pytest.mark.slow
 def test_a_finished_migration_is_replaced_by_a_row_version(project: Project) -> None:
     project.edit({"address": "recipient"})
     project.cluster.upgrade(project.follow(project.check().out).Shop())
@@ -670,6 +700,7 @@ def test_a_finished_migration_is_replaced_by_a_row_version(project: Project) -> 
     project.cluster.restart(module.Shop())
 
 
+@pytest.mark.slow
 def test_a_migration_from_the_wrong_type_is_replaced(project: Project) -> None:
     migration = "Table[int, bytes]()\n    notes.migrate(to=2, old=int, up=bytes, down=int)"
     project.edit({"Service)": "Service, version=2)", "Table[int, str]()": migration})
@@ -686,6 +717,7 @@ def test_an_error_in_the_code_is_not_a_missing_declaration(project: Project) -> 
 # --- the file ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("damage", "message"),
     [

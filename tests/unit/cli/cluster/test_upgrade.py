@@ -27,6 +27,7 @@ async def test_the_blocking_client_has_the_same_methods(tmp_path: Path) -> None:
         assert await trio.to_thread.run_sync(upgrade, cluster[1].address) == [9, NEWEST_CLUSTER_VERSION, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [("status",), ("finalize",), ("activate", 2), ("activate",), ("abort",)])
 def test_upgrade_commands_exit_with_3_if_no_node_is_reachable(replog: Replog, words: tuple[object, ...]) -> None:
     (port,) = reserved_ports(1)

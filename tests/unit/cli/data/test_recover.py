@@ -13,6 +13,7 @@ from tests.unit.cli.conftest import Replog
 __all__ = ["quick_path", "survivor"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "failed", "verdict"), [("Ledger", 0, "right"), ("OlderLedger", 4, "right, provided that these")]
 )

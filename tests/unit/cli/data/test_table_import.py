@@ -138,6 +138,7 @@ def test_every_documented_json_form_comes_back(run_import: Import) -> None:
     assert_comes_back(run_import, int, row, {1: row(*values)})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds", [range(12), *(pytest.param(range(n, n + 50), marks=pytest.mark.long) for n in (12, 62, 112))]
 )
@@ -158,6 +159,7 @@ def test_rows_of_random_types_come_back(run_import: Import, seeds: range) -> Non
 Sparse = TypedDict("Sparse", {"text": NotRequired[str | None], "item count": NotRequired[int]})
 
 
+@pytest.mark.slow
 def test_awkward_text_comes_back(run_import: Import) -> None:
     pieces = [
         *"'\"=-+@,;\t\r\n\0\ufeff \\{[5é",
@@ -296,6 +298,7 @@ def test_the_values_of_sqlite_are_kept(run_import: Import) -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hint", "cell", "value", "options"),
     [
@@ -340,6 +343,7 @@ def test_a_cell_has_its_one_meaning(run_import: Import, hint: Any, cell: str, va
     assert state_of(target) == state_of(service(int, hint, {1: value}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hint", "cell", "options"),
     [
@@ -371,6 +375,7 @@ def test_an_ambiguous_or_damaged_cell_is_located(run_import: Import, hint: Any, 
     assert ("line 3, column 3 (value)" in done.err, "line 5, column 3 (value)" in done.err) == (True, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
@@ -583,6 +588,7 @@ def interrupt(error: BaseException) -> None:
     raise error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("trouble", "code", "said"),
     [
@@ -654,6 +660,7 @@ def test_the_records_after_a_full_answer_are_sent_again(
     assert run_import(client, "invoices", INVOICES, "--json").fields["written"] == 7
 
 
+@pytest.mark.slow
 def test_memory_does_not_grow_with_the_file(run_import: Import) -> None:
     peaks = []
     for count in (150, 700):
@@ -695,6 +702,7 @@ def test_a_recipes_table_is_refused(run_import: Import) -> None:
     assert run_import(billed(), "mail.jobs", "").code == 4
 
 
+@pytest.mark.slow
 def test_an_import_before_any_step_of_an_activation_leaves_the_indexes_right(
     run_import: Import, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -150,6 +150,7 @@ def test_a_copied_directory_is_a_problem(replog: Replog, file: Path) -> None:
     assert not (data / "origin").exists()
 
 
+@pytest.mark.slow
 def test_a_missing_or_mismatched_certificate_is_a_problem(replog: Replog, file: Path) -> None:
     """A missing certificate, or one for another node or cluster, is a problem. The node's own certificate passes."""
     certs = file.parent / "certs"
@@ -294,6 +295,7 @@ def named(replog: Replog, file: Path, second: str, *lines: str, own: str = "here
     assert replog("init", file.parent / "data", "--node", "n1", *words).code == 0
 
 
+@pytest.mark.slow
 def test_an_unresolvable_host_name_is_reported(replog: Replog, file: Path, resolver: threading.Event) -> None:
     """An unresolvable peer name is a warning. The node's own name must resolve unless ``bind`` is set."""
     named(replog, file, "there.test:7101")

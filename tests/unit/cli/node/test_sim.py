@@ -65,6 +65,7 @@ def test_a_state_machine_in_the_working_directory_is_found(replog: Replog) -> No
     assert (done.code, done.out.splitlines()[-1]) == (0, "CLEAN: 1 seed, no violation"), done.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("new", "verdict"), [("Rewritten", "same results"), ("Doubling", "changes behaviour")])
 def test_a_deploy_from_one_class_to_another_is_simulated(replog: Replog, new: str, verdict: str) -> None:
     machines = ("--state-machine", "module_of_mine:Counter", "--deploy", f"module_of_mine:{new}")
@@ -74,6 +75,7 @@ def test_a_deploy_from_one_class_to_another_is_simulated(replog: Replog, new: st
     assert "not compared" not in done.out
 
 
+@pytest.mark.slow
 def test_a_deploy_names_the_timers_that_it_did_not_compare(replog: Replog) -> None:
     machines = ("--state-machine", "module_of_mine:Reminders", "--deploy", "module_of_mine:Reminders")
     done = replog("sim", *machines, "--seeds", "1:3", "--steps", 500, "--jobs", 1)
@@ -82,6 +84,7 @@ def test_a_deploy_names_the_timers_that_it_did_not_compare(replog: Replog) -> No
     assert done.fields["pending_timers"] == ["remind"]
 
 
+@pytest.mark.slow
 def test_a_distant_timer_that_fails_is_reported(replog):
     command = ("sim", "--state-machine", "module_of_mine:Reminders", "--steps", 200, "--jobs", 1)
     assert replog(*command, "--seeds", "1:3", "--json").fields["timer_failures"] == {"remind": "KeyError: 'ann'"}
@@ -91,6 +94,7 @@ def test_a_distant_timer_that_fails_is_reported(replog):
         assert re.search("timer remind failed.*KeyError", done.out)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", ["README.md", "docs/guide/state-machines.md"])
 def test_the_documented_counters_get_valid_commands(replog: Replog, tmp_path: Path, page: str) -> None:
     """The service's workload comes from its annotations, and the plain state machine's from ``sim_workload``."""

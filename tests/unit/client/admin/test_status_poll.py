@@ -68,6 +68,7 @@ async def test_a_node_without_a_genesis_does_not_mask_a_cluster_mismatch() -> No
     assert "another cluster answers at" in report.summary
 
 
+@pytest.mark.slow
 async def test_a_hung_node_is_not_reported_as_merely_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
     """Peers briefly still hear a hung node, so the survey polls again before it calls the node merely unreachable."""
     with fake_cluster(3) as nodes:

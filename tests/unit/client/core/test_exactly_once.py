@@ -10,6 +10,7 @@ import random
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -178,6 +179,7 @@ class Scenario:
         assert places == sorted(places)
 
 
+@pytest.mark.slow
 @given(st.lists(ACTIONS, max_size=60), st.sampled_from([1, 3, 65_536]))
 @settings(max_examples=400, deadline=None)
 def test_every_command_runs_once_and_every_receipt_is_right(
@@ -192,6 +194,7 @@ def test_every_command_runs_once_and_every_receipt_is_right(
     assert story.harness.applier.commands_applied == sum(map(story.harness.count, story.commands))
 
 
+@pytest.mark.slow
 @given(st.lists(ACTIONS | JUMPS, max_size=60), st.integers(1, 3))
 @settings(max_examples=200, deadline=None)
 def test_a_session_that_expires_never_lets_a_command_run_twice(

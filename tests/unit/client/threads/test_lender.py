@@ -172,6 +172,7 @@ def test_closing_fails_a_sent_command_as_unknown(leader: Leader, client: blockin
         client.submit(b"a")
 
 
+@pytest.mark.slow
 def test_threads_that_call_in_bursts_get_their_own_replies(leader: Leader, client: blocking.Client) -> None:
     def burst(name: int) -> None:
         for number in range(name % 13):
@@ -210,6 +211,7 @@ def at_line(number: int, handler: Callable[[], object]) -> Iterator[list[bool]]:
             sys.settrace(previous)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("handler", "kind"),
     [("raises", "submit"), ("raises an OSError", "query"), ("calls", "submit"), ("waits for a thread", "query")],
@@ -243,6 +245,7 @@ def test_a_signal_handler_may_run_at_any_line_of_a_call(
     assert len(leader.connections) > 1
 
 
+@pytest.mark.slow
 def test_a_signal_handler_may_close_the_client_during_a_call(leader: Leader, monkeypatch: pytest.MonkeyPatch) -> None:
     """``Unavailable`` means that the command was not sent."""
     monkeypatch.setattr(lender, "RECALL_S_MAX", 0.001)

@@ -186,6 +186,7 @@ class Writer:
         return [told.slot for told in self.link.received if isinstance(told, Replies)]
 
 
+@pytest.mark.slow
 def test_a_command_is_not_starved_by_another_clients_flood() -> None:
     """A command that arrives behind a flood of 10,000 commands is committed within the next few slots.
 
@@ -208,6 +209,7 @@ def test_a_command_is_not_starved_by_another_clients_flood() -> None:
     assert leader.driver.applier.commands_applied == 10_001
 
 
+@pytest.mark.slow
 def test_a_read_is_not_starved_by_another_clients_flood() -> None:
     """Reads are also queued fairly between clients."""
     cluster = Drivers()

@@ -124,6 +124,7 @@ def batches_with_a_list(cluster: Drivers) -> list[list[object]]:
     return [batch for batch in batches if any(isinstance(entry, ListCommands) for entry in batch)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [(1, 2, 3), (3, 2, 1)])
 def test_a_new_command_and_its_timers_are_refused_until_the_last_member_has_it(order: tuple[int, ...]) -> None:
     cluster = running()
@@ -197,6 +198,7 @@ def differences(cluster: Drivers) -> list[tuple[tuple[str, ...], tuple[str, ...]
     return [(waiting_commands(*state), missing_commands(*state)) for state in states]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "deployed", "is_activated", "final"), [(New, Removed, True, Returned), (Old, Versioned, False, New)]
 )

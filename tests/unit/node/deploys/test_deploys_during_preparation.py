@@ -53,6 +53,7 @@ def deployed(nodes: int) -> Drivers:
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("is_unsure", [False, True])
 def test_a_preparation_starts_again_with_other_code(nodes: int, is_unsure: bool) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from replog.apply.outcomes import Replies
 from replog.paxos.messages import DigestReport
 from replog.state_machine import Command, State
@@ -78,6 +80,7 @@ def test_a_snapshot_discards_the_results_that_wait_for_a_certificate() -> None:
     assert [message.first_id for message in changed.received(QueryRefused)] == [1]
 
 
+@pytest.mark.slow
 def test_a_leader_pauses_commands_while_too_many_slots_wait_for_a_certificate() -> None:
     """The pause limits the memory for held replies and unflushed state. It ends with the next certificate."""
     cluster = Drivers(founding_version=FOUNDING_VERSION, codes=dict.fromkeys((1, 2, 3), "same"), verify_always=True)

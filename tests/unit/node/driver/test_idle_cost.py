@@ -104,6 +104,7 @@ class TimerWakeups(trio.abc.Instrument):
             self.counts[task.name] += 1
 
 
+@pytest.mark.slow
 async def test_the_background_tasks_of_an_idle_node_wake_up_only_a_few_times_a_second(tmp_path: Path) -> None:
     wakeups, seconds = TimerWakeups(), 2
     async with running_cluster(tmp_path, count=1, node={"storage_check_interval_s": 1.0, "scrub_interval_s": 1.0}):

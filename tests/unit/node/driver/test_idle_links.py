@@ -6,6 +6,7 @@ import socket
 from pathlib import Path
 
 import attrs
+import pytest
 import trio
 from structlog.testing import capture_logs
 
@@ -153,6 +154,7 @@ async def test_the_accepting_node_closes_a_silent_connection(tmp_path: Path) -> 
         await eventually(lambda: not cluster[3].node.transport.peers_connected)
 
 
+@pytest.mark.slow
 async def test_a_connection_stays_open_while_a_large_frame_arrives_slowly(tmp_path: Path) -> None:
     """The connection stays open while bytes arrive, although no message is completed for many heartbeat rounds."""
     async with running_cluster(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:

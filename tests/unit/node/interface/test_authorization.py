@@ -371,6 +371,7 @@ def allow(member: Member, rules: Rules) -> None:
     member.node.config.access.update(rules)
 
 
+@pytest.mark.slow
 async def test_a_denied_client_call_raises_not_allowed(tmp_path: Path, proved: list[Principal]) -> None:
     """Each denied client call raises ``NotAllowed``, and permitted calls on the same client still succeed."""
     async with running_cluster(tmp_path, count=1) as cluster:

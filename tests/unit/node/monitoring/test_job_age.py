@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from replog.node.monitoring.status_provider import metrics
 from tests.unit.node.in_process_cluster import eventually, running_cluster
 
 from .test_queues import App
 
 
+@pytest.mark.slow
 async def test_a_job_without_a_time_ages_from_the_finalized_upgrade(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1, machine=lambda _: App()) as cluster, cluster.client() as client:
 

@@ -145,6 +145,7 @@ def test_a_failure_stays_in_the_report_after_its_minute() -> None:
     assert statistics.totals()["command", "good"].calls == 1
 
 
+@pytest.mark.slow
 async def test_a_cluster_reports_its_methods_and_no_user_data(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, machine=lambda _: App()) as cluster, cluster.client() as client:
         for text in ("ok secret", "reject secret", "fail secret"):

@@ -131,6 +131,7 @@ def is_ready(member: Member) -> bool:
     return not any(check.problem for check in ready_checks(member.node, is_strict=True))
 
 
+@pytest.mark.slow
 async def test_a_node_without_a_quorum_is_live_but_not_ready(tmp_path: Path) -> None:
     """A node without a quorum is live but not ready, and gives the reason. It is ready again when a peer returns."""
     async with running_cluster(tmp_path) as cluster:
@@ -163,6 +164,7 @@ async def test_a_crashed_peers_reported_lag_keeps_growing(tmp_path: Path) -> Non
         assert sample(leader, lag) >= 3
 
 
+@pytest.mark.slow
 async def test_strict_readiness_fails_on_the_leader_if_the_followers_disks_hang(tmp_path: Path) -> None:
     """If both followers answer heartbeats while their disks hang, the leader's readiness check reports the stall."""
     async with running_cluster(tmp_path, node={"wait_for_commit_s_max": 0.0}) as cluster:
@@ -194,6 +196,7 @@ async def test_strict_readiness_fails_on_the_leader_if_the_followers_disks_hang(
         await eventually(lambda: sample(leader, "replog_oldest_proposal_seconds") == 0, "the session's end is, too")
 
 
+@pytest.mark.slow
 async def test_a_node_reports_its_recent_activity(tmp_path: Path) -> None:
     """The sampler's recent activity includes the commands, and the ``history`` and ``debug`` reports are served."""
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
@@ -210,6 +213,7 @@ async def test_a_node_reports_its_recent_activity(tmp_path: Path) -> None:
         assert b"driver_events" in encode_status_part(node, "debug")
 
 
+@pytest.mark.slow
 async def test_the_fsync_p99_covers_only_recent_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The reported fsync p99 covers recent writes only, so it rises and falls with the disk's current speed."""
     monkeypatch.setattr(sampler, "SAMPLE_INTERVAL_S", 0.02)

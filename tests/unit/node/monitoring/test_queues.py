@@ -30,6 +30,7 @@ class Handled(App):
         pass
 
 
+@pytest.mark.slow
 async def test_the_metrics_and_the_status_show_dead_and_waiting_jobs(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, machine=lambda _: App()) as cluster, cluster.client() as client:
         with pytest.raises(replog.CommandFailed, match="finalize"):  # each new worker tries this during an upgrade
@@ -50,6 +51,7 @@ async def test_the_metrics_and_the_status_show_dead_and_waiting_jobs(tmp_path: P
     assert [warning.partition(".")[0] for warning in warnings] == ["the queue mail has 1 dead job"]
 
 
+@pytest.mark.slow
 async def test_the_status_suggests_requeue_dead_only_for_a_queue_without_on_dead(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1, machine=lambda _: Handled()) as cluster, cluster.client() as client:
         await client.finalize_upgrade()

@@ -17,6 +17,8 @@ from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
 from tests.unit.node.machines import Ledger
 from tests.unit.node.test_embedding import formatted
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("limit_s", "leader_limit_s", "is_inline"),

@@ -191,6 +191,7 @@ def test_an_authenticated_peers_rollback_claim_needs_no_verification() -> None:
         driver.peer_handler.on_opened(PeerOpened(NodeId(9), higher_watermark(driver), is_proved=True), 0.0)
 
 
+@pytest.mark.slow
 async def test_a_rollback_claim_over_tls_stops_the_node_immediately(tmp_path: Path) -> None:
     """TLS authenticates the peer that makes the claim, so a node whose disk was rolled back stops at once."""
     certificates = cluster_certificates(tmp_path / "certificates", CLUSTER.hex())
@@ -215,6 +216,7 @@ async def test_the_status_distinguishes_a_suspected_rollback_from_a_damaged_disk
         assert (status.is_doubted, status.is_voting, status.role) == (True, False, "follower")
 
 
+@pytest.mark.slow
 async def test_the_rollback_query_needs_no_read_role(tmp_path: Path) -> None:
     """The rollback query needs no read role, because a node without TLS has no identity to grant that role to."""
     async with running_cluster(tmp_path, count=2, starts=False) as cluster:

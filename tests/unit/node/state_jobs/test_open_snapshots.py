@@ -104,6 +104,7 @@ def test_a_snapshot_stays_open_while_its_receiver_backs_off() -> None:
     assert transfer.open_count == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_connected", [True, False])
 def test_the_snapshot_of_a_receiver_that_never_continues_is_closed(is_connected: bool) -> None:
     """A connected receiver has its retry period, and a disconnected one only ``image_idle_max_s``."""

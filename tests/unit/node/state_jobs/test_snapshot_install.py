@@ -26,6 +26,8 @@ from tests.unit.node.in_process_cluster import (
     running_cluster,
 )
 
+pytestmark = pytest.mark.slow
+
 
 async def fill(client: Client, count: int, name: bytes = b"line") -> None:
     """Submit ``count`` commands, retrying while a leader with a full disk refuses them before its handover."""

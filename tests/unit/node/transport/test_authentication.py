@@ -137,6 +137,7 @@ FORGERIES: dict[str, tuple[Callable[[Path], Path | None], str]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FORGERIES)
 async def test_an_invalid_certificate_is_rejected_and_logged(tmp_path: Path, certificates: Path, name: str) -> None:
     """The node rejects an invalid certificate, logs a warning with the cause, and keeps serving."""
@@ -151,6 +152,7 @@ async def test_an_invalid_certificate_is_rejected_and_logged(tmp_path: Path, cer
     assert line["log_level"] == "warning"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("shown", "says"), [("ops", 2), ("n3", 2)])
 async def test_a_connection_cannot_act_as_a_node_without_that_nodes_certificate(
     tmp_path: Path, certificates: Path, shown: str, says: int
@@ -209,6 +211,7 @@ GARBAGE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", GARBAGE)
 async def test_an_invalid_tls_handshake_closes_only_that_connection(
     tmp_path: Path, certificates: Path, name: str
@@ -236,6 +239,7 @@ AFTER = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", AFTER)
 async def test_invalid_tls_data_after_the_handshake_closes_the_connection(
     tmp_path: Path, certificates: Path, name: str
@@ -293,6 +297,7 @@ async def test_a_cluster_that_rejects_credentials_is_reported_refused_not_down(
             await ask_cluster(endpoints)
 
 
+@pytest.mark.slow
 async def test_five_hundred_stalled_handshakes_do_not_block_a_valid_client(tmp_path: Path, certificates: Path) -> None:
     """Stalled handshakes stay pending until they time out, and the node serves a valid client meanwhile."""
     hello = hello_of_tls_1_2()
@@ -321,6 +326,7 @@ async def test_nodes_in_adjacent_tls_modes_connect_to_each_other(
             await eventually(lambda member=member: len(member.node.transport.peers_connected) == 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["off", "accept-both", "required"])
 async def test_each_request_detects_whether_the_node_uses_tls_in_accept_both_mode(
     tmp_path: Path, certificates: Path, mode: str
@@ -433,6 +439,7 @@ def secrets(certificates: Path) -> list[str]:
     return [path.read_text().splitlines()[1] for path in certificates.rglob("*.key")]
 
 
+@pytest.mark.slow
 async def test_logs_errors_and_status_contain_no_secrets(
     tmp_path: Path, certificates: Path, secrets: list[str]
 ) -> None:

@@ -140,6 +140,7 @@ def test_connection_limits_fit_within_the_file_descriptor_limit(descriptors: int
     assert all("LimitNOFILE" in lack for lack in lacks)
 
 
+@pytest.mark.slow
 async def test_peers_and_one_shot_requests_connect_when_client_slots_are_full(tmp_path: Path) -> None:
     """When all client slots are in use, a new client is refused with the reason, but a restarted peer connects.
 

@@ -102,6 +102,7 @@ GARBAGE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", GARBAGE)
 async def test_invalid_data_closes_only_that_connection(tmp_path: Path, name: str) -> None:
     """The node closes and counts a connection that sends invalid data, and keeps serving others."""
@@ -128,6 +129,7 @@ STRANGE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", STRANGE)
 async def test_a_request_with_impossible_values_does_not_close_the_connection(tmp_path: Path, name: str) -> None:
     """A well-formed frame with impossible values neither closes the connection nor harms the cluster."""
@@ -145,6 +147,7 @@ async def test_a_request_with_impossible_values_does_not_close_the_connection(tm
         link.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "beginning", [b"", encode_frame(Kind.HELLO, Hello(b"", 0, b""))[:7]], ids=["silent", "half a hello"]
 )
@@ -208,6 +211,7 @@ async def test_sent_bytes_count_as_waiting_until_they_reach_the_other_end() -> N
     assert ours.flow.waiting == 0
 
 
+@pytest.mark.slow
 async def test_connections_beyond_connections_max_are_refused(tmp_path: Path) -> None:
     """The node refuses connections beyond ``connections_max``, and serves new clients once the flood has ended."""
     async with running_cluster(tmp_path, count=1, transport={"connections_max": 20}) as cluster:
@@ -221,6 +225,7 @@ async def test_connections_beyond_connections_max_are_refused(tmp_path: Path) ->
         assert await is_serving(cluster[1])
 
 
+@pytest.mark.slow
 async def test_a_client_is_served_alongside_five_hundred_idle_connections(tmp_path: Path) -> None:
     """The node serves a client alongside 500 idle connections, and releases them all when they close."""
     async with running_cluster(tmp_path) as cluster, AsyncExitStack() as stack:
@@ -248,6 +253,7 @@ async def test_an_idle_client_connection_is_closed(tmp_path: Path) -> None:
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
 
 
+@pytest.mark.slow
 async def test_the_command_of_a_disconnected_client_is_applied_once(tmp_path: Path) -> None:
     """The command of a client that disconnects is applied once, and the node keeps no record of the connection."""
     async with running_cluster(tmp_path) as cluster:
@@ -265,6 +271,7 @@ async def test_the_command_of_a_disconnected_client_is_applied_once(tmp_path: Pa
         assert not leader.node.driver.clients._routes
 
 
+@pytest.mark.slow
 async def test_a_client_with_too_many_unread_replies_is_disconnected(tmp_path: Path) -> None:
     """The node disconnects a client whose unread replies exceed ``client_buffer_bytes_max``."""
     async with running_cluster(tmp_path, transport={"client_buffer_bytes_max": 2_000_000}) as cluster:
@@ -324,6 +331,7 @@ def hello_of(member: Member, **changes: object) -> Hello:
     return Hello(**{**{field: getattr(hello, field) for field in hello.__struct_fields__}, **changes})  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
@@ -360,6 +368,7 @@ async def test_a_refused_handshake_returns_and_logs_the_reason(
         assert await is_serving(cluster[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [1, 2, 3])
 async def test_a_reformatted_member_is_refused(tmp_path: Path, number: int) -> None:
     """P9: a reformatted node has lost its promises, so every peer refuses it.
@@ -428,6 +437,7 @@ async def test_a_node_logs_which_peer_answers_at_a_swapped_address(tmp_path: Pat
 # --- connection status ---
 
 
+@pytest.mark.slow
 async def test_status_reports_which_peers_are_reachable(tmp_path: Path) -> None:
     """The status has an empty string for each peer that answers heartbeats, and a reason for each unreachable one."""
     async with running_cluster(tmp_path) as cluster:
@@ -467,6 +477,7 @@ async def test_refusing_an_impostor_does_not_change_the_real_members_status(tmp_
         assert cluster[1].node.transport._connection_log.problems[NodeId(2)] == "the link was lost"
 
 
+@pytest.mark.slow
 async def test_a_peers_claim_of_a_disk_rollback_is_verified(tmp_path: Path) -> None:
     """P9: a node verifies a rollback claim at the peer's known address.
 

@@ -51,6 +51,7 @@ def load(monkeypatch: pytest.MonkeyPatch) -> Load:
     return load
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("classes", "hint", "value"),
     [

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import attrs
 import msgspec
+import pytest
 
 import replog
 from replog.service.schema import description
@@ -52,6 +53,7 @@ def syntax_tree_service(class_count: int, leaf: type = int) -> Any:
     return type(replog.Service)("Trees", (replog.Service,), {"simplify": replog.command(simplify)})
 
 
+@pytest.mark.slow
 def test_the_description_of_records_that_contain_each_other_stays_small_and_shows_a_change() -> None:
     def facts(class_count: int, leaf: type) -> Any:
         return description.methods_at(syntax_tree_service(class_count, leaf)._replog_layout, 1)["simplify"]

@@ -74,6 +74,7 @@ def verdicts_of_flips(file: bytearray) -> list[PageReport | str]:
     return found
 
 
+@pytest.mark.slow
 def test_the_shape_fast_path_gives_the_same_verdict_for_every_bit_flip(
     file: bytearray, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -202,11 +202,13 @@ def key_of(database: Database, number: int) -> bytes:
     return number.to_bytes(database.layout.key_bytes or 4, "big")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_the_checker_accepts_the_file_after_any_transactions(database: Database, seed: int) -> None:
     Workload(database, seed).run(TRANSACTIONS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("database", ["log"], indirect=True)
 def test_a_free_list_record_may_shrink_inside_its_overflow_pages(database: Database) -> None:
     """Each commit takes pages from a long free list, which shrinks across a page boundary while LMDB saves it."""

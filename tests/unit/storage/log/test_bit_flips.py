@@ -157,6 +157,7 @@ def test_bits_outside_the_pages_in_use_are_never_read(directory: Path) -> None:
     flipped.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", EACH_PART)
 def test_every_flipped_bit_is_detected_or_harmless(directory: Path, part: int) -> None:
     """No bit flip in a page in use changes the log's contents without being detected."""
@@ -180,6 +181,7 @@ def test_every_flipped_bit_is_detected_or_harmless(directory: Path, part: int) -
     assert detected > harmless > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", EACH_PART)
 def test_sampled_bit_flips_are_detected_on_open_or_harmless(directory: Path, part: int) -> None:
     """After a bit flip, the store refuses to open, reports the corruption, or returns unchanged contents."""

@@ -250,6 +250,7 @@ def test_a_later_transaction_replaces_an_acceptance(disk: Disk) -> None:
     assert recover_again(disk).accepted == (record(1), record(2, newer, "newer"), record(3))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 2003, 2004, 2005, 4024, 4025, 1_000_000])
 def test_values_of_any_size_round_trip(disk: Disk, size: int) -> None:
     """A value of any size can be read, recovered and compacted without affecting its small neighbours."""

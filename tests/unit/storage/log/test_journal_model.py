@@ -103,6 +103,7 @@ class LogAndModel:
             assert self.store.read(Slot(slot), Slot(last), **asked) == self.model.read(Slot(slot), Slot(last), **asked)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(LIVES))
 def test_a_journaled_log_matches_the_in_memory_model(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int

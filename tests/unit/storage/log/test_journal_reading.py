@@ -191,6 +191,7 @@ def _cut(data: bytes) -> list[bytes]:
     return [data[start : start + SECTOR_BYTES] for start in range(0, len(data), SECTOR_BYTES)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ground", GROUNDS)
 @pytest.mark.parametrize(("size", "stride"), [(ONE_BLOCK, 1), (3900, 1), (TWO_BLOCKS, SETS_STRIDE)])
 def test_a_torn_last_record_is_treated_as_the_end_of_the_journal(ground: str, size: int, stride: int) -> None:
@@ -216,6 +217,7 @@ def test_a_torn_last_record_is_treated_as_the_end_of_the_journal(ground: str, si
         assert found.used_through == written.sequence + 1 + is_whole
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ground", GROUNDS)
 def test_garbage_in_a_torn_record_never_loses_an_earlier_record(ground: str) -> None:
     """No mixture of old, new and garbage sectors in the last record loses an earlier record.
@@ -267,6 +269,7 @@ def flips(data: bytearray, places: Iterable[int]) -> Iterator[tuple[int, int]]:
             data[place] ^= 1 << bit
 
 
+@pytest.mark.slow
 def test_a_bit_flip_in_a_pending_record_is_detected_or_harmless() -> None:
     """A bit flip never makes the reader mistake an acknowledged record for the end of the journal."""
     written = wrapped_journal([ONE_BLOCK], 31, SMALL_RING)
@@ -300,6 +303,7 @@ def test_a_corrupt_length_in_the_last_record_is_not_treated_as_a_torn_write() ->
     assert written.found().damage == "the head of record 1 of the journal is corrupt"
 
 
+@pytest.mark.slow
 def test_other_bit_flips_are_harmless_except_where_the_next_record_begins() -> None:
     """Corruption in checkpointed records is harmless, except in the sector where the next record would begin."""
     written = wrapped_journal([ONE_BLOCK], 31, SMALL_RING)

@@ -102,6 +102,7 @@ def write_and_compact(store: JournaledLogStore, slots: int, *, retained: int, si
     return largest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("slots", "size", "group", "drop"),
     [
@@ -233,6 +234,7 @@ def test_extra_slots_are_compacted_only_when_free_pages_are_scarce(quick_path: P
         assert store.compaction_target(Slot(39), retained_slots=10, retained_bytes=8 * MIB) == 39
 
 
+@pytest.mark.slow
 def test_a_nearly_full_log_compacts_slots_beyond_retained_slots(quick_path: Path) -> None:
     """A nearly full log deletes the slots beyond ``retained_slots``, even if LMDB has enough free pages.
 
@@ -249,6 +251,7 @@ def test_a_nearly_full_log_compacts_slots_beyond_retained_slots(quick_path: Path
         assert not store.is_nearly_full()
 
 
+@pytest.mark.slow
 def test_slots_kept_for_lagging_nodes_are_deleted_before_the_quota_is_hit(quick_path: Path) -> None:
     """The log deletes slots that it retains for lagging nodes before a quota makes it refuse commands."""
     with opened(quick_path / "node", LogLimits(bytes_max=40 * MIB, reserve_bytes=10 * MIB, journal=False)) as store:

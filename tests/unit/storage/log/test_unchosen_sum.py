@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -13,6 +14,7 @@ checksums = st.integers(0, 2**32 - 1)
 stores = st.dictionaries(slots, checksums, max_size=4).map(lambda some: dict(sorted(some.items())))
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(stores, slots | st.none())))
 def test_the_unchosen_count_and_sum_match_the_model(
     steps: list[tuple[dict[Slot, int], Slot | None]],

@@ -115,6 +115,7 @@ def test_bits_outside_the_pages_in_use_are_never_read(path: Path) -> None:
     flipped.close()
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_in_any_byte_is_detected_or_harmless(path: Path) -> None:
     """No bit flip in a page in use changes the state's contents without being detected."""
     flipped = Flipped(path / DATA_FILE)
@@ -139,6 +140,7 @@ def test_a_flipped_bit_in_any_byte_is_detected_or_harmless(path: Path) -> None:
     assert detected > harmless > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, PARTS))])
 def test_sampled_bit_flips_are_detected_or_harmless(path: Path, part: int) -> None:
     """After a bit flip, the store is refused or has unchanged contents. Opening may finish a flush to achieve that."""
@@ -160,6 +162,7 @@ def test_sampled_bit_flips_are_detected_or_harmless(path: Path, part: int) -> No
     assert detected > 50
 
 
+@pytest.mark.slow
 def test_a_bit_flip_in_a_root_page_never_silently_undoes_a_flush(path: Path) -> None:
     """Without ``verify``, opening either fails or finds the last flush. Rows are checked later, when they are read."""
     flipped = Flipped(path / DATA_FILE)

@@ -324,6 +324,7 @@ def test_a_moved_state_directory_is_not_reported_as_corrupt(store: LmdbStateStor
     assert "remove " not in str(raised.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [(10, b"\0\0"), (12, b"\xff\xff"), (16, b"\xff\xff")], ids=["kind", "end", "place"])
 def test_reading_a_record_from_a_corrupt_page_raises_no_raw_lmdb_error(path: Path, damage: tuple[int, bytes]) -> None:
     """Read-only access to a record never raises a raw LMDB error for a corrupt page.

@@ -278,6 +278,7 @@ def test_a_hot_key_is_written_once_per_flush(path: Path) -> None:
     store.close()
 
 
+@pytest.mark.slow
 def test_flushing_the_same_rows_again_and_again_does_not_grow_the_file(path: Path) -> None:
     """A later flush reuses the pages that an earlier flush freed."""
     store = open_store(path)
@@ -464,6 +465,7 @@ def test_reading_a_closed_snapshot_raises_an_error(path: Path) -> None:
         snapshot.read(500, 10)
 
 
+@pytest.mark.slow
 def test_a_crash_during_an_install_leaves_the_old_or_new_state(path: Path, tmp_path: Path) -> None:
     """A copy of the receiver's files after any step has the old or the new state, and can finish the transfer."""
     sender, receiver = open_store(tmp_path / "sender"), open_store(path)

@@ -24,6 +24,8 @@ from replog.paxos.ballot import Slot
 from replog.storage.state.interface import StateSnapshot
 from tests.unit.storage.state_cases import DISKS, chunks, contents
 
+pytestmark = pytest.mark.slow
+
 KEYS = st.one_of(
     st.integers(0, 40).map(lambda number: b"%02d" % number), st.binary(min_size=1, max_size=3), st.just(b"\xff" * 511)
 )

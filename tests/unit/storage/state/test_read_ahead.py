@@ -16,7 +16,7 @@ from replog.process.operating_system import evict_from_cache
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.state.lmdb_store import LmdbStateStore
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux controls read-ahead")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="only Linux controls read-ahead")]
 
 KEYS = [b"row/%06d" % number for number in range(40_000)]
 LARGE_KEYS = [b"large/%02d" % number for number in range(40)]

@@ -37,6 +37,7 @@ def test_keys_stay_sorted_after_an_error_during_sorting(old_count: int) -> None:
         assert keys == sorted(map(bytes, generation.pairs))
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(steps=st.lists(st.tuples(st.booleans(), st.integers(0, 30), st.integers(1, 9))))
 def test_a_scan_skips_known_empty_ranges_but_no_rows(steps: list[tuple[bool, int, int]]) -> None:

@@ -1,0 +1,42 @@
+"""A pytest plugin that shortens the collection, which every xdist worker repeats."""
+
+from __future__ import annotations
+
+import gc
+import random
+from collections.abc import Iterator
+
+import pytest
+
+from replog.cli_kit.runner import GARBAGE_OBJECTS
+
+
+def _worker(config: pytest.Config) -> str:
+    return getattr(config, "workerinput", {}).get("workerid", "")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Collect without the garbage collector, and then run it as rarely as a node does."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.set_threshold(GARBAGE_OBJECTS)
+        gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Iterator[None]:
+    """Let each worker visit the files in its own order, so that it finds most of them compiled by another worker."""
+    report = yield
+    if isinstance(collector, pytest.Directory) and (worker := _worker(collector.config)):
+        random.Random(worker).shuffle(report.result)
+    return report
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Restore the one order that xdist requires of all workers."""
+    if _worker(config):
+        items.sort(key=lambda item: item.path.parts)

@@ -121,9 +121,9 @@ async def _erase(
     if erasure.is_complete:
         await jobs.count()
     if json:
-        print_json(erasure_fields(erasure, jobs.by_queue))
+        print_json(erasure_fields(erasure, jobs.by_queue, jobs.by_log))
     else:
-        print_erasure(erasure, jobs.by_queue)
+        print_erasure(erasure, jobs.by_queue, jobs.by_log)
     warn_of_history(erasure)  # an incomplete erasure has deleted the log of the other members too
     return ExitCode.OK if erasure.is_complete else ExitCode.REFUSED
 

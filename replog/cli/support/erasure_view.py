@@ -16,10 +16,11 @@ from replog.errors import ReplogError
 from replog.wire.status import format_moment
 
 _JOBS_TABLE: Final = ".jobs"
+_CHECKPOINTS_TABLE: Final = "._checkpoints.headers"
 
 
 class JobCounter:
-    """Keeps the highest of several counts of each queue's jobs, including the dead ones.
+    """Keeps the highest of several counts of each queue's jobs, including the dead ones, and of what logs retain.
 
     A job that ends during an erasure can stay in the erased files, so a count at the end alone would be too low.
     """
@@ -28,6 +29,9 @@ class JobCounter:
         self._endpoints, self._timeout_s = endpoints, timeout_s
         self.by_queue: dict[str, int] | None = {}
         """The number of jobs by queue, or None if a count has failed."""
+        self.by_log: dict[str, dict[str, int]] = {}
+        """For each log, the number of its ``checkpoints`` and of its ``trimmed_records`` that are not deleted yet."""
+        self._checkpoints: dict[str, set[int]] = {}
 
     async def count(self) -> None:
         """Count the jobs now. A failure does not hold the erasure up."""
@@ -40,11 +44,23 @@ class JobCounter:
                 for queue in [name.removesuffix(_JOBS_TABLE) for name in tables if name.endswith(_JOBS_TABLE)]:
                     page = await reader.scan(f"{queue}.counts")
                     counts[queue] = max(counts.get(queue, 0), sum(row.row for row in page.rows))
+                for name in tables:
+                    if name.endswith(_CHECKPOINTS_TABLE):
+                        await self._count_log(reader, name.removesuffix(_CHECKPOINTS_TABLE))
         except ReplogError:
             self.by_queue = None
 
+    async def _count_log(self, reader: DataReader, log: str) -> None:
+        checkpoints = self._checkpoints.setdefault(log, set())
+        checkpoints.update(row.key for row in (await reader.scan(log + _CHECKPOINTS_TABLE)).rows)
+        trimmed = sum(row.row["position"] - row.row["deleted"] for row in (await reader.scan(f"{log}.trim_point")).rows)
+        trimmed = max(trimmed, self.by_log.get(log, {}).get("trimmed_records", 0))
+        self.by_log[log] = {"checkpoints": len(checkpoints), "trimmed_records": trimmed}
 
-def erasure_fields(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> dict[str, Any]:
+
+def erasure_fields(
+    erasure: ErasureResult, jobs: Mapping[str, int] | None, logs: Mapping[str, Any] = {}
+) -> dict[str, Any]:
     """Return an erasure's fields for ``--json``. An incomplete erasure has no slot and no remaining records."""
     mark = erasure.mark
     left = {
@@ -54,6 +70,7 @@ def erasure_fields(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> di
         "sessions_expire": time_text(mark.sessions_expire_ms) if mark.sessions else None,
         "timers": mark.timers,
         "jobs": jobs,
+        "logs": None if jobs is None else logs,
         "unchecked_files": erasure.unchecked_files,
         "removed_members": erasure.removed,
     }
@@ -64,7 +81,7 @@ def erasure_fields(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> di
     }
 
 
-def print_erasure(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> None:
+def print_erasure(erasure: ErasureResult, jobs: Mapping[str, int] | None, logs: Mapping[str, Any] = {}) -> None:
     """Print whether an erasure is complete, and what it has left."""
     if not erasure.is_complete:
         failed = ", ".join(node.node for node in erasure.nodes if node.problems)
@@ -73,7 +90,7 @@ def print_erasure(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> Non
     print_line(
         f"Erased on every member: all calls up to slot {erasure.mark.slot:,}, and what they deleted or overwrote."
     )
-    if lines := list(_left(erasure, jobs)):
+    if lines := list(_left(erasure, jobs, logs)):
         print_line("These can still hold such data. Erase again once they are gone:")
     for line in lines:
         print_line(f"  {line}")
@@ -89,7 +106,7 @@ def warn_of_history(erasure: ErasureResult) -> None:
     )
 
 
-def _left(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> Iterator[str]:
+def _left(erasure: ErasureResult, jobs: Mapping[str, int] | None, logs: Mapping[str, Any]) -> Iterator[str]:
     mark = erasure.mark
     if mark.idempotency_keys:
         expiry = format_moment(mark.keys_expire_ms)
@@ -105,11 +122,19 @@ def _left(erasure: ErasureResult, jobs: Mapping[str, int] | None) -> Iterator[st
             "a queue or another recipe removes its timers with the job, schedule, lock or key"
         )
     if jobs is None:
-        yield "jobs in queues, which could not be counted; see `replog table list`"
+        yield "checkpoints of logs and jobs in queues, which could not be counted; see `replog table list`"
     for queue, count in (jobs or {}).items():
         if count:
             name = shown(queue)
             yield f"jobs in {name}: {count:,}; a worker finishes them, or remove one with `replog call {name}.discard`"
+    for log, counts in logs.items():
+        if count := counts["checkpoints"]:
+            yield (
+                f"checkpoints of {shown(log)}: {count:,}; replog cannot look inside them. One that was taken before "
+                "your store deleted the data is gone after the next checkpoint(trim=True)"
+            )
+        if count := counts["trimmed_records"]:
+            yield f"trimmed records of {shown(log)} that were still being deleted: {count:,}"
     for node, files in erasure.unchecked_files.items():
         yield f"the file system's own entries on {node}, which replog cannot check: {', '.join(map(shown, files))}"
     if erasure.removed:

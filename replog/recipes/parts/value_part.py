@@ -19,7 +19,7 @@ _T = TypeVar("_T")
 
 
 class ValuePart(Part):
-    """The base class of ``KV`` and ``Queue``. The rows of their tables have the value in a field named ``value``."""
+    """The base class of ``KV``, ``Log`` and ``Queue``. Their rows have the value in a field named ``value``."""
 
     _replog_row_version = 1
 

@@ -46,8 +46,9 @@ TOPICS = {
         "Exceptions", ("replog.errors",), "ReplogError Rejected CommandFailed OutcomeUnknown Unavailable Overloaded"
     ),
     "recipes": Topic(
-        "Jobs, locks and the key-value store",
+        "Logs, jobs, locks and the key-value store",
         ("replog.recipes",),
+        "recipes.Log recipes.LogRecord recipes.Replicated "
         "recipes.Queue recipes.Delivery recipes.Deliveries recipes.Job recipes.Locks recipes.Lease recipes.KV",
     ),
     "testing": Topic(

@@ -1,0 +1,226 @@
+"""``StoreApplier`` applies a log's records to an application's own store, and takes and restores its checkpoints.
+
+Every record reaches the store through the one task that runs ``run``, including those that this process has submitted.
+So all stores see the same records in the same order.
+"""
+
+from __future__ import annotations
+
+import inspect
+import math
+import os
+import tempfile
+from collections import OrderedDict, deque
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from time import monotonic
+from typing import IO, Any, Final
+
+import anyio
+import anyio.lowlevel
+
+from replog.client import Client
+from replog.errors import Unavailable
+from replog.recipes.record import LogRecord, ResultLost, Trimmed, position_of
+
+from . import checkpoint_transfer
+from .log_reader import RecordFetcher
+from .log_requests import LogRequests
+
+STORE_SLICE_S: Final = 0.005
+"""After the store has applied records for this long, their callers and other tasks get a turn."""
+
+
+class StoreApplier:
+    """Keeps one store up to date.
+
+    Args:
+        call_store: Calls a function that uses the store, in the thread that the store belongs to.
+
+    Attributes:
+        position: The position of the last record that the store has.
+        failure: The exception that has stopped the applier.
+    """
+
+    def __init__(
+        self, log: LogRequests, client: Client, store: Any, after: int | str, call_store: Callable[..., Awaitable[Any]]
+    ) -> None:
+        self._log, self._client, self._store, self._call_store = log, client, store, call_store
+        self._after, self.position = after, position_of(log.name, after)
+        self.failure: BaseException | None = None
+        self._is_stopped = False
+        self._is_confirmed = False
+        """Whether the log has accepted the store's cursor."""
+        self._scope = anyio.CancelScope()
+        self._store_lock = anyio.Lock()
+        self._advanced = anyio.Event()
+        self._submits: dict[object, int] = {}
+        """The lowest position that each pending submit can have. Its record may arrive before its reply."""
+        self._results: OrderedDict[int, Any] = OrderedDict()
+        """What the store has returned for those positions."""
+
+    # --- the background task ---
+
+    async def run(self) -> None:
+        """Apply records until ``stop`` is called, or until an exception occurs, which ``failure`` then holds."""
+        try:
+            with self._scope:
+                if not self.position:
+                    await self._restore()
+                while True:
+                    try:
+                        await self._follow()
+                    except Trimmed:
+                        if self.failure is not None or not await self._restore():
+                            raise
+        except anyio.get_cancelled_exc_class():
+            raise
+        except BaseException as error:
+            self.stop(error)
+        finally:
+            self.stop()
+
+    async def stop_between_calls(self) -> None:
+        """Let the store finish its current call, and stop."""
+        async with self._store_lock:
+            self.stop()
+
+    def stop(self, failure: BaseException | None = None) -> None:
+        """End ``run`` and the calls that wait for it."""
+        if self.failure is None:
+            self.failure = failure
+        self._is_stopped = True
+        self._scope.cancel()
+        self._advanced.set()
+
+    async def _follow(self) -> None:
+        async with aclosing(RecordFetcher[Any](self._log, self._client, self._after, math.inf)) as fetcher:
+            await fetcher.read_page()
+            self._is_confirmed = True
+            self._wake()
+            while True:
+                await fetcher.fill()
+                async with self._store_lock:
+                    applied: list[tuple[LogRecord[Any], Any]] = []
+                    try:
+                        await self._use_store(self._apply_slice, fetcher.records, applied)
+                    finally:
+                        self._publish(applied)
+
+    def _apply_slice(self, records: deque[LogRecord[Any]], applied: list[Any]) -> Awaitable[None] | None:
+        """Move some records to ``applied``, with their results. For an async store, return what finishes one record."""
+
+        async def finish() -> None:
+            applied.append((record, await result))
+
+        end_s = monotonic() + STORE_SLICE_S
+        while records and not self._is_stopped:
+            result = self._store.apply(record := records.popleft())
+            if inspect.iscoroutine(result):
+                return finish()
+            applied.append((record, result))
+            if monotonic() >= end_s:
+                break
+        return None
+
+    def _publish(self, applied: list[tuple[LogRecord[Any], Any]]) -> None:
+        lowest = min(self._submits.values(), default=math.inf)
+        while self._results and next(iter(self._results)) < lowest:
+            self._results.popitem(last=False)
+        for record, result in applied:
+            self._after, self.position = record.cursor, record.position
+            if record.position >= lowest:
+                self._results[record.position] = result
+        self._wake()
+
+    async def _restore(self) -> bool:
+        """Give the store the newest checkpoint. Return False if the log has none."""
+        if await self._client.with_options(timeout=math.inf).call(self._log.checkpoint) is None:
+            return False  # a program without checkpoints needs no temporary directory
+        with tempfile.TemporaryFile() as file:
+            if (cursor := await checkpoint_transfer.download(self._log, self._client, file)) is None:
+                return False
+            async with self._store_lock:
+                with _lent(file, "rb") as lent:
+                    await self._use_store(self._store.restore, lent)
+                self._after, self.position = cursor, position_of(self._log.name, cursor)
+        return True
+
+    async def _use_store(self, function: Callable[..., Any], *arguments: Any) -> None:
+        """Call the store. After an exception its contents are unknown, so it is never called again."""
+        if self._is_stopped:
+            await anyio.lowlevel.checkpoint()  # ends ``run``, for which a stop is not a failure
+        self._check_running()
+        try:
+            if inspect.iscoroutine(result := await self._call_store(function, *arguments)):
+                await result
+        except anyio.get_cancelled_exc_class():
+            raise
+        except BaseException as error:
+            self.stop(error)
+            raise
+
+    def _wake(self) -> None:
+        self._advanced.set()
+        self._advanced = anyio.Event()
+
+    # --- the application's calls ---
+
+    async def submit(self, value: object, expect: int | None) -> Any:
+        """Append a value, and return the store's result for it."""
+        self._check_running()
+        self._submits[key := object()] = self.position + 1
+        try:
+            condition = {} if expect is None else {"expect": expect}
+            position = self._submits[key] = await self._client.call(self._log.append, value, **condition)
+            is_reached = await self._reach(position)
+            if position in self._results:
+                return self._results.pop(position)
+        finally:
+            del self._submits[key]
+        if self.failure is not None:
+            raise self.failure
+        reason = "a trim made the store get it from a checkpoint" if is_reached else "the block of replicate has ended"
+        raise ResultLost(
+            f"the record is committed at position {position} of the log {self._log.name}, but it has no result, "
+            f"because {reason}. Do not submit it again",
+            position=position,
+        )
+
+    async def sync(self) -> int:
+        """Wait until the store has every acknowledged record, and return its position."""
+        self._check_running()
+        await self._reach(await self._client.call(self._log.last_position))
+        self._check_running()
+        return self.position
+
+    async def checkpoint(self, *, trim: bool) -> int:
+        """Upload a snapshot with every acknowledged record, and return its position."""
+        await self.sync()
+        with tempfile.TemporaryFile() as file:
+            async with self._store_lock:
+                after, position = self._after, self.position
+                with _lent(file, "r+b") as lent:
+                    await self._use_store(self._store.snapshot, lent)
+            await checkpoint_transfer.upload(self._log, self._client, file, after, position if trim else 0)
+        return position
+
+    async def _reach(self, position: int) -> bool:
+        """Wait until the store has a position. Return False if the applier stops first."""
+        while not (self._is_confirmed and self.position >= position):
+            if self._is_stopped:
+                return False
+            await self._advanced.wait()
+        return True
+
+    def _check_running(self) -> None:
+        if self.failure is not None:
+            raise self.failure
+        if self._is_stopped:
+            raise Unavailable(f"the block that replicates the log {self._log.name} has ended; call replicate again")
+
+
+def _lent(file: IO[bytes], mode: str) -> IO[bytes]:
+    """Open a file a second time, at its start. The store may close that object, as ``io.TextIOWrapper`` does."""
+    os.lseek(file.fileno(), 0, os.SEEK_SET)
+    return os.fdopen(os.dup(file.fileno()), mode)

@@ -1,0 +1,126 @@
+"""``Checkpoints``: the part of a ``Log`` that stores the snapshots of an application's own store, in chunks.
+
+A checkpoint is *uploading*, *current* or *discarded*. Several can be uploading, and at most one is current. Every
+checkpoint but the current one has a timer that deletes it, so no crash of an uploader leaves chunks behind.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Final, Literal
+
+import attrs
+from crc32c import crc32c
+
+from replog.errors import Rejected
+from replog.service.calls.methods import command, query
+from replog.service.context import allow_on_full_disk, next_id
+from replog.service.service import Part
+from replog.service.tables.table import Table
+
+UPLOAD_IDLE_MAX: Final = timedelta(minutes=10)
+"""An upload that gets no chunk for this long is discarded."""
+SWEEP_PAUSE: Final = timedelta(milliseconds=10)
+"""The time between two steps of a large deletion."""
+SWEEP_CHUNKS: Final = 16
+"""How many chunks one step deletes."""
+
+
+@attrs.frozen
+class Checkpoint:
+    """A store's snapshot after the record with ``position`` and ``cursor``.
+
+    Attributes:
+        chunks: The number of stored chunks.
+        size, checksum: The length and the CRC-32C of the bytes that have arrived.
+    """
+
+    id: int
+    position: int
+    cursor: str
+    phase: Literal["uploading", "current", "discarded"]
+    chunks: int = 0
+    size: int = 0
+    checksum: int = 0
+
+
+class Checkpoints(Part):
+    """The checkpoints of one log. The log itself decides which positions may have one."""
+
+    _replog_repair_with = ()
+
+    _headers = Table[int, Checkpoint](name="headers")
+    _chunks = Table[tuple[int, int], bytes](name="chunks")
+    _last_id = Table[None, int](name="last_id")
+
+    @query
+    def current(self) -> Checkpoint | None:
+        """Return the newest complete checkpoint."""
+        return next((one for one in self._headers.values() if one.phase == "current"), None)
+
+    @query
+    def chunk(self, checkpoint: int, index: int) -> bytes | None:
+        """Return a chunk, or None if its checkpoint has been replaced."""
+        header = self._headers.get(checkpoint)
+        return self._chunks[checkpoint, index] if header is not None and header.phase == "current" else None
+
+    def begin(self, position: int, cursor: str) -> int:
+        """Start an upload, and return its id."""
+        upload = self._last_id[None] = next_id(self._last_id.get(None, 0))
+        self._headers[upload] = Checkpoint(upload, position, cursor, "uploading")
+        self.after(UPLOAD_IDLE_MAX, self.discard, upload)
+        return upload
+
+    @command
+    def add_chunk(self, upload: int, data: bytes) -> None:
+        """Add the next bytes to an upload."""
+        header = self._uploading(upload)
+        self._chunks[upload, header.chunks] = data
+        self._headers[upload] = attrs.evolve(
+            header, chunks=header.chunks + 1, size=header.size + len(data), checksum=crc32c(data, header.checksum)
+        )
+        self.after(UPLOAD_IDLE_MAX, self.discard, upload)
+
+    def finish(self, upload: int, size: int, checksum: int) -> Checkpoint:
+        """Make an upload the current checkpoint, unless that is newer. Return the checkpoint that is current now."""
+        header, current = self._uploading(upload), self.current()
+        if (header.size, header.checksum) != (size, checksum):
+            raise Rejected(
+                f"the uploaded checkpoint has {header.size:,} bytes and the checksum {header.checksum:08x}, but its "
+                f"snapshot has {size:,} bytes and {checksum:08x}; take another checkpoint"
+            )
+        if current is not None and (current.position, current.id) > (header.position, header.id):
+            self.discard(upload)
+            return current
+        if current is not None:
+            self.discard(current.id)
+        self.cancel(self.discard, upload)
+        self._headers[upload] = header = attrs.evolve(header, phase="current")
+        return header
+
+    @command
+    def abandon(self, upload: int) -> None:
+        """Discard an upload, unless it has finished."""
+        if (header := self._headers.get(upload)) is not None and header.phase == "uploading":
+            self.discard(upload)
+
+    @command(internal=True)
+    def discard(self, checkpoint: int) -> None:
+        """Delete some chunks of a checkpoint, and set a timer for the others."""
+        allow_on_full_disk()
+        header = self._headers[checkpoint]
+        left = max(0, header.chunks - SWEEP_CHUNKS)
+        for index in range(left, header.chunks):
+            del self._chunks[checkpoint, index]
+        if left:
+            self._headers[checkpoint] = attrs.evolve(header, phase="discarded", chunks=left)
+            self.after(SWEEP_PAUSE, self.discard, checkpoint)
+        else:
+            del self._headers[checkpoint]
+            self.cancel(self.discard, checkpoint)
+
+    def _uploading(self, upload: int) -> Checkpoint:
+        header = self._headers.get(upload)
+        if header is None or header.phase != "uploading":
+            raise Rejected("the checkpoint's upload was idle for too long, and has expired; take another checkpoint")
+        return header

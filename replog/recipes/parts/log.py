@@ -1,0 +1,282 @@
+"""``Log``, an append-only sequence of values that programs follow exactly, or apply to a store of their own."""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar, Final, Generic
+
+import attrs
+
+from replog import blocking
+from replog.client import Client
+from replog.errors import Rejected
+from replog.recipes.clients.log_reader import LogReader
+from replog.recipes.clients.log_replication import Replication
+from replog.recipes.clients.log_requests import LogRequests
+from replog.recipes.record import (
+    HistoryReplaced,
+    LogRecord,
+    PositionMismatch,
+    Trimmed,
+    ValueT,
+    cursor_suffix,
+    position_of,
+)
+from replog.service.calls.methods import command, query
+from replog.service.context import allow_on_full_disk, current_frame
+from replog.service.tables.table import Table, row_version_checked
+
+from .checkpoints import SWEEP_PAUSE, Checkpoints
+from .record_table import LAST_TABLE, RecordTable, StoredRecord
+from .value_part import ValuePart
+
+READ_RECORDS_MAX: Final = 2_000
+"""The most records that one query returns."""
+SWEEP_RECORDS: Final = 2_000
+"""How many trimmed records one step deletes."""
+
+
+@attrs.frozen
+class TrimPoint:
+    """The position and cursor of the last trimmed record, and the position up to which the rows are deleted."""
+
+    position: int
+    cursor: str
+    deleted: int
+
+
+class Log(ValuePart, Generic[ValueT]):
+    """An append-only log whose records are numbered 1, 2, 3 and so on. ``Log[V]()`` declares the type of the values.
+
+    Args:
+        name: The name under which the log is kept and called. Pass the old name when you rename the attribute.
+        row_version: The version of the log's last migration, once you have deleted its ``migrate`` line.
+    """
+
+    _replog_value_variable: ClassVar = ValueT  # type: ignore[misc]
+    _replog_value_tables = ("_records",)
+    _replog_repair_with = ("append", "trim")
+
+    _records = RecordTable[int, StoredRecord[ValueT]](name="records")
+    _last = Table[None, int](name=LAST_TABLE)
+    _trim_point = Table[None, TrimPoint](name="trim_point")
+    _checkpoints = Checkpoints()
+
+    def __init__(self, *args: Any, name: str = "", row_version: int = 1, **kwargs: Any) -> None:
+        super().__init__(*args, name=name, **kwargs)
+        vars(self)["_replog_row_version"] = row_version_checked(row_version)  # a subclass may be frozen
+
+    # --- appending ---
+
+    @command
+    def append(self, value: ValueT, *, expect: int | None = None) -> int:
+        """Append a value, and return its position.
+
+        Args:
+            value: The value.
+            expect: The last position that the log must have, or 0 if nothing may have been appended yet.
+
+        Raises:
+            PositionMismatch: The log has another last position.
+        """
+        return (expect is None and self._records.quick_append(value)) or self._add([value], expect)
+
+    @command
+    def extend(self, values: list[ValueT], *, expect: int | None = None) -> int:
+        """Append several values at consecutive positions, all or none. Return the log's last position.
+
+        Args:
+            values: The values.
+            expect: As for ``append``.
+
+        Raises:
+            PositionMismatch: The log has another last position.
+        """
+        return self._add(values, expect)
+
+    def _add(self, values: list[ValueT], expect: int | None) -> int:
+        frame, last = current_frame("a log"), self._last.get(None, 0)
+        if expect is not None and expect != last:
+            raise PositionMismatch(last)
+        for data in [self._records.encoded(frame, value) for value in values]:
+            last += 1
+            self._records.store(frame, last, data)
+        self._last[None] = last
+        return last
+
+    # --- reading ---
+
+    @query
+    def last_position(self) -> int:
+        """Return the position of the last append, or 0. Trimming does not change it."""
+        return self._last.get(None, 0)
+
+    @query
+    def read(self, after: int | str = 0, limit: int = 1000) -> list[LogRecord[ValueT]]:
+        """Return the next records without waiting. Only an empty result means that there are no more.
+
+        Args:
+            after: The position or cursor of the last record that the caller has.
+            limit: The most records to return, up to 2,000. A result also ends at about 256 KiB.
+
+        Raises:
+            Trimmed: The next record has been trimmed.
+            HistoryReplaced: The log does not have the record that ``after`` names.
+        """
+        if not 1 <= limit <= READ_RECORDS_MAX:
+            raise Rejected(f"limit must be from 1 to {READ_RECORDS_MAX:,}, not {limit}")
+        position, _ = self._find(after)
+        rows = self._records.page_after(position, min(limit, self.last_position() - position))
+        return list(self._records.records(position, rows, is_reader=False))
+
+    @query
+    def _page(self, after: int | str) -> tuple[int, list[bytes]]:
+        """Return the last position, and the next records as encoded rows."""
+        (position, _), last = self._find(after), self.last_position()
+        rows = self._records.page_after(position, min(READ_RECORDS_MAX, last - position))
+        return last, self._records.for_caller(rows)
+
+    def _find(self, after: int | str) -> tuple[int, str]:
+        """Return the position and the cursor that ``after`` stands for, if a reader can continue there."""
+        name, trimmed, last = self._records.log_name, self._trimmed(), self.last_position()
+        position = self._position_of(after)
+        if position < trimmed.position:
+            raise Trimmed(
+                f"cannot read the log {name} after position {position}, because it is trimmed through position "
+                f"{trimmed.position}; start from a checkpoint, or skip those records with after={trimmed.position}",
+                first_position=trimmed.position + 1,
+            )
+        problem = f"ends at position {last}"
+        if position <= last:
+            cursor = trimmed.cursor if position == trimmed.position else self._records.cursor_at(position)
+            if after in (position, cursor):
+                return position, cursor
+            problem = "has another record there"
+        raise HistoryReplaced(
+            f"the reader is at position {position}, but the log {name} {problem}. If the cluster was restored or "
+            "recreated, set aside what the reader has stored, and start again with after=0"
+        )
+
+    def _position_of(self, after: int | str) -> int:
+        try:
+            return position_of(self._records.log_name, after)
+        except ValueError as error:
+            raise Rejected(str(error)) from None
+
+    # --- trimming ---
+
+    @command
+    def trim(self, through: int) -> None:
+        """Delete the records up to and including a position. Timers delete the rows of a large trim in steps.
+
+        Args:
+            through: The last position to delete.
+
+        Raises:
+            Rejected: The position is beyond the log's end, or beyond its checkpoint, which needs the later records.
+        """
+        if not 0 <= through <= (last := self.last_position()):
+            raise Rejected(f"through must be a position from 0 to {last}, not {through}")
+        if (checkpoint := self._checkpoints.current()) is not None and through > checkpoint.position:
+            raise Rejected(
+                f"cannot trim through position {through}, because a new store needs the records after the checkpoint "
+                f"at position {checkpoint.position}; take a newer checkpoint, or call discard_checkpoint"
+            )
+        if through > (trimmed := self._trimmed()).position:
+            self._trim_point[None] = TrimPoint(through, self._records.cursor_at(through), trimmed.deleted)
+            self._sweep()
+
+    def _trimmed(self) -> TrimPoint:
+        return self._trim_point.get(None) or TrimPoint(0, "0" + cursor_suffix(self._records.log_name, 0, 0), 0)
+
+    @command(internal=True)
+    def _sweep(self) -> None:
+        allow_on_full_disk()
+        frame, trimmed = current_frame("a log"), self._trimmed()
+        deleted = min(trimmed.position, trimmed.deleted + SWEEP_RECORDS)
+        for position in range(trimmed.deleted + 1, deleted + 1):
+            self._records.store(frame, position, None)
+        self._trim_point[None] = attrs.evolve(trimmed, deleted=deleted)
+        if deleted < trimmed.position:
+            self.after(SWEEP_PAUSE, self._sweep)
+
+    # --- checkpoints ---
+
+    @command
+    def discard_checkpoint(self) -> None:
+        """Delete the checkpoint, if there is one. No new store can start on a trimmed log until it has another."""
+        if (checkpoint := self._checkpoints.current()) is not None:
+            self._checkpoints.discard(checkpoint.id)
+
+    @command
+    def _begin_upload(self, after: int | str) -> int | None:
+        """Return the id of a new upload, or None if the log has a newer checkpoint and is trimmed past ``after``."""
+        if self._position_of(after) < self._trimmed().position and self._checkpoints.current() is not None:
+            return None
+        return self._checkpoints.begin(*self._find(after))
+
+    @command
+    def _finish_upload(self, upload: int, size: int, checksum: int, trim_through: int) -> None:
+        current = self._checkpoints.finish(upload, size, checksum)
+        self._find(current.cursor)  # a trim during the upload may have deleted the records that follow it
+        self.trim(trim_through)
+
+    # --- in a client ---
+
+    def follow(
+        self, client: Client | blocking.Client, *, after: int | str | None = 0, timeout: float | None = None
+    ) -> LogReader[ValueT]:
+        """Return an endless iterator over the records, for ``async for`` or, with a blocking client, ``for``.
+
+        Args:
+            client: A client, an embedded replica or a sandbox.
+            after: The cursor or position of the last record that the caller has. With 0 or None, it gets all records.
+            timeout: Seconds for which no leader may be reachable before a step raises; ``math.inf`` waits forever.
+                Defaults to the client's timeout. It does not limit the wait for a record.
+
+        Raises:
+            ValueError: ``after`` is not a position or a cursor of this log.
+            Trimmed: A step needs a record that has been trimmed.
+            HistoryReplaced: The log does not have the record that ``after`` names.
+            TypeError: This program cannot decode the next record.
+            Unavailable: A step reached no leader in time.
+        """
+        return LogReader(self._requests(), client, 0 if after is None else after, timeout)
+
+    def replicate(
+        self, client: Client | blocking.Client, store: Any, *, after: int | str | None = 0
+    ) -> Replication[ValueT]:
+        """Return a context manager that applies every record to ``store``, and yields a ``Replicated``.
+
+        The block begins when the store has every acknowledged record. A store that is new, or behind the trim, first
+        gets the newest checkpoint. If the store raises an exception, the block ends with it.
+
+        Args:
+            client: A client, an embedded replica or a sandbox. With a blocking one, use ``with``.
+            store: An object with the methods ``apply(record)``, ``snapshot(file)`` and ``restore(file)``, of which one
+                runs at a time. An async client calls them on its event loop, and they may be ``async def``. A blocking
+                client calls them in one background thread.
+            after: The cursor of the last record that the store has. With 0 or None, the store must be empty.
+
+        Raises:
+            Trimmed: The store needs trimmed records, and the log has no checkpoint.
+            HistoryReplaced: The log does not have the record that ``after`` names.
+            Unavailable: No leader was reachable at the start. Later, the store waits for the cluster without a limit.
+        """
+        return Replication(self._requests(), client, store, 0 if after is None else after)
+
+    def _requests(self) -> LogRequests:
+        return LogRequests(
+            last_prefix=self._last.watch_prefix,
+            name=self._records.log_name,
+            decode_last=lambda key, value: self._last.decode_change(key, value)[1] or 0,
+            decode_page=lambda position, rows: self._records.records(position, rows, is_reader=True),
+            append=self.append,
+            last_position=self.last_position,
+            page=self._page,
+            begin_upload=self._begin_upload,
+            add_chunk=self._checkpoints.add_chunk,
+            finish_upload=self._finish_upload,
+            abandon_upload=self._checkpoints.abandon,
+            checkpoint=self._checkpoints.current,
+            chunk=self._checkpoints.chunk,
+        )

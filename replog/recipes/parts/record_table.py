@@ -1,0 +1,150 @@
+"""``RecordTable``: the table of a log's records, which sends its rows to the readers without decoding them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from datetime import UTC, datetime, timedelta
+from functools import cached_property
+from operator import itemgetter
+from typing import Any, Final, Generic, cast
+
+import attrs
+
+from replog.errors import Rejected
+from replog.recipes.record import LogRecord, ValueT, cursor_suffix
+from replog.service.context import Frame, current_frame, running
+from replog.service.tables.table import K, Table, V
+from replog.service.values import keys
+from replog.service.values.batch_decoding import plan_of, tagged_decoder
+from replog.service.values.record_codecs import Record
+from replog.service.values.value_codecs import Mismatch, pack, unpack
+from replog.state_machine import VERSION_MAX
+
+LOG_RECORD_BYTES_MAX: Final = 4 * 2**20
+"""The largest encoded record. A page that ends with one must still fit in a reply."""
+RECORD_PAGE_BYTES: Final = 2**18
+"""A page ends with the record that brings it to this size."""
+LAST_TABLE: Final = "last"
+"""The name of the log's table whose one row is the last position."""
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+@attrs.frozen
+class StoredRecord(Generic[ValueT]):
+    """A record's row. ``history`` is 0 until the cluster is restored, and changes with each restore."""
+
+    value: ValueT
+    time_ms: int
+    history: int = 0
+
+
+class RecordTable(Table[K, V]):
+    """A table from consecutive positions to ``StoredRecord`` rows, each of which is written once."""
+
+    @cached_property
+    def log_name(self) -> str:
+        return self.name.rpartition(".")[0]
+
+    # --- on a replica ---
+
+    def encoded(self, frame: Frame, value: object) -> bytes:
+        """Return the row for a value that the running command appends."""
+        if frame.time_ms is None:
+            raise TypeError(f"a query cannot append to the log {self.log_name}; make the method a @replog.command")
+        data = self._encode_row(StoredRecord(value, frame.time_ms, frame.staged.id_floor), frame.version)
+        if len(data) > LOG_RECORD_BYTES_MAX:
+            raise Rejected(f"a record must encode to at most {LOG_RECORD_BYTES_MAX:,} bytes, not {len(data):,}")
+        return data
+
+    @cached_property
+    def quick_append(self) -> Callable[[object], int]:
+        """A function that appends one value in the usual case, with fewer calls than the tables need.
+
+        It writes the same bytes, and returns the position. In any other case it writes nothing, and returns 0.
+        """
+        if self._migrations:
+            return lambda _value: 0
+        name, prefix, row_version = self.name, self._prefix, self._row_version
+        shape = next(field.shape for field in cast(Record, self._codec.row).fields if field.name == "value")
+        plain_class, last_key = (
+            shape.plain_class,
+            keys.stored_prefix(f"{self.log_name}.{LAST_TABLE}/") + keys.encode(None),
+        )
+
+        def append(value: object) -> int:
+            frame: Any = running.get(None)
+            if (
+                frame is None
+                or frame.time_ms is None
+                or frame.upcoming is not None
+                or name not in frame.layout.unindexed
+            ):
+                return 0
+            try:
+                row = {
+                    "time_ms": frame.time_ms,
+                    "value": value if type(value) is plain_class else shape.unstructure(value),
+                }
+            except Mismatch:
+                return 0
+            state = frame.state
+            data = pack((row_version, {"history": history} | row if (history := state.id_floor) else row))
+            if len(data) > LOG_RECORD_BYTES_MAX or (last := state.get(last_key)) is None:
+                return 0
+            position: int = unpack(last)[1] + 1
+            state.put(prefix + keys.encode(position), data)
+            state.put(last_key, pack((1, position)))
+            return position
+
+        return append
+
+    def store(self, frame: Frame, position: int, data: bytes | None) -> None:
+        """Write an encoded row, or delete a row without reading it."""
+        self._write(frame, self._stored_key(position), data)
+
+    def cursor_at(self, position: int) -> str:
+        """Return the cursor of a stored record, even if its value can no longer be decoded."""
+        _, row = unpack(current_frame("a log").state.get(self._stored_key(position), b""))
+        return f"{position}{cursor_suffix(self.log_name, row.get('history', 0), row['time_ms'])}"
+
+    def page_after(self, position: int, limit: int) -> list[bytes]:
+        """Return the encoded rows of the next records."""
+        start, stop = self._stored_key(position + 1), self._stored_key(position + 1 + limit)
+        rows, size = [], 0
+        for _, data in current_frame("a log").state.scan(self._prefix, start=start, stop=stop):
+            rows.append(data)
+            if (size := size + len(data)) >= RECORD_PAGE_BYTES:
+                break
+        return rows
+
+    def for_caller(self, rows: list[bytes]) -> list[bytes]:
+        """Convert the rows that are newer than the caller's class, if the migrations can be undone."""
+        caller = current_frame("a log").caller
+        later = [migration for migration in self._migrations if migration.to > caller]
+        if not (caller and later and all(migration.down for migration in later)):
+            return rows
+        return [self._encode_row(self._decode_row(data), caller) if unpack(data)[0] > caller else data for data in rows]
+
+    # --- on a replica or in a reader ---
+
+    def records(self, position: int, rows: Sequence[bytes], *, is_reader: bool) -> Iterator[LogRecord[Any]]:
+        """Decode the rows that follow ``position``. An invalid row raises only when the iteration reaches it."""
+        stored: Any = self._decode_in_reader(position, rows) if is_reader else map(self._decode_row, rows)
+        time_ms, history, time, suffix = -1, -1, _EPOCH, ""
+        for number, row in enumerate(stored, position + 1):
+            if row.time_ms != time_ms or row.history != history:
+                time_ms, history = row.time_ms, row.history
+                time, suffix = _EPOCH + timedelta(milliseconds=time_ms), cursor_suffix(self.log_name, history, time_ms)
+            yield LogRecord(number, row.value, time, f"{number}{suffix}")
+
+    def _decode_in_reader(self, position: int, rows: Sequence[bytes]) -> Iterator[Any]:
+        try:
+            return iter(self._decode_together(rows))
+        except Exception:  # a row has another version, or is invalid
+            return (self.decode_change(self._stored_key(at), data)[1] for at, data in enumerate(rows, position + 1))
+
+    @cached_property
+    def _decode_together(self) -> Callable[[Sequence[bytes]], list[Any]]:
+        plan = plan_of(self._codec.row)
+        decode = tagged_decoder(self._row_version_at(VERSION_MAX), plan)
+        return lambda rows: list(plan.values(map(itemgetter(1), map(decode, rows))))

@@ -1,0 +1,90 @@
+"""The records, cursors and errors of a ``Log``, which the replicas and the readers share."""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime
+from typing import Any, Final, Generic
+
+import msgspec
+from crc32c import crc32c
+from typing_extensions import TypeVar
+
+from replog.errors import Rejected, ReplogError
+
+ValueT = TypeVar("ValueT", default=Any)
+
+_CURSOR: Final = re.compile(r"([0-9]{1,18})-[0-9a-f]{1,16}-[0-9a-f]{1,16}-([0-9a-f]{8})")
+
+
+class LogRecord(msgspec.Struct, Generic[ValueT], frozen=True):
+    """One appended value of a ``Log``.
+
+    Attributes:
+        position: The record's number. Positions start at 1 and have no gaps.
+        value: The value.
+        time: The log time of the append, in UTC.
+        cursor: Pass it as ``after`` to continue after this record. Unlike a position, it detects a restore that has
+            replaced the record.
+    """
+
+    position: int
+    value: ValueT
+    time: datetime
+    cursor: str
+
+
+class PositionMismatch(Rejected):
+    """A conditional append has found another last position, which is ``args[0]``. Nothing was appended."""
+
+
+class Trimmed(Rejected):
+    """The next record that a reader needs has been trimmed.
+
+    Attributes:
+        first_position: The first position that the log still has.
+    """
+
+    def __init__(self, message: str, *, first_position: int = 0) -> None:
+        super().__init__(message)
+        self.first_position = first_position
+
+
+class HistoryReplaced(Rejected):
+    """A reader has seen a record that this log does not have, because the cluster was restored or recreated."""
+
+
+class ResultLost(ReplogError):
+    """A submitted record is committed, but this process has no result of ``apply`` for it. Do not submit it again.
+
+    Attributes:
+        position: The record's position.
+    """
+
+    def __init__(self, message: str, *, position: int = 0) -> None:
+        super().__init__(message)
+        self.position = position
+
+
+def cursor_suffix(log_name: str, history: int, time_ms: int) -> str:
+    """Return what follows the position in a cursor.
+
+    ``history`` changes with each restore. The time also tells records apart after a cluster was created again, or
+    after all its disks were rolled back.
+    """
+    return f"-{history:x}-{time_ms:x}-{crc32c(log_name.encode()):08x}"
+
+
+def position_of(log_name: str, after: int | str) -> int:
+    """Return the position in an ``after`` argument. Raise ``TypeError`` or ``ValueError`` if it is invalid."""
+    if type(after) is int:
+        if not 0 <= after < 10**18:
+            raise ValueError(f"after must be a position from 0 to 10**18, not {after}")
+        return after
+    if not isinstance(after, str):
+        raise TypeError(f"after must be a record's position or cursor, not {type(after).__name__}")
+    if (found := _CURSOR.fullmatch(after)) is None:
+        raise ValueError(f"after={after!r:.100} is not a cursor; pass record.cursor unchanged, or a position as an int")
+    if int(found[2], 16) != crc32c(log_name.encode()):
+        raise ValueError(f"the cursor {after!r} belongs to another log than {log_name}")
+    return int(found[1])

@@ -1,0 +1,277 @@
+"""The log recipe in a sandbox: appends, cursors, trims, stores and their failures."""
+
+from __future__ import annotations
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
+from itertools import islice
+from typing import IO, Any
+
+import anyio
+import pytest
+from crc32c import crc32c
+
+import replog
+from replog.apply.execution.state_access import StagedState
+from replog.recipes import HistoryReplaced, Log, LogRecord, PositionMismatch, ResultLost, Trimmed
+from replog.testing import Sandbox
+from tests.polling import wait_until
+
+from .log_fixtures import Journal, Journal2, ListStore, Message, Note
+
+NOTES = Journal.notes
+on_both_loops = pytest.mark.parametrize("backend", ["trio", "asyncio"])
+
+
+def filled(texts: str = "abc", **options: Any) -> Sandbox:
+    sandbox = Sandbox(Journal(), **options)
+    sandbox.call(NOTES.extend, list(map(Note, texts)))
+    return sandbox
+
+
+def test_positions_have_no_gaps_after_a_rejected_append() -> None:
+    sandbox = filled()
+    with pytest.raises(replog.Rejected):
+        sandbox.call(Journal.write, "x", True)
+    with pytest.raises(PositionMismatch) as caught:
+        sandbox.call(NOTES.append, Note("x"), expect=0)
+    assert sandbox.call(NOTES.append, Note("d"), expect=caught.value.args[0]) == 4
+    records = list(islice(NOTES.follow(sandbox, after=2), 2))
+    assert [(one.position, one.value.text, one.time) for one in records] == [
+        (3, "c", sandbox.now),
+        (4, "d", sandbox.now),
+    ]
+    assert sandbox.call(NOTES.read, 2) == records
+
+
+@pytest.mark.parametrize("history", [0, 10**15])
+def test_append_and_extend_store_the_same_bytes(history: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(StagedState, "id_floor", history)
+    sandbox = filled("a")
+    for text in "bc":
+        sandbox.call(NOTES.append, Note(text))
+    assert sandbox.rows(b"") == filled("abc").rows(b"")
+
+
+@pytest.mark.parametrize("after", [-1, True, 1.0, "3", "", b"1", 2**64, "1-0-0-00000000"])
+def test_an_invalid_start_is_refused_at_once(after: Any) -> None:
+    with pytest.raises((TypeError, ValueError)):
+        NOTES.follow(filled().async_client(), after=after)
+
+
+@pytest.mark.parametrize("trimmed", [0, 3])
+def test_a_cursor_of_another_history_is_refused(trimmed: int) -> None:
+    cursors = [record.cursor for record in filled("wxyz").call(NOTES.read)]
+    sandbox = filled(now=datetime(2031, 1, 1, tzinfo=UTC))
+    sandbox.call(NOTES.trim, trimmed)
+    for cursor in cursors[2:]:
+        with pytest.raises(HistoryReplaced):
+            next(NOTES.follow(sandbox, after=cursor))
+        with pytest.raises(HistoryReplaced), NOTES.replicate(sandbox, ListStore(), after=cursor):
+            pytest.fail("the block must not begin")
+
+
+def test_a_trim_keeps_what_the_checkpoint_needs() -> None:
+    sandbox = filled()
+    with NOTES.replicate(sandbox, ListStore()) as replicated:
+        assert (replicated.checkpoint(), replicated.submit(Note("d"))) == (3, (4, "d"))
+    assert len(sandbox.call(NOTES.read)) == 4
+    with pytest.raises(replog.Rejected):
+        sandbox.call(NOTES.trim, 4)
+    sandbox.call(NOTES.discard_checkpoint)
+    sandbox.call(NOTES.trim, 4)
+    with pytest.raises(Trimmed) as caught, NOTES.replicate(sandbox, ListStore()):
+        pytest.fail("the block must not begin")
+    assert caught.value.first_position == 5
+
+
+@pytest.mark.parametrize("fault", ["short", "checksum", "expired", "trimmed"])
+def test_a_faulty_upload_never_counts(fault: str) -> None:
+    sandbox = filled()
+    upload = sandbox.call(NOTES._begin_upload, 2) or 0
+    sandbox.call(NOTES._checkpoints.add_chunk, upload, {"short": b"da", "checksum": b"date"}.get(fault, b"data"))
+    sandbox.advance(timedelta(hours=fault == "expired"))
+    sandbox.call(NOTES.trim, 3 if fault == "trimmed" else 0)
+    with pytest.raises(replog.Rejected):
+        sandbox.call(NOTES._finish_upload, upload, 4, crc32c(b"data"), 2)
+    sandbox.advance(timedelta(hours=1))
+    assert sandbox.rows(NOTES._checkpoints._headers) == {}
+    assert sandbox.rows(NOTES._checkpoints._chunks) == {}
+
+
+def test_chunks_shrink_to_the_command_limit() -> None:
+    sandbox, first, second = filled(command_bytes_max=300), ListStore(), ListStore()
+    with NOTES.replicate(sandbox, first) as replicated:
+        for letter in "defgh":
+            replicated.submit(Note(letter * 150))
+        replicated.checkpoint(trim=True)
+    with NOTES.replicate(sandbox, second):
+        assert (second.texts, second.restores) == (first.texts, 1)
+
+
+def test_a_page_is_bounded_and_a_record_that_no_page_could_hold_is_refused() -> None:
+    sandbox = Sandbox(Journal(), command_bytes_max=2**24)
+    sandbox.call(Journal.blobs.extend, [bytes(200_000)] * 5)
+    assert len(sandbox.call(Journal.blobs.read)) == 2
+    with pytest.raises(replog.Rejected):
+        sandbox.call(Journal.blobs.append, bytes(2**23))
+
+
+def test_readers_of_both_versions_follow_across_a_migration() -> None:
+    sandbox = filled("a")
+    old, new = NOTES.follow(sandbox), Journal2.notes.follow(sandbox)
+    sandbox.restart(Journal2())
+    first = next(old)
+    assert (first.value, next(new).value) == (Note("a"), Message("a"))
+    sandbox.upgrade()
+    sandbox.call(NOTES.append, Note("b"))
+    assert (next(old).value, next(new).value) == (Note("b"), Message("b"))
+    assert [record.value for record in sandbox.call(NOTES.read, first.cursor)] == [Note("b")]
+
+
+def test_a_record_that_the_reader_cannot_decode_is_never_skipped() -> None:
+    class Wide(replog.Service):
+        items = Log[int | None]()
+
+    class Narrow(replog.Service):
+        items = Log[int]()
+
+    (sandbox := Sandbox(Wide())).call(Wide.items.extend, [1, None, 3])
+    reader = Narrow.items.follow(sandbox)
+    assert next(reader).value == 1
+    for _ in range(2):
+        with pytest.raises(TypeError, match="record 2"):
+            next(reader)
+
+
+def test_closing_a_reader_ends_the_thread_that_waits() -> None:
+    with ThreadPoolExecutor() as threads, NOTES.follow(filled()) as reader:
+        records: list[LogRecord[Note]] = []
+        done = threads.submit(records.extend, reader)
+        wait_until(lambda: len(records) == 3)
+    assert done.result() is None
+
+
+@on_both_loops
+def test_a_waiting_reader_sends_no_queries(backend: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        reader = NOTES.follow((sandbox := filled()).async_client(), after=3)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(reader.__anext__)
+            await anyio.wait_all_tasks_blocked()
+            with monkeypatch.context() as patch:
+                patch.setattr(sandbox, "read", None)
+                sandbox.call(Journal.blobs.append, b"")
+                await anyio.sleep(0.05)
+            sandbox.call(NOTES.append, Note("d"))
+
+    anyio.run(main, backend=backend)
+
+
+class Failing(ListStore):
+    error: Exception | None = None
+
+    def apply(self, record: LogRecord[Note]) -> Any:
+        if self.error and record.value.text == "e":
+            raise self.error
+        return super().apply(record)
+
+    def snapshot(self, file: IO[bytes]) -> None:
+        raise OSError("the disk is full")
+
+
+@on_both_loops
+@pytest.mark.parametrize("error", [KeyError("e"), Trimmed("by the store")])
+def test_a_stores_error_ends_the_block_and_skips_no_record(backend: str, error: Exception) -> None:
+    client, store = filled().async_client(), Failing()
+    store.error = error
+
+    async def append_and_wait() -> None:
+        async with NOTES.replicate(client, store):
+            await client.call(NOTES.extend, list(map(Note, "def")))
+            await anyio.sleep_forever()
+
+    async def submit_in_tasks() -> None:
+        async with NOTES.replicate(client, store, after=store.cursor) as replicated, anyio.create_task_group() as tasks:
+            store.error = error
+            tasks.start_soon(replicated.submit, Note("e"))
+
+    for main, texts in ((append_and_wait, "abcd"), (submit_in_tasks, "abcdef")):
+        with pytest.raises(type(error)):
+            anyio.run(main, backend=backend)
+        assert store.texts == list(texts)
+        store.error = None
+
+
+@pytest.mark.parametrize(("error", "raised"), [(KeyError(), KeyError), (StopIteration(), RuntimeError)])
+def test_a_blocking_block_raises_the_stores_error_even_if_it_was_caught(error: Exception, raised: Any) -> None:
+    (store := Failing()).error = error
+    with pytest.raises(raised), NOTES.replicate(filled(), store) as replicated, pytest.raises(raised):
+        replicated.submit(Note("e"))
+
+
+def test_a_failed_snapshot_trims_nothing() -> None:
+    sandbox = filled()
+    with pytest.raises(OSError, match="full"), NOTES.replicate(sandbox, Failing()) as replicated:
+        replicated.checkpoint(trim=True)
+    assert len(sandbox.call(NOTES.read)) == 3
+
+
+def test_threads_get_their_own_results_from_one_store_thread() -> None:
+    class Threads(ListStore):
+        def apply(self, record: LogRecord[Note]) -> Any:
+            return record.value.text, threading.get_ident()
+
+    with NOTES.replicate(filled(), Threads()) as replicated, ThreadPoolExecutor(4) as threads:
+        results = dict(threads.map(replicated.submit, map(Note, "defghijk")))
+    assert (list(results), len(set(results.values()))) == (list("defghijk"), 1)
+    with pytest.raises(replog.Unavailable):
+        replicated.submit(Note("late"))
+
+
+@on_both_loops
+def test_a_submit_that_a_checkpoint_overtakes_reports_its_position(backend: str) -> None:
+    async def main() -> None:
+        client, may_go_on = filled("").async_client(), anyio.Event()
+
+        class Slow(ListStore):
+            async def apply(self, record: LogRecord[Note]) -> Any:
+                await may_go_on.wait()
+                return super().apply(record)
+
+        async def overtake() -> None:
+            await anyio.wait_all_tasks_blocked()
+            async with NOTES.replicate(client, ListStore()) as other:
+                await other.checkpoint(trim=True)
+            may_go_on.set()
+
+        async with NOTES.replicate(client, store := Slow()) as replicated, anyio.create_task_group() as tasks:
+            await client.call(NOTES.append, Note("a"))
+            await anyio.wait_all_tasks_blocked()
+            tasks.start_soon(overtake)
+            with pytest.raises(ResultLost) as caught:
+                await replicated.submit(Note("b"))
+            assert (caught.value.position, store.texts) == (2, ["a", "b"])
+            assert await replicated.submit(Note("c")) == (3, "c")
+
+    anyio.run(main, backend=backend)
+
+
+@on_both_loops
+def test_the_end_of_the_block_does_not_interrupt_an_async_store(backend: str) -> None:
+    async def main() -> None:
+        client, has_begun = filled("").async_client(), anyio.Event()
+
+        class Slow(ListStore):
+            async def apply(self, record: LogRecord[Note]) -> None:
+                has_begun.set()
+                await anyio.wait_all_tasks_blocked()
+                super().apply(record)
+
+        async with NOTES.replicate(client, store := Slow()) as replicated:
+            await client.call(NOTES.extend, [Note("a"), Note("b")])
+            await has_begun.wait()
+        assert (store.texts, replicated.position) == (["a"], 1)
+
+    anyio.run(main, backend=backend)

@@ -1,1 +1,1 @@
-"""Detects nondeterministic calls in commands, for the sandbox, the simulator and ``replog dev``."""
+"""Detects nondeterministic calls in commands, and data that a state machine keeps in its own attributes."""

@@ -28,6 +28,7 @@ from replog.apply.deploys.revealed_record import RevealedRecord
 from replog.apply.deploys.versions import BASE_CLUSTER_VERSION
 from replog.apply.execution.fixed_stack import share_process
 from replog.apply.execution.traceback_log import TracebackLog
+from replog.determinism.attribute_check import AttributeCheck
 from replog.errors import leaves
 from replog.net.memory_budget import MemoryBudget
 from replog.net.reactor import trio_reactor
@@ -59,6 +60,7 @@ from .interface.events import (
     StopApplying,
 )
 from .interface.io_ports import Ports
+from .monitoring.attribute_monitor import check_attributes, check_attributes_forever
 from .monitoring.event_loop_stalls import EventLoopStalls
 from .monitoring.sampler import Sampler
 from .monitoring.status import report
@@ -164,6 +166,7 @@ class Node:
         self.driver: Driver
         self.machine = machine
         self.driver, self._driver_input = self._create_driver(machine, revealed, recorder)
+        self.attributes = AttributeCheck(machine)
         driver, trust = self.driver, self.transport.trust
         self.sampler = Sampler(driver, self.log_port, log_store, state_store, self.loop_stalls, config.data_dir)
         self.rollback_check = DiskRollbackCheck(
@@ -264,6 +267,7 @@ class Node:
                     self.rollback_check.run,
                     self._wiped_disk_probe.run,
                     self.sampler.run,
+                    partial(check_attributes_forever, self),
                 ):
                     nursery.start_soon(self._run_task, task, name=task)
                 self._reactor.call_soon(self._take_scheduled_turn)
@@ -305,6 +309,7 @@ class Node:
         self.put(StopApplying())
         while driver.is_due or not (driver.jobs.is_done_flushing or self.is_full()):  # noqa: ASYNC110
             await trio.sleep(_SHUTDOWN_POLL_S)
+        check_attributes(self)
         self.log.info("stopped", applied_through=driver.applied_through)
 
     def fail(self, error: BaseException) -> None:

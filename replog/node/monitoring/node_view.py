@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from typing import Protocol
 
+from replog.determinism.attribute_check import AttributeCheck
 from replog.node.driver.driver import Driver
 from replog.node.event_log import EventMemory
 from replog.node.interface.applier_port import ApplierPort
@@ -33,6 +34,7 @@ class NodeView(Protocol):
     admin_address: str
     code_doubt: str
     machine: StateMachine
+    attributes: AttributeCheck
     log: EventMemory
     driver: Driver
     log_port: LogWorker

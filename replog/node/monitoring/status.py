@@ -23,6 +23,7 @@ from replog.process.resource_limits import MEMORY_PROBE_INTERVAL_S, losses, smal
 from replog.wire.status import CompactionStatus, NodeStatus, NodeVersions, RestoredFrom, format_span
 from replog.wire.version_negotiation import RELEASE
 
+from .attribute_monitor import attribute_warning
 from .node_view import NodeView
 from .queue_gauges import dead_job_warnings
 
@@ -266,6 +267,8 @@ def _warnings(node: NodeView, replica: ReplicaStatus) -> Iterator[str]:
     """Yield what the operator should know although the node works."""
     if node.code_doubt and not node.applier.is_stateless:
         yield f"its code fingerprint is unsure, so replies are guarded, which is slower: {node.code_doubt.rstrip('.')}."
+    if warning := attribute_warning(node):
+        yield warning
     if warning := second_founding_warning(node.config, replica.membership):
         yield warning
     if replica.role is Role.LEADING:

@@ -15,6 +15,7 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
 
@@ -38,7 +39,7 @@ from .client.threads.lazy_runner import LazyRunner
 from .client.threads.runner import LEAVING_S as LEAVING_S
 from .client.threads.runner import Runner as _Runner
 from .client.typed_calls import BlockingCalls
-from .client.watch import K_co, V_co, Watchable, WatchBatch
+from .client.watch import K_co, V_co, Watchable, WatchBatch, WatchSource
 from .client.watch import Watch as AsyncWatch
 from .errors import Unavailable
 
@@ -155,8 +156,13 @@ class Client(BlockingCalls):
         self, prefix: Watchable[K_co, V_co], *, after: str | None = None, timeout: float | None = None
     ) -> Watch[K_co, V_co]: ...
 
+    @overload
     def watch(
-        self, prefix: bytes | Watchable[Any, Any] = b"", *, after: str | None = None, timeout: float | None = None
+        self, prefix: Sequence[bytes | Watchable[Any, Any]], *, after: str | None = None, timeout: float | None = None
+    ) -> Watch[Any, Any]: ...
+
+    def watch(
+        self, prefix: WatchSource = b"", *, after: str | None = None, timeout: float | None = None
     ) -> Watch[Any, Any]:
         """Return an endless iterator over the changes to the keys with a prefix. See ``replog.Client.watch``."""
         runner = self._runner
@@ -217,7 +223,7 @@ class _BlockingIterator(Iterator[_T]):
             )
         self._is_read = True
         try:
-            item = self._runner.call(self._step())
+            item = self._runner.call(self._step(threading.get_ident()))
             # Make no function call after this line: a signal handler could run and lose the item.
             self._undelivered = None
             return item
@@ -226,15 +232,18 @@ class _BlockingIterator(Iterator[_T]):
         finally:
             self._is_read = False
 
-    async def _step(self) -> _T:
+    async def _step(self, thread: int) -> _T:
         """Return the next item. This runs in the client's background thread, where signal handlers cannot interrupt it.
 
         A lock makes it wait for any earlier fetch that is still running because its caller was interrupted.
         """
         async with self._step_lock:
             if self._undelivered is None:
-                self._undelivered = await anext(self._items)
+                self._undelivered = await self._fetch(thread)
             return self._undelivered
+
+    async def _fetch(self, thread: int) -> _T:
+        return await anext(self._items)
 
     def close(self) -> None:
         """Close the iterator. A thread that is waiting for an item sees the iteration end."""
@@ -273,6 +282,32 @@ class Watch(_BlockingIterator[WatchBatch[K_co, V_co]]):
 
     def __init__(self, runner: _Runner, batches: AsyncWatch[K_co, V_co]) -> None:
         super().__init__(runner, batches, batches.aclose)
+        self._batches = batches
+
+    async def _fetch(self, thread: int) -> WatchBatch[K_co, V_co]:
+        return await self._batches._next(thread)
+
+    @property
+    def slot(self) -> int:
+        """The slot up to which the batches so far make a copy current. See ``replog.Watch.slot``."""
+        slot = self._batches.slot
+        return slot if self._undelivered is None else self._batches._slot_before_batch
+
+    def until(self, slot: int) -> Iterator[WatchBatch[K_co, V_co]]:
+        """Yield the next batches, and end when the copy is current at a slot. See ``replog.Watch.until``."""
+        while self._needs_batch(slot):
+            yield from islice(self, 1)
+
+    def _needs_batch(self, slot: int) -> bool:
+        async def decide() -> bool:
+            async with self._step_lock:
+                return self._undelivered is not None or await self._batches._needs_batch(slot)
+
+        return self._runner.call(decide())
+
+    def wait_for(self, slot: int, *, timeout: float | None = None) -> None:
+        """Wait until the thread that iterates has made its copy current at a slot. See ``replog.Watch.wait_for``."""
+        self._runner.call(self._batches._wait_for(slot, timeout, threading.get_ident()))
 
     def __enter__(self) -> Self:
         return self

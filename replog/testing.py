@@ -32,7 +32,8 @@ from .client import Client
 from .client.arguments import payloads_checked, size_checked
 from .client.core.reads import Answer
 from .client.pending_submits import Receipt
-from .client.watch import Watchable
+from .client.watch import Watchable, WatchSource
+from .determinism.attribute_check import AttributeCheck
 from .determinism.detector import Detector, Finding
 from .errors import CommandFailed, NondeterminismWarning, SchemaChanged, error_text
 from .node.clients.queries import checked as answer_checked
@@ -150,7 +151,8 @@ class Sandbox(blocking.Client):
 
     A command, timer or migration that uses a clock, unseeded randomness, the environment, a file, a socket, a process
     or a sleep causes a ``NondeterminismWarning``. If a filter turns it into an error, the sandbox's method raises it
-    after the command has run.
+    after the command has run. A command that changes an attribute of ``self`` causes that warning too if the state is
+    empty. Otherwise the attribute may be a cache, and the sandbox only logs it.
 
     Args:
         machine: An instance of a ``Service`` or of any other ``StateMachine``.
@@ -194,6 +196,7 @@ class Sandbox(blocking.Client):
             raise TypeError(f"machine must be an instance of a state machine, as in Flags(), not {machine!r:.100}")
         observed = _Observed(machine, self._new_detector(machine))
         self._applier, self._observed = Applier(observed, self._store), observed
+        self._attributes = AttributeCheck(machine)
 
     def _new_detector(self, machine: StateMachine) -> Detector:
         return Detector(machine)
@@ -218,7 +221,9 @@ class Sandbox(blocking.Client):
             if isinstance(opened, SessionOpened) and opened.session != self._session:
                 self._session, self._sequence = opened.session, 0
         self._sequence += 1
+        self._attributes.forget_changes()  # the test may have set some
         outcomes = self._apply(Commands(self._session, self._sequence, self._sequence, [payload], _SESSION_KEY))
+        self._check_attributes()
         replies = next(message for key, message, _ in outcomes if key == _SESSION_KEY)
         assert isinstance(replies, Replies), replies
         slot, offset, reply = replies.slot, replies.first_offset, replies.replies[0]
@@ -269,13 +274,17 @@ class Sandbox(blocking.Client):
     def watch(
         self, prefix: Watchable[_K, _V], *, after: str | None = None, timeout: float | None = None
     ) -> blocking.Watch[_K, _V]: ...
+    @overload
     def watch(
-        self, prefix: bytes | Watchable[Any, Any] = b"", *, after: str | None = None, timeout: float | None = None
+        self, prefix: Sequence[bytes | Watchable[Any, Any]], *, after: str | None = None, timeout: float | None = None
+    ) -> blocking.Watch[Any, Any]: ...
+    def watch(
+        self, prefix: WatchSource = b"", *, after: str | None = None, timeout: float | None = None
     ) -> blocking.Watch[Any, Any]:
         """Return an endless iterator over the changes to a table or key prefix. See ``replog.Client.watch``."""
         return BlockingSandboxWatch(self._watch(prefix, after))
 
-    def _watch(self, source: bytes | Watchable[Any, Any], after: str | None) -> SandboxWatch[Any, Any]:
+    def _watch(self, source: WatchSource, after: str | None) -> SandboxWatch[Any, Any]:
         return SandboxWatch(lambda: self._applier, self._activity, source, after)
 
     def async_client(self) -> Client:
@@ -463,6 +472,15 @@ class Sandbox(blocking.Client):
             self._check_invariants()
         self._check_timer_chain()
         return outcomes
+
+    def _check_attributes(self) -> None:
+        """Report the attributes that a command has changed. They may be caches, unless the state is empty."""
+        if not self._attributes.check():
+            return
+        if any(self._store.scan(b"", None)):
+            logging.getLogger(__name__).log(logging.WARNING, self._attributes.message)
+        else:
+            warnings.warn(self._attributes.message, NondeterminismWarning, stacklevel=4)
 
     def _report(self, finding: Finding) -> None:
         site = finding.site

@@ -12,19 +12,23 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from itertools import chain, starmap
 from os.path import commonprefix
 from typing import Final
 
 import msgspec
 
 from replog.paxos.ballot import BEFORE_LOG, Slot
-from replog.storage.state.interface import RangeSnapshot, StateStore
+from replog.storage.state.interface import StateStore
 
 from .digest import RunningDigest
 from .execution.state_access import scan_range
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value, which is None if the key was deleted."""
+Prefixes = bytes | tuple[bytes, ...]
+"""One key prefix, or several that are sorted and do not overlap."""
 
 DIGEST_BYTES: Final = 8
 """The length of the digest in a ``Position``."""
@@ -70,7 +74,7 @@ class FeedPage(msgspec.Struct, array_like=True, frozen=True):
 
 class _OpenSnapshot(msgspec.Struct):
     position: Position
-    snapshot: RangeSnapshot
+    snapshots: ExitStack
     rows: Iterator[tuple[bytes, bytes]]
 
 
@@ -154,23 +158,32 @@ class ChangeFeed:
             read_bytes += len(encoded) + _SLOT_OVERHEAD_BYTES
         return Changes(Position(slot, self._slots[slot][0]), _select(writes, prefixes), len(writes))
 
+    def select(self, writes: list[Write], prefix: Prefixes) -> list[Write]:
+        """Return the writes with ``prefix``. The driver must not read keys itself, because a recording hides them."""
+        return [write for write in writes if write[0].startswith(prefix)]
+
     # --- snapshots ---
 
-    def only_page(self, prefix: bytes, applied_through: Slot, page_bytes: int) -> FeedPage | None:
+    def only_page(self, prefix: Prefixes, applied_through: Slot, page_bytes: int) -> FeedPage | None:
         """Return all rows with ``prefix`` if they fit in one page, or else None. Call this between two slots."""
-        page = _page(self._position(applied_through), self._store.scan(*scan_range(prefix, None, None)), page_bytes)
+        rows = chain.from_iterable(starmap(self._store.scan, _ranges(prefix)))
+        page = _page(self._position(applied_through), rows, page_bytes)
         return page if page.is_last else None
 
-    def open_snapshot(self, number: int, prefix: bytes, applied_through: Slot) -> bool:
+    def open_snapshot(self, number: int, prefix: Prefixes, applied_through: Slot) -> bool:
         """Open a snapshot of the rows with ``prefix``, to be read under ``number``. Call this between two slots.
 
         Returns False if the store cannot open one at the moment.
         """
-        start, stop = scan_range(prefix, None, None)
-        snapshot = self._store.open_range(start, stop)
-        if snapshot is not None:
-            self._snapshots[number] = _OpenSnapshot(self._position(applied_through), snapshot, snapshot.rows())
-        return snapshot is not None
+        with ExitStack() as snapshots:
+            rows = []
+            for snapshot in starmap(self._store.open_range, _ranges(prefix)):
+                if snapshot is None:
+                    return False
+                snapshots.callback(snapshot.close)
+                rows.append(snapshot.rows())
+            self._snapshots[number] = _OpenSnapshot(self._position(applied_through), snapshots.pop_all(), chain(*rows))
+        return True
 
     def next_page(self, number: int, page_bytes: int) -> FeedPage:
         """Return the next page of an open snapshot."""
@@ -178,10 +191,14 @@ class ChangeFeed:
         return _page(opened.position, opened.rows, page_bytes)
 
     def close_snapshot(self, number: int) -> None:
-        self._snapshots.pop(number).snapshot.close()
+        self._snapshots.pop(number).snapshots.close()
 
     def _position(self, applied_through: Slot) -> Position:
         return Position(applied_through, self._digest.value[:DIGEST_BYTES])
+
+
+def _ranges(prefix: Prefixes) -> list[tuple[bytes, bytes | None]]:
+    return [scan_range(one, None, None) for one in ((prefix,) if isinstance(prefix, bytes) else prefix)]
 
 
 def _page(position: Position, rows: Iterator[tuple[bytes, bytes]], page_bytes: int) -> FeedPage:

@@ -61,7 +61,7 @@ from .options import ClientOptions
 from .pending_submits import Call, Receipt
 from .typed_calls import AsyncCalls
 from .waiters import Loop, current_loop
-from .watch import K_co, V_co, Watch, Watchable
+from .watch import K_co, V_co, Watch, Watchable, WatchSource
 
 Consistency = Literal["linearizable", "stale"]
 
@@ -274,8 +274,13 @@ class Client(AsyncCalls):
         self, prefix: Watchable[K_co, V_co], *, after: str | None = None, timeout: float | None = None
     ) -> Watch[K_co, V_co]: ...
 
+    @overload
     def watch(
-        self, prefix: bytes | Watchable[Any, Any] = b"", *, after: str | None = None, timeout: float | None = None
+        self, prefix: Sequence[bytes | Watchable[Any, Any]], *, after: str | None = None, timeout: float | None = None
+    ) -> Watch[Any, Any]: ...
+
+    def watch(
+        self, prefix: WatchSource = b"", *, after: str | None = None, timeout: float | None = None
     ) -> Watch[Any, Any]:
         """Return an endless async iterator over the changes to the keys with a prefix.
 
@@ -285,7 +290,8 @@ class Client(AsyncCalls):
         (``WatchBatch.reset``).
 
         Args:
-            prefix: The key prefix, or a table, whose keys and values are then decoded.
+            prefix: The key prefix, or a table, whose keys and values are then decoded. With a list of them, a
+                batch holds whole commands across all of them, and ``Change.table`` names the table of each change.
             after: The ``cursor`` of the last batch that an earlier watch of the same prefix has handled.
             timeout: Seconds for which no leader may be reachable before a step raises; ``math.inf`` waits forever.
                 Defaults to ``options.timeout_s``. It does not limit the wait for a change.

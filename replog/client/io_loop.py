@@ -358,5 +358,5 @@ def _bytes_of(message: ClientMessage) -> int:
         case Query():
             return sum(map(len, message.requests))
         case WatchStart():
-            return len(message.prefix) + _WATCH_BYTES
+            return sum(len(prefix) + _WATCH_BYTES for prefix in (message.prefix, *message.parts))
     return 0

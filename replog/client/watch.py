@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Callable, Sequence
-from itertools import starmap
+from bisect import bisect_right
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from itertools import pairwise, starmap
+from operator import itemgetter
+from os.path import commonprefix
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 import anyio
@@ -12,11 +17,12 @@ import attrs
 import msgspec
 from crc32c import crc32c
 
-from replog.errors import UndecodableChange
+from replog.apply.limits import NUMBER_MAX
+from replog.errors import Unavailable, UndecodableChange
 from replog.state_machine import KEY_BYTES_MAX
-from replog.wire.watch_messages import WatchChanges
+from replog.wire.watch_messages import PREFIXES_MAX, WatchChanges
 
-from .arguments import not_shared, payload_checked
+from .arguments import not_shared, payload_checked, timeout_checked
 from .core.watches import WatchState
 from .io_loop import IoLoop
 
@@ -46,6 +52,26 @@ class Change(msgspec.Struct, Generic[K_co, V_co], frozen=True):
     def is_deleted(self) -> bool:
         """Whether the key was deleted. Unlike ``value is None``, it is False for a row whose value is None."""
         return self.value is None
+
+    @property
+    def table(self) -> str:
+        """In a watch of a list of tables, the ``name`` of the row's table. Otherwise it is empty."""
+        return ""
+
+
+class _TableChange(Change[K_co, V_co], frozen=True):
+    """A change in a watch of several tables."""
+
+    table_name: str
+    is_deletion: bool
+
+    @property
+    def is_deleted(self) -> bool:
+        return self.is_deletion
+
+    @property
+    def table(self) -> str:
+        return self.table_name
 
 
 class _StoredNone(Change[K_co, V_co], frozen=True):
@@ -95,6 +121,9 @@ class Watchable(Protocol[K_co, V_co]):
         ...
 
 
+WatchSource = bytes | Watchable[Any, Any] | Sequence[bytes | Watchable[Any, Any]]
+
+
 def encode_cursor(prefix: bytes, slot: int, digest: bytes) -> str:
     """Encode a watch's position as the string from which a caller can resume watching the key prefix ``prefix``."""
     return f"{slot}-{digest.hex()}-{crc32c(prefix):08x}" if digest else SNAPSHOT_CURSOR
@@ -136,6 +165,46 @@ def _prefix_of(source: object) -> bytes:
     return payload_checked(prefix, "the prefix to watch")
 
 
+def _table_of(key: bytes) -> str:
+    found = _TABLE.match(key)
+    return found[1].decode(errors="replace") if found else ""
+
+
+class _Tables:
+    """The tables or prefixes of a watch that was given a list of them."""
+
+    def __init__(self, sources: Sequence[object]) -> None:
+        if not 1 <= len(sources) <= PREFIXES_MAX:
+            raise ValueError(f"watch takes from 1 to {PREFIXES_MAX} tables or prefixes, not {len(sources):,}")
+        ordered = sorted(((_prefix_of(source), source) for source in sources), key=itemgetter(0))
+        self.prefixes = tuple(prefix for prefix, _ in ordered)
+        self._decoders = [(_table_of(prefix), getattr(source, "decode_change", None)) for prefix, source in ordered]
+        for first, second in pairwise(self.prefixes):
+            if second.startswith(first):
+                raise ValueError(f"the prefixes to watch overlap: {first!r:.100} includes {second!r:.100}; omit one")
+
+    def change(self, stored_key: bytes, stored_value: bytes | None) -> Change[Any, Any]:
+        table, decode = self._decoders[bisect_right(self.prefixes, stored_key) - 1]
+        key, value = (stored_key, stored_value) if decode is None else decode(stored_key, stored_value)
+        return _TableChange(key, value, table, stored_value is None)
+
+
+def _decoded_change(decode: Callable[..., Any], stored_key: bytes, stored_value: bytes | None) -> Change[Any, Any]:
+    key, value = decode(stored_key, stored_value)
+    if stored_value is None:
+        return Change(key, None)
+    return _StoredNone(key, None) if value is None else Change(key, value)
+
+
+def slot_checked(slot: int) -> int:
+    """Return the slot that a watch must reach. A copy is complete only from slot 1 on."""
+    if type(slot) is not int:
+        raise TypeError(f"slot must be an int, such as the second result of call_with_slot, not {type(slot).__name__}")
+    if not 0 <= slot <= NUMBER_MAX:
+        raise ValueError(f"slot must be from 0 to {NUMBER_MAX}, not {slot}")
+    return max(slot, 1)
+
+
 class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
     """An endless async iterator over the changes to the keys with a prefix. ``Client.watch`` creates it.
 
@@ -150,36 +219,142 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
         self,
         io_loop: IoLoop,
         check_usable: Callable[[], None],
-        source: bytes | Watchable[K_co, V_co],
+        source: WatchSource,
         after: str | None,
         timeout_s: float,
     ) -> None:
         self._is_closed = True  # for __del__, if an argument is refused
-        self._decode: Callable[[bytes, bytes | None], tuple[Any, Any]] | None = getattr(source, "decode_change", None)
-        prefix = _prefix_of(source)
-        self._state = WatchState(prefix, *decode_cursor(prefix, after))
+        self._change: Callable[[bytes, bytes | None], Change[Any, Any]]
+        if isinstance(source, list | tuple) and not hasattr(source, "watch_prefix"):
+            tables = _Tables(source)
+            prefixes, self._change = tables.prefixes, tables.change
+        else:
+            prefixes, decode = (_prefix_of(source),), getattr(source, "decode_change", None)
+            self._change = Change if decode is None else partial(_decoded_change, decode)
+        self._name = b" and ".join(prefixes)
+        """What the watch's cursors belong to."""
+        self._state = WatchState(commonprefix(prefixes) or b"", *decode_cursor(self._name, after))  # noqa: RUF071
+        self._state.parts = prefixes if len(prefixes) > 1 else ()
+        self._taker: int | None = None
+        """The id of the task or thread that may still be applying the last batch."""
+        self._slot_before_batch = 0
         self._io_loop = io_loop
         self._check_usable = check_usable
         self._timeout_s = timeout_s
         self._is_closed = self._state.is_awaited = False
 
+    @property
+    def slot(self) -> int:
+        """The slot up to which the batches so far make a copy current. It is 0 until a snapshot is complete.
+
+        It also advances while no watched row changes, about twice a second.
+        """
+        return self._state.current_slot
+
+    async def until(self, slot: int) -> AsyncIterator[WatchBatch[K_co, V_co]]:
+        """Yield the next batches, and end when the copy is current at a slot. The watch stays open.
+
+        Args:
+            slot: A slot, such as the one that ``call_with_slot`` returns.
+
+        Raises:
+            Unavailable: The watch was closed, or a step reached no leader in time.
+        """
+        while await self._needs_batch(slot):
+            if (batch := await anext(self, None)) is not None:
+                yield batch
+
+    async def wait_for(self, slot: int, *, timeout: float | None = None) -> None:  # noqa: ASYNC109
+        """Wait until the task that iterates over this watch has made its copy current at a slot.
+
+        That task has applied a batch when it asks for the next one. To iterate and wait in one task, use ``until``.
+
+        Args:
+            slot: A slot, such as the one that ``call_with_slot`` returns.
+            timeout: Seconds to wait. Defaults to the watch's timeout.
+
+        Raises:
+            TimeoutError: The copy has not reached the slot in time.
+            Unavailable: The watch was closed.
+        """
+        await self._wait_for(slot, timeout, anyio.get_current_task().id)
+
+    async def _wait_for(self, slot: int, timeout_s: float | None, caller: int) -> None:
+        slot = slot_checked(slot)
+        with anyio.move_on_after(self._timeout_s if timeout_s is None else timeout_checked(timeout_s)):
+            await self._wait_until(lambda: self._has_applied(slot, caller), slot)
+        self._check_applied(slot, caller)
+
+    def _has_applied(self, slot: int, caller: int) -> bool:
+        return (self.slot if self._taker in (None, caller) else self._slot_before_batch) >= slot
+
+    def _check_applied(self, slot: int, caller: int) -> None:
+        if not self._has_applied(slot, caller):
+            self._check_open(slot)
+            advice = "" if self._state.is_awaited else "; iterate over it in another task or thread, or use until()"
+            raise TimeoutError(f"the watch's copy has not reached slot {slot} in time{advice}")
+
+    def _check_open(self, slot: int) -> None:
+        if self._is_closed:
+            raise Unavailable(f"the watch was closed before it had reached slot {slot}.")
+
+    async def _needs_batch(self, slot: int) -> bool:
+        """Wait until the copy is current at ``slot`` and return False, or until a step is ready and return True."""
+        slot = slot_checked(slot)
+        with self._stepping():
+            await self._wait_until(lambda: self._is_decided(slot), slot)
+        return self._is_before(slot)
+
+    def _is_decided(self, slot: int) -> bool:
+        return self.slot >= slot or self._state.batch is not None or self._state.error is not None
+
+    def _is_before(self, slot: int) -> bool:
+        if is_before := self._state.current_slot < slot:
+            self._check_open(slot)
+        return is_before
+
+    async def _wait_until(self, is_over: Callable[[], bool], slot: int) -> None:
+        """Wait until ``is_over`` returns true, which it may once the watch reaches ``slot``, or the watch is closed."""
+        await anyio.lowlevel.checkpoint()
+        while not (self._is_closed or is_over()):
+            self._check_usable()
+            self._io_loop.watches.await_slot(self._state, slot)
+            self._io_loop.want(self._state, self._timeout_s)
+            self._state.listeners.append((changed := anyio.Event()).set)
+            try:
+                await changed.wait()
+            finally:
+                self._state.listeners.remove(changed.set)
+
     async def __anext__(self) -> WatchBatch[K_co, V_co]:
+        return await self._next(anyio.get_current_task().id)
+
+    async def _next(self, taker: int) -> WatchBatch[K_co, V_co]:
+        with self._stepping():
+            message = await self._wait()
+        return self._take(message, taker)
+
+    @contextmanager
+    def _stepping(self) -> Iterator[None]:
+        """Mark the caller as waiting for the next batch, and therefore as done with the last one."""
         if self._state.is_awaited:
             raise RuntimeError("another task is already waiting for this watch's next batch; call watch() in each task")
-        self._state.is_awaited = True
         try:
-            message = await self._wait()
+            self._state.is_awaited, self._taker = True, None
+            self._state.notify()
+            yield
         finally:
             self._state.is_awaited = False
-        return self._take(message)
 
-    def _take(self, message: WatchChanges) -> WatchBatch[K_co, V_co]:
+    def _take(self, message: WatchChanges, taker: int) -> WatchBatch[K_co, V_co]:
         """Decode the waiting message, and request the next one."""
         try:
             batch = self._batch(message)
         except Exception:
             self._report_undecodable(message)
             raise  # every row decodes now, so the message stays for the next step
+        self._taker, self._slot_before_batch = taker, 0 if message.is_reset else self._state.current_slot
+        self._state.current_slot = message.slot if message.is_complete else 0
         self._state.batch = None
         self._fetch_ahead()
         return batch
@@ -204,33 +379,34 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
         raise error
 
     def _batch(self, message: WatchChanges) -> WatchBatch[K_co, V_co]:
-        make_change = Change if self._decode is None else self._decoded_change
-        changes: list[Change[Any, Any]] = list(starmap(make_change, message.changes))
         return WatchBatch(
-            changes=changes,
+            changes=list(starmap(self._change, message.changes)),
             reset=message.is_reset,
             is_complete=message.is_complete,
             slot=message.slot,
-            cursor=encode_cursor(self._state.prefix, message.slot, message.digest if message.is_complete else b""),
+            cursor=encode_cursor(self._name, message.slot, message.digest if message.is_complete else b""),
         )
 
     def _report_undecodable(self, message: WatchChanges) -> None:
-        """Raise ``UndecodableChange`` for the changes that cannot be decoded, and keep the others for the next step."""
-        kept, failures = [], []
+        """Raise ``UndecodableChange`` for one table's invalid changes, and keep all others for the next step."""
+        kept, table = [], ""
+        failures: list[tuple[Any, Exception]] = []
         for change in message.changes:
             try:
-                self._decoded_change(*change)
+                self._change(*change)
             except MemoryError:
                 raise
             except Exception as error:
-                failures.append((self._key_of(change[0]), error))
-            else:
-                kept.append(change)
+                own_table = _table_of(change[0] if self._state.parts else self._state.prefix)
+                if not failures or own_table == table:
+                    table = own_table
+                    failures.append((self._key_of(change[0]), error))
+                    continue
+            kept.append(change)
         if not failures:
             return
         self._state.batch = msgspec.structs.replace(message, changes=kept)
-        (key, cause), found = failures[0], _TABLE.match(self._state.prefix)
-        table = found[1].decode(errors="replace") if found else ""
+        key, cause = failures[0]
         problem = cause.of("row") if hasattr(cause, "decoded_path") else f"{type(cause).__name__}: {cause}"  # type: ignore[attr-defined]
         others = f", nor {len(failures) - 1:,} more changes" if len(failures) > 1 else ""
         raise UndecodableChange(
@@ -242,22 +418,16 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
 
     def _key_of(self, stored_key: bytes) -> Any:
         try:
-            return self._decoded_change(stored_key, None).key
+            return self._change(stored_key, None).key
         except Exception:
             return stored_key
-
-    def _decoded_change(self, stored_key: bytes, stored_value: bytes | None) -> Change[Any, Any]:
-        assert self._decode is not None
-        key, value = self._decode(stored_key, stored_value)
-        if stored_value is None:
-            return Change(key, None)
-        return _StoredNone(key, None) if value is None else Change(key, value)
 
     async def aclose(self) -> None:
         """End the watch. A task that is waiting for a batch sees the iteration end."""
         if not self._is_closed:
             self._is_closed = True
             self._io_loop.close_watch(self._state)
+            self._state.notify()
 
     async def __aenter__(self) -> Self:
         return self

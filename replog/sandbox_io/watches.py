@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final, cast
 
 from replog import blocking
 from replog.apply.applier import Applier
 from replog.apply.change_feed import Position
-from replog.client.watch import K_co, V_co, Watch, Watchable, WatchBatch
+from replog.client.arguments import timeout_checked
+from replog.client.options import ClientOptions
+from replog.client.watch import K_co, V_co, Watch, WatchBatch, WatchSource, slot_checked
 from replog.paxos.ballot import Slot
 from replog.wire.watch_messages import WatchChanges
 
@@ -26,11 +31,30 @@ class SandboxWatch(Watch[K_co, V_co]):
         self,
         applier: Callable[[], Applier],
         activity: Activity,
-        source: bytes | Watchable[K_co, V_co],
+        source: WatchSource,
         after: str | None,
     ) -> None:
-        super().__init__(cast("Any", None), lambda: None, source, after, 0.0)
+        super().__init__(cast("Any", None), lambda: None, source, after, ClientOptions().timeout_s)
         self._applier, self._activity = applier, activity
+
+    @property
+    def slot(self) -> int:
+        with LOCK:
+            if self._state.digest or self._state.is_awaited:  # only a step takes the first snapshot
+                self._has_news()
+            return self._state.current_slot
+
+    async def _wait_until(self, is_over: Callable[[], bool], slot: int) -> None:
+        with self._listening():
+            await self._activity.wait_async(lambda: self._is_closed or is_over())
+
+    @contextmanager
+    def _listening(self) -> Iterator[None]:
+        self._state.listeners.append(self._activity.notify)
+        try:
+            yield
+        finally:
+            self._state.listeners.remove(self._activity.notify)
 
     async def _wait(self) -> WatchChanges:
         await self._activity.wait_async(self._has_news)
@@ -48,16 +72,17 @@ class SandboxWatch(Watch[K_co, V_co]):
             if found is None:
                 if not feed.history_slots:
                     feed.retain(HISTORY_BYTES, through, is_inside_slot=False)
-                page = feed.only_page(state.prefix, through, sys.maxsize)
+                page = feed.only_page(state.parts or state.prefix, through, sys.maxsize)
                 assert page is not None
                 state.slot, state.digest = page.position.slot, page.position.digest
                 state.batch = WatchChanges(0, page.rows, state.slot, state.digest, is_reset=True)
             elif found.position.slot == state.slot:
+                state.current_slot = state.slot
                 return False
             else:
                 state.slot, state.digest = found.position.slot, found.position.digest
-                if found.by_prefix:
-                    state.batch = WatchChanges(0, found.by_prefix[0], state.slot, state.digest)
+                if writes := feed.select(found.by_prefix.get(0, []), state.parts or state.prefix):
+                    state.batch = WatchChanges(0, writes, state.slot, state.digest)
         return True
 
     def _fetch_ahead(self) -> None:
@@ -82,11 +107,29 @@ class BlockingSandboxWatch(blocking.Watch[K_co, V_co]):
 
     def __next__(self) -> WatchBatch[K_co, V_co]:
         watch = self._watch
-        watch._activity.wait(watch._has_news)
+        with watch._stepping():
+            watch._activity.wait(watch._has_news)
         with LOCK:
             if watch._is_closed or watch._state.batch is None:
                 raise StopIteration
-            return watch._take(watch._state.batch)
+            return watch._take(watch._state.batch, threading.get_ident())
+
+    @property
+    def slot(self) -> int:
+        return self._watch.slot
+
+    def _needs_batch(self, slot: int) -> bool:
+        watch, slot = self._watch, slot_checked(slot)
+        with watch._stepping():
+            watch._activity.wait(lambda: watch._is_closed or watch._is_decided(slot))
+        return watch._is_before(slot)
+
+    def wait_for(self, slot: int, *, timeout: float | None = None) -> None:
+        watch, slot, caller = self._watch, slot_checked(slot), threading.get_ident()
+        end_s = time.monotonic() + (watch._timeout_s if timeout is None else timeout_checked(timeout))
+        with watch._listening():
+            watch._activity.wait(lambda: watch._is_closed or watch._has_applied(slot, caller), end_s)
+        watch._check_applied(slot, caller)
 
     def close(self) -> None:
         self._watch.close()

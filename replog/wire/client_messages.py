@@ -27,7 +27,7 @@ from replog.paxos.messages import Name
 
 from .erasure_messages import EraseRequest
 from .upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest
-from .watch_messages import WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
+from .watch_messages import WatchAwait, WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
 
 REQUESTS_MAX = 65_536
 """The most reads in one message."""
@@ -211,6 +211,7 @@ ClientMessage = (
     | WatchStart
     | WatchNext
     | WatchCancel
+    | WatchAwait
     | Ping
     | UpgradeRequest
     | CompactRequest

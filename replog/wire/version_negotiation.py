@@ -27,7 +27,9 @@ WIRE_VERSION_4: Final = 4
 """Adds the message kinds of release 0.3."""
 WIRE_VERSION_5: Final = 5
 """Adds ``UpgradeRequest.action``, in release 0.4."""
-NEWEST_WIRE_VERSION: Final = WIRE_VERSION_5
+WIRE_VERSION_6: Final = 6
+"""Adds ``WatchAwait``."""
+NEWEST_WIRE_VERSION: Final = WIRE_VERSION_6
 
 TEXT_CHARACTERS_MAX: Final = 200
 Text = Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)]

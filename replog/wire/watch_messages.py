@@ -19,7 +19,10 @@ TOO_MANY_WATCHERS: Final = "too_many_watchers"
 """The refusal code for a watch beyond ``[node] watchers_max``."""
 SNAPSHOT_EXPIRED: Final = "snapshot_expired"
 """The refusal code for a watch whose snapshot was closed before the client had read all of it."""
+PREFIXES_MAX: Final = 128
+"""The most tables or prefixes in one watch."""
 
+Prefix = Annotated[bytes, Meta(max_length=KEY_BYTES_MAX)]
 Digest = Annotated[bytes, Meta(max_length=16)]
 
 
@@ -30,13 +33,16 @@ class WatchStart(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=35)
         watch: The watch's id. The client uses each request id once.
         slot, digest: The position to resume after. With an empty digest, the watch starts with a snapshot.
         is_export: Whether the snapshot may stay open for as long as the client keeps reading it.
+        parts: If there are any, only the keys with one of these prefixes are wanted. They are sorted, do not overlap,
+            and start with ``prefix``. A node of release 0.4 or earlier ignores them, so the client filters too.
     """
 
     watch: Count
-    prefix: Annotated[bytes, Meta(max_length=KEY_BYTES_MAX)]
+    prefix: Prefix
     slot: Count = 0
     digest: Digest = b""
     is_export: bool = False
+    parts: Annotated[tuple[Prefix, ...], Meta(max_length=PREFIXES_MAX)] = ()
 
 
 class WatchNext(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=36):
@@ -49,6 +55,13 @@ class WatchCancel(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=37
     """Ends a watch. There is no reply."""
 
     watch: Count
+
+
+class WatchAwait(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=39):
+    """Asks the node to send ``WatchProgress`` without its usual delay, until the watch has reached ``slot``."""
+
+    watch: Count
+    slot: Count
 
 
 class WatchChanges(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=65):

@@ -35,7 +35,7 @@ from replog.wire.client_messages import (
 )
 from replog.wire.connection_byte_counters import ConnectionByteCounters
 from replog.wire.upgrade_messages import UpgradeAnswer
-from replog.wire.version_negotiation import CLIENT_PROFILE, WIRE_VERSION_3, WIRE_VERSION_4, Profile
+from replog.wire.version_negotiation import CLIENT_PROFILE, WIRE_VERSION_3, WIRE_VERSION_4, WIRE_VERSION_6, Profile
 from replog.wire.watch_messages import WatchChanges, WatchProgress
 
 from .connection_state import Connection
@@ -161,6 +161,7 @@ class ClientProtocol:
         self.connection.on_greeted(node, now_s)
         self.session.on_connected(node, name, is_leading=is_leading)
         self._can_cancel_reads = profile.wire_max >= WIRE_VERSION_4
+        self.watches.can_await = profile.wire_max >= WIRE_VERSION_6
         self.watches.on_connected("" if profile.wire_max >= WIRE_VERSION_3 else f"replog {profile.release}")
 
     def on_lost(self, problem: str | BaseException | None, now_s: float) -> None:

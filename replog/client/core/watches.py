@@ -13,6 +13,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+import msgspec
+
 from replog.client.options import ClientOptions
 from replog.client.waiters import Parked
 from replog.errors import Overloaded, Refused, ReplogError, Unavailable
@@ -21,6 +23,7 @@ from replog.wire.client_messages import ClientMessage, Query, QueryRefused, Requ
 from replog.wire.watch_messages import (
     SNAPSHOT_EXPIRED,
     TOO_MANY_WATCHERS,
+    WatchAwait,
     WatchCancel,
     WatchChanges,
     WatchNext,
@@ -46,7 +49,9 @@ class WatchState(Parked):
     """
 
     __slots__ = (
+        "awaited_slot",
         "batch",
+        "current_slot",
         "deadline_s",
         "digest",
         "error",
@@ -54,7 +59,9 @@ class WatchState(Parked):
         "is_awaited",
         "is_export",
         "is_served",
+        "listeners",
         "number",
+        "parts",
         "prefix",
         "slot",
     )
@@ -65,6 +72,13 @@ class WatchState(Parked):
         self.slot, self.digest = slot, digest
         self.is_export = False
         """See ``WatchStart``."""
+        self.parts: tuple[bytes, ...] = ()
+        """See ``WatchStart``."""
+        self.current_slot = 0
+        """The slot up to which the caller has taken every change, or 0 while it has no complete copy."""
+        self.awaited_slot = 0
+        """The highest slot that a caller has waited for."""
+        self.listeners: list[Callable[[], object]] = []
         self.batch: WatchChanges | None = None
         self.error: ReplogError | None = None
         self.number = 0
@@ -77,6 +91,18 @@ class WatchState(Parked):
         """When the watch fails unless a node serves it."""
         self.expired = 0
         """The number of snapshots that have expired since the last complete one."""
+
+    def advance(self, slot: int, digest: bytes) -> None:
+        """Move to a position up to which no watched key has changed. An empty digest means that a snapshot follows."""
+        self.slot, self.digest = slot, digest
+        if digest and self.batch is None:
+            self.current_slot = slot
+            self.notify()
+
+    def notify(self) -> None:
+        """Make the callers that wait for a slot test their conditions again."""
+        for listener in self.listeners:
+            listener()
 
 
 class Watches:
@@ -102,6 +128,10 @@ class Watches:
         self._started: dict[int, WatchState] = {}
         self._unsent: dict[WatchState, None] = {}
         """The watches that want a batch and have not asked the connected node for it."""
+        self._awaiting: dict[WatchState, None] = {}
+        """The started watches whose ``awaited_slot`` the connected node does not know."""
+        self.can_await = False
+        """Whether the connected node supports ``WatchAwait``. Without it, progress arrives twice a second."""
         self._cancelled: list[int] = []
         self._dropped: deque[WatchState] = deque()
         self._received, self._heard_at_s = -1, -math.inf
@@ -120,7 +150,7 @@ class Watches:
     @property
     def has_unsent(self) -> bool:
         """Whether ``take`` may have messages to return."""
-        return bool(self._unsent or self._cancelled)
+        return bool(self._unsent or self._cancelled or self._awaiting)
 
     @property
     def deadline_s(self) -> float:
@@ -134,6 +164,16 @@ class Watches:
         if watch.batch is None and watch.error is None and watch not in self._wanting:
             self._wanting[watch] = timeout_s
             self._unsent[watch] = None
+
+    def await_slot(self, watch: WatchState, slot: int) -> None:
+        """Ask the node to report without a delay when a watch reaches ``slot``."""
+        if slot > watch.awaited_slot:
+            watch.awaited_slot = slot
+            self._queue_await(watch)
+
+    def _queue_await(self, watch: WatchState) -> None:
+        if self.can_await and watch.number and watch.awaited_slot > watch.slot:
+            self._awaiting[watch] = None
 
     def close(self, watch: WatchState) -> None:
         """Cancel a watch on the node. Its position in the log is kept, so that it can be resumed later."""
@@ -166,10 +206,16 @@ class Watches:
             elif may_start:
                 watch.number = self._take_id()
                 self._started[watch.number] = watch
-                messages.append(WatchStart(watch.number, watch.prefix, watch.slot, watch.digest, watch.is_export))
+                messages.append(
+                    WatchStart(watch.number, watch.prefix, watch.slot, watch.digest, watch.is_export, watch.parts)
+                )
+                self._queue_await(watch)
             else:
                 continue
             del self._unsent[watch]
+        for watch in self._awaiting:
+            messages.append(WatchAwait(watch.number, watch.awaited_slot))
+        self._awaiting.clear()
         return messages
 
     # --- the connection ---
@@ -198,6 +244,7 @@ class Watches:
 
     def _unregister(self, watch: WatchState) -> None:
         del self._started[watch.number]
+        self._awaiting.pop(watch, None)
         watch.number, watch.is_served = 0, False
         if watch in self._wanting:
             self._unsent[watch] = None
@@ -206,17 +253,26 @@ class Watches:
 
     def on_changes(self, message: WatchChanges) -> None:
         watch = self._served(message.watch)
-        if watch is None or self._wanting.pop(watch, None) is None:
+        if watch is None or watch not in self._wanting:
             return
+        if watch.parts:  # a node of release 0.4 sends every key with the common prefix
+            changes = [change for change in message.changes if change[0].startswith(watch.parts)]
+            if not changes and watch.digest and not message.is_reset:
+                self._unsent[watch] = None
+                watch.advance(message.slot, message.digest)
+                return
+            message = msgspec.structs.replace(message, changes=changes)
+        del self._wanting[watch]
         watch.slot, watch.digest = (message.slot, message.digest) if message.is_complete else (0, b"")
         if message.is_complete:
             watch.expired = 0
         watch.batch = message
+        watch.notify()
         self._wake(watch)
 
     def on_progress(self, message: WatchProgress) -> None:
         if (watch := self._served(message.watch)) is not None:
-            watch.slot, watch.digest = message.slot, message.digest
+            watch.advance(message.slot, message.digest)
 
     def _served(self, number: int) -> WatchState | None:
         watch = self._started.get(number)
@@ -290,4 +346,5 @@ class Watches:
     def _fail(self, watch: WatchState, error: ReplogError) -> None:
         self.close(watch)
         watch.error = error
+        watch.notify()
         self._wake(watch)

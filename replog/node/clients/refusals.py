@@ -27,7 +27,7 @@ from replog.wire.client_messages import (
 )
 from replog.wire.erasure_messages import EraseRequest
 from replog.wire.upgrade_messages import ProceedRequest, UpgradeRequest
-from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
+from replog.wire.watch_messages import WatchAwait, WatchCancel, WatchNext, WatchStart
 
 REASONS: Final = {
     Refusal.OVERLOADED: "the leader's queue is full; send less at a time",
@@ -56,7 +56,7 @@ def refusal_of(message: ClientMessage, code: str, reason: str) -> NodeMessage:
             | ProceedRequest()
         ):
             return RequestRefused(message.request, code, reason)
-        case WatchStart() | WatchNext() | WatchCancel():
+        case WatchStart() | WatchNext() | WatchCancel() | WatchAwait():
             return RequestRefused(message.watch, code, reason)
         case Follow() | FetchState() | Ping() | QueryCancel():
             return RequestRefused(0, code, reason)

@@ -42,6 +42,8 @@ from .watch_groups import WatchGroup, WatchGroups
 
 WATCH_SNAPSHOTS_MAX: Final = 32
 """The most snapshots of more than one page that are open at a time. Each holds an LMDB reader. Further ones wait."""
+SNAPSHOT_PARTS_MAX: Final = 256
+"""The most parts in the open snapshots of watches with several prefixes. Each part holds an LMDB reader too."""
 EXPORTS_MAX: Final = 8
 """The most exports at a time, which leaves snapshots for the other watches."""
 EXPORT_PAUSE_S_MAX: Final = 300.0
@@ -82,6 +84,7 @@ class _Watcher:
     Attributes:
         number: An id that is unique on this node.
         watch: The client's id of the watch.
+        prefix, parts: See ``WatchStart``.
         position: The state whose changes have all been sent, or that the snapshot shows. While the watcher wants
             changes, its group has the current position.
         reported_slot: The slot of the last position that was sent to the client.
@@ -92,6 +95,7 @@ class _Watcher:
     link: ClientLink
     watch: int
     prefix: bytes
+    parts: tuple[bytes, ...]
     position: Position
     is_export: bool
     phase: _Phase = _Phase.ANSWERED
@@ -148,6 +152,8 @@ class Watchers:
         """The watchers that want changes."""
         self._snapshot_deadlines: dict[_Watcher, float] = {}
         """The watchers that have an open snapshot."""
+        self._awaited: dict[_Watcher, int] = {}
+        """The watchers whose clients wait for a slot, and that slot."""
         self._exports: set[_Watcher] = set()
         self._confirmation: _Confirmation | None = None
         self._last_number = 0
@@ -193,7 +199,9 @@ class Watchers:
         else:
             self._last_number += 1
             position = Position(Slot(message.slot), message.digest)
-            watcher = _Watcher(self._last_number, link, message.watch, message.prefix, position, message.is_export)
+            watcher = _Watcher(
+                self._last_number, link, message.watch, message.prefix, message.parts, position, message.is_export
+            )
             if message.is_export:
                 self._exports.add(watcher)
             self._by_link.setdefault(link, {})[message.watch] = watcher
@@ -207,6 +215,11 @@ class Watchers:
         if watcher is not None and watcher.phase is _Phase.ANSWERED:
             self._move(watcher, _Phase.PAGE_WANTED if watcher in self._snapshot_deadlines else _Phase.CHANGES_WANTED)
 
+    def await_slot(self, link: ClientLink, watch: int, slot: int) -> None:
+        """Report each advance of a watch at once, until it has reached ``slot``."""
+        if (watcher := self._by_link.get(link, {}).get(watch)) is not None:
+            self._awaited[watcher] = slot
+
     def cancel(self, link: ClientLink, watch: int) -> None:
         """End a watch, if it exists."""
         watcher = self._by_link.get(link, {}).pop(watch, None)
@@ -217,6 +230,7 @@ class Watchers:
         self._leave_phase(watcher)
         self._close_snapshot(watcher)
         self._exports.discard(watcher)
+        self._awaited.pop(watcher, None)
         self._set_count(self.count - 1)
 
     def forget(self, link: ClientLink) -> None:
@@ -319,6 +333,8 @@ class Watchers:
         is_more = self._confirm(through)
         if self._served_through < through:
             self._send_changes(now_s, through)
+        if self._awaited:
+            self._send_awaited_progress()
         if self._is_progress_unreported:
             self._send_progress(now_s)
         is_more = self._send_pages(now_s, through, self._is_over, may_open=not is_state_full) or is_more
@@ -386,7 +402,11 @@ class Watchers:
             for at, writes in found.by_prefix.items()
             for watcher in group.by_prefix[group.prefixes[at]]
         ]
-        for watcher, writes in changed:
+        for watcher, shared in changed:
+            writes = self._feed.select(shared, watcher.parts) if watcher.parts else shared
+            count += len(shared) - len(writes)
+            if not writes:
+                continue
             if watcher.link.unsent_bytes or self._turn_bytes >= bytes_end:
                 self._move(watcher, _Phase.DEFERRED)
                 continue
@@ -407,8 +427,24 @@ class Watchers:
         self._progress_at_s = now_s + max(WATCH_PROGRESS_S, self.count * _PROGRESS_PER_WATCHER_S)
         self._is_progress_unreported = False
         for watcher in self._in_phase[_Phase.CHANGES_WANTED]:
-            position = self._groups.position_of(watcher)
-            if watcher.reported_slot < position.slot and not watcher.link.unsent_bytes:
+            self._report_advance(watcher)
+        if self._is_progress_unreported:
+            self.deadline_s = min(self.deadline_s, self._progress_at_s)
+
+    def _send_awaited_progress(self) -> None:
+        for watcher, slot in list(self._awaited.items()):
+            if watcher.phase is _Phase.CHANGES_WANTED:
+                self._report_advance(watcher)
+            if watcher.reported_slot >= slot:
+                del self._awaited[watcher]
+
+    def _report_advance(self, watcher: _Watcher) -> None:
+        """Send a watcher its group's position if that is new, or leave it for later if the connection is full."""
+        position = self._groups.position_of(watcher)
+        if watcher.reported_slot < position.slot:
+            if watcher.link.unsent_bytes:
+                self._is_progress_unreported = True
+            else:
                 self._report_progress(watcher, position)
 
     def _report_progress(self, watcher: _Watcher, position: Position) -> None:
@@ -442,25 +478,27 @@ class Watchers:
 
     def _first_page(self, watcher: _Watcher, now_s: float, may_open: bool) -> FeedPage | None:
         """Begin a watcher's snapshot, or return None if it must wait. A snapshot of one page needs no LMDB reader."""
-        applied_through = self._position.applied_through
+        applied_through, prefix = self._position.applied_through, watcher.parts or watcher.prefix
         page = (
-            None
-            if watcher.is_large
-            else self._feed.only_page(watcher.prefix, applied_through, self._options.watch_page_bytes)
+            None if watcher.is_large else self._feed.only_page(prefix, applied_through, self._options.watch_page_bytes)
         )
         if page is None:
             is_new, watcher.is_large = not watcher.is_large, True
-            if len(self._snapshot_deadlines) >= WATCH_SNAPSHOTS_MAX:
+            if not self._has_readers_for(watcher):
                 if is_new:  # the wait is bounded by the others' deadlines, so the client must not time out
                     self._send(watcher.link, WatchProgress(watcher.watch, BEFORE_LOG, b""), 0)
                 return None
-            if not (may_open and self._feed.open_snapshot(watcher.number, watcher.prefix, applied_through)):
+            if not (may_open and self._feed.open_snapshot(watcher.number, prefix, applied_through)):
                 return None
             self._snapshot_deadlines[watcher] = now_s + self._options.watch_snapshot_timeout_s
             page = self._next_page(watcher)
         self.snapshots_begun += 1
         watcher.is_large = False
         return page
+
+    def _has_readers_for(self, watcher: _Watcher) -> bool:
+        parts = (len(one.parts) for one in (watcher, *self._snapshot_deadlines))
+        return len(self._snapshot_deadlines) < WATCH_SNAPSHOTS_MAX and sum(parts) <= SNAPSHOT_PARTS_MAX
 
     def _next_page(self, watcher: _Watcher) -> FeedPage:
         return self._feed.next_page(watcher.number, self._options.watch_page_bytes)

@@ -59,7 +59,7 @@ from replog.wire.client_messages import (
 )
 from replog.wire.erasure_messages import NOT_READY, EraseRequest
 from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest, UpgradeState
-from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
+from replog.wire.watch_messages import WatchAwait, WatchCancel, WatchNext, WatchStart
 
 from .file_compaction import FileCompaction
 from .peer_handler import PeerHandler
@@ -218,6 +218,8 @@ class ClientDispatcher:
             case WatchStart():
                 if not self._is_rate_limited(caller, message, 1, now_s):
                     self._watchers.start(link, message)
+            case WatchAwait():
+                self._watchers.await_slot(link, message.watch, message.slot)
             case WatchCancel():
                 self._watchers.cancel(link, message.watch)
             case Follow():
@@ -292,7 +294,7 @@ class ClientDispatcher:
             case Query():
                 size = sum(map(len, message.requests))
             case WatchStart():
-                size = len(message.prefix)
+                size = len(message.prefix) + sum(map(len, message.parts))
         if self._rates.take(caller.tenant, count, size, now_s):
             return False
         self._refuse(caller, message, Refusal.OVERLOADED.value, _RATE_LIMITED.format(caller.who))

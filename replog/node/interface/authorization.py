@@ -33,7 +33,7 @@ from replog.wire.erasure_messages import EraseRequest
 from replog.wire.principal import Principal
 from replog.wire.upgrade_messages import ProceedRequest, UpgradeRequest
 from replog.wire.version_negotiation import BASE_WIRE_VERSION
-from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
+from replog.wire.watch_messages import WatchAwait, WatchCancel, WatchNext, WatchStart
 
 from .client_link import ClientLink
 
@@ -62,6 +62,7 @@ ROLE_OF: Final[Mapping[type, Role]] = {
     WatchStart: Role.READ,
     WatchNext: Role.READ,
     WatchCancel: Role.READ,
+    WatchAwait: Role.READ,
     QueryCancel: Role.READ,
     StatusRequest: Role.READ,
     FetchState: Role.BACKUP,

@@ -198,7 +198,8 @@ class Redactor:
             case Query():
                 return replace(message, requests=[bytes(len(request)) for request in message.requests])
             case WatchStart():
-                return replace(message, prefix=bytes(len(message.prefix)))
+                parts = tuple(bytes(len(part)) for part in message.parts)
+                return replace(message, prefix=bytes(len(message.prefix)), parts=parts)
         return message
 
     def _submit(self, message: Submit, name: str) -> Submit:

@@ -17,6 +17,7 @@ import trio
 import replog
 import replog.blocking
 from tests.ports import reserved_ports
+from tests.unit.client.test_watch_position import Sales, check_async_client, check_blocking_client
 from tests.unit.node.feed_machine import Scripted, script
 
 pytestmark = pytest.mark.slow
@@ -188,3 +189,16 @@ async def test_timers_and_cursors_through_the_command_line_tools_and_a_restore(t
         batch = await anext(replica.watch(b"k/", after=cursor))
         assert (batch.reset, pairs(batch)) == (True, [(b"k/a", b"1"), (b"k/b", b"2")])
     assert json.loads(await run_command("inspect", tmp_path / "new", "--json"))["state"]["timer_count"] == 1
+
+
+@pytest.mark.slow
+async def test_a_watch_of_two_tables_reaches_the_slot_of_a_call() -> None:
+    def with_blocking_client() -> None:
+        with replog.blocking.connect(cluster.endpoints, options=PATIENT) as blocking:
+            check_blocking_client(blocking)
+
+    machine, settings = f"{Sales.__module__}:Sales", {"node": {"watch_page_bytes": 1}}
+    async with replog.local_cluster(replicas=1, state_machine=machine, settings=settings) as cluster:
+        async with cluster.client(options=PATIENT) as client:
+            await check_async_client(client)
+        await trio.to_thread.run_sync(with_blocking_client)

@@ -68,7 +68,7 @@ from replog.wire.codec import Hello, Kind, Welcome, encode_frame
 from replog.wire.erasure_messages import EraseRequest
 from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest, UpgradeState
 from replog.wire.version_negotiation import Profile
-from replog.wire.watch_messages import WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
+from replog.wire.watch_messages import WatchAwait, WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
 
 CLUSTER = bytes(range(16))
 INCARNATION = bytes(range(16, 32))
@@ -144,6 +144,7 @@ CLIENT_MESSAGES: list[ClientMessage] = [
     WatchStart(7, b"flags/", 70_000, b"d" * 8),
     WatchNext(7),
     WatchCancel(7),
+    WatchAwait(7, 70_002),
     QueryCancel([7, 9]),
     CompactRequest(7, is_log=True),
     ProceedRequest(7, (NodeId(3),)),

@@ -27,7 +27,15 @@ from replog.wire.client_messages import (
 )
 from replog.wire.connection_byte_counters import ConnectionByteCounters
 from replog.wire.version_negotiation import BASE_PROFILE, CLIENT_PROFILE, Profile
-from replog.wire.watch_messages import SNAPSHOT_EXPIRED, WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
+from replog.wire.watch_messages import (
+    SNAPSHOT_EXPIRED,
+    WatchAwait,
+    WatchCancel,
+    WatchChanges,
+    WatchNext,
+    WatchProgress,
+    WatchStart,
+)
 
 DIGEST = b"d" * 8
 
@@ -181,3 +189,18 @@ def test_the_timeout_adds_up_only_the_time_in_which_a_caller_waits() -> None:
         client.protocol.end_overdue(now_s)
         errors.append(type(client.watch.error))
     assert errors == [type(None)] * 5 + [Unavailable]
+
+
+def test_a_node_of_release_0_4_serves_several_prefixes_and_gets_no_await() -> None:
+    client = WatchHarness(Profile(wire_max=5))
+    client.watch.parts = (b"pa", b"pc")
+    client.protocol.watches.await_slot(client.watch, 9)
+    assert client.sent() == [WatchStart(1, b"p", parts=(b"pa", b"pc"))]
+    client.hear(WatchChanges(1, [(b"pa", b""), (b"pb", b"")], 5, DIGEST, is_reset=True))
+    assert client.watch.batch == WatchChanges(1, [(b"pa", b"")], 5, DIGEST, is_reset=True)
+    client.consume()
+    client.sent()
+    client.hear(WatchChanges(1, [(b"pb", None)], 6, DIGEST))
+    assert (client.watch.current_slot, client.sent()) == (6, [WatchNext(1)])
+    client.connect()
+    assert client.sent()[1:] == [WatchAwait(2, 9)]

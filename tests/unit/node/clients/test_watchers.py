@@ -19,6 +19,7 @@ from replog.wire.client_messages import NOT_ALLOWED, NotLeader, RequestRefused
 from replog.wire.watch_messages import (
     SNAPSHOT_EXPIRED,
     TOO_MANY_WATCHERS,
+    WatchAwait,
     WatchCancel,
     WatchChanges,
     WatchNext,
@@ -388,3 +389,40 @@ def test_an_export_expires_only_when_it_stops_reading(monkeypatch: pytest.Monkey
     harness.wait(1.0)
     assert harness.take(1).code == SNAPSHOT_EXPIRED
     assert harness.ask(WatchStart(3, b"", is_export=True)).is_reset
+
+
+def test_a_watch_of_several_prefixes_has_one_snapshot_and_only_their_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watchers, "SNAPSHOT_PARTS_MAX", 3)
+    harness = WatchHarness(watch_page_bytes=1)
+    harness.write(script(("a", "old"), ("b", "old"), ("c", "old")))
+    pages = [harness.ask(WatchStart(1, b"", parts=(b"a", b"c")))]
+    assert harness.ask(WatchStart(2, b"", parts=(b"a", b"c"))) == WatchProgress(2, 0, b"")
+    harness.write(script(("c", "new"), ("b", "new"), ("a", None)))
+    pages += [harness.ask(WatchNext(1)) for _ in range(3)]
+    assert [page.changes for page in pages] == [[(b"a", b"old")], [(b"c", b"old")], [], [(b"c", b"new"), (b"a", None)]]
+    harness.write(script(("b", "newer")))
+    assert isinstance(harness.ask(WatchNext(1)), WatchProgress)
+
+
+def test_an_awaited_slot_is_reported_without_the_usual_delay() -> None:
+    harness = WatchHarness(1)
+    harness.ask(WatchStart(1, b"a"))
+    harness.ask(WatchNext(1))
+    harness.write(script(("b", "1")))
+    slot = harness.take(1).slot
+    harness.write(script(("b", "2")))
+    assert harness.take(1) is None
+    harness.leader.request(WatchAwait(1, slot + 1))
+    assert harness.take(1).slot == slot + 1
+
+
+def test_progress_that_a_full_connection_delays_is_sent_later(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = WatchHarness(1)
+    slot = harness.ask(WatchStart(1, b"a")).slot
+    harness.ask(WatchNext(1))
+    with monkeypatch.context() as patch:
+        patch.setattr(harness.leader.link, "unsent_bytes", 1)
+        harness.leader.submit(script(("b", "1")))
+        harness.wait(1)
+    harness.wait(1)
+    assert harness.take(1).slot > slot

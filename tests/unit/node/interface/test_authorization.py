@@ -48,7 +48,7 @@ from replog.wire.codec import Hello
 from replog.wire.erasure_messages import EraseRequest
 from replog.wire.principal import ANONYMOUS, Principal
 from replog.wire.upgrade_messages import ProceedRequest, UpgradeRequest
-from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
+from replog.wire.watch_messages import WatchAwait, WatchCancel, WatchNext, WatchStart
 from tests.unit.node.drivers import SECRET, DrivenNode, Drivers, FakeClientLink
 from tests.unit.node.in_process_cluster import Member, running_cluster
 from tests.unit.node.transport.test_transport import say_hello
@@ -70,6 +70,7 @@ def test_every_message_type_has_a_required_role() -> None:
         WatchStart: READ,
         WatchNext: READ,
         WatchCancel: READ,
+        WatchAwait: READ,
         QueryCancel: READ,
         StatusRequest: READ,
         FetchState: BACKUP,

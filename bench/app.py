@@ -23,6 +23,7 @@ COMMANDS = (
     (_LOAD, "latency", "latency:latency", "Measure command latency at fixed arrival rates."),
     (_LOAD, "reads", "reads:reads", "Measure linearizable, stale and mixed reads."),
     (_LOAD, "feed", "watch_and_timers:feed", "Measure watches and timers against their targets."),
+    (_LOAD, "log", "log_recipe:log", "Measure a log's appends, readers and checkpoints."),
     (_LOAD, "embedded", "embedded:embedded", "Compare an embedded stale read with one over loopback."),
     (_LOAD, "services", "typed_service_cost:services", "Measure typed calls against bytes, and as tables grow."),
     (_LOAD, "export", "table_export:export", "Export or import a large table beside writes."),

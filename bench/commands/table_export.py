@@ -160,15 +160,15 @@ async def _run_beside(
     """Run a command of ``replog table`` beside ``loads``, and record its time, the memory and any election."""
     command = [sys.executable, "-m", "replog", "table", *words]
     ballot, began_s, pids = (await client.status()).ballot, trio.current_time(), list(cluster.pids.values())
-    fact["node_before_mib"] = max(map(_anonymous_mib, pids))
+    fact["node_before_mib"] = max(map(anonymous_mib, pids))
     async with trio.open_nursery() as nursery:
         for load in loads:
             nursery.start_soon(load)
         run = partial(trio.run_process, stdout=subprocess.DEVNULL)  # stdout is for the benchmark's own JSON
         process: Any = await nursery.start(run, [*command, "--endpoints", ",".join(cluster.endpoints)])
         while process.returncode is None:
-            fact["command_mib"] = max(fact["command_mib"], _anonymous_mib(process.pid))
-            fact["node_mib"] = max(fact["node_mib"], *map(_anonymous_mib, pids))
+            fact["command_mib"] = max(fact["command_mib"], anonymous_mib(process.pid))
+            fact["node_mib"] = max(fact["node_mib"], *map(anonymous_mib, pids))
             await trio.sleep(_SAMPLE_S)
         await process.wait()
         nursery.cancel_scope.cancel()
@@ -176,7 +176,7 @@ async def _run_beside(
     fact["elections"] = int((await client.status()).ballot != ballot)
 
 
-def _anonymous_mib(pid: int) -> int:
+def anonymous_mib(pid: int) -> int:
     """Return a process's memory without mapped files, such as the state. Return 0 if it has ended."""
     with suppress(OSError, IndexError):
         return int(Path(f"/proc/{pid}/status").read_text().split("RssAnon:")[1].split()[0]) // 1024

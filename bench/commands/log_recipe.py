@@ -1,0 +1,179 @@
+"""``bench log``: measure the log recipe's appends, a reader that catches up, and a large checkpoint."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import random
+import statistics
+import tempfile
+import zlib
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import IO, Any
+
+import trio
+
+import replog
+from bench.load.log_service import Events
+from bench.load.put_machine import encode_put
+from bench.partial_results import exit_code
+from bench.report.result_file import result_file
+from bench.report.tables import print_facts
+from bench.run_options import CountOrZero, RunOptions, with_own_defaults
+from replog.cli_kit import note
+from replog.local_cluster import LocalCluster, local_cluster
+from replog.recipes import LogRecord
+
+from .table_export import anonymous_mib
+
+_SERVICE = "bench.load.log_service:Events"
+_VALUE = random.Random(0).randbytes(175)
+_MB = 10**6
+_APPENDS_PER_S = 100
+_SAMPLE_S = 0.1
+
+
+@with_own_defaults
+def log(
+    *,
+    clients: CountOrZero = 256,
+    checkpoint_mb: CountOrZero = 500,
+    options: RunOptions = RunOptions(rounds=5, seconds=3.0),  # noqa: B008 - frozen
+) -> int:
+    """Compare appends of 175 bytes with raw puts and with a reader, and take a checkpoint beside 100 appends a second.
+
+    Puts, appends and the reader take turns in each round. Each put has a new key, as each append has. The checkpoint is
+    taken and restored at a tenth of its size and at its full size. An election or a failed call beside it fails the
+    benchmark. The memory is the peak without mapped files, which needs Linux.
+
+    Example: `python -m bench log --checkpoint-mb 50`
+
+    Args:
+        clients: Number of concurrent callers, each with one call in flight. 0 skips the rates.
+        checkpoint_mb: Size of the checkpoint in megabytes. 0 skips it.
+    """
+    with options.data_folder() as folder:
+        scratch = Path(tempfile.mkdtemp(dir=folder))
+        rates = [trio.run(_measure_rates, scratch, clients, options)] if clients else []
+        checkpoints = trio.run(_measure_checkpoints, scratch, checkpoint_mb) if checkpoint_mb else []
+        facts, problems = rates + checkpoints, ("elections", "failed_calls", "wrong_reads", "wrong_restores")
+        failures = [f"{fact[key]} {key}" for fact in facts for key in problems if fact.get(key)]
+        settings = options.settings(clients=clients, checkpoint_mb=checkpoint_mb)
+        with result_file(
+            "log", results=options.results, data=folder, settings=settings, facts=facts, failures=failures
+        ):
+            for table in filter(None, (rates, checkpoints)):
+                print_facts(table, is_json=options.as_json)
+    return exit_code(failures)
+
+
+async def _measure_rates(folder: Path, clients: int, options: RunOptions) -> dict[str, Any]:
+    keys, rounds, position, wrong = itertools.count(), [], 0, 0
+    async with (
+        local_cluster(state_machine="bench.load.put_machine:PutMachine", data_dir=folder / "puts") as put_cluster,
+        local_cluster(state_machine=_SERVICE, data_dir=folder / "log") as log_cluster,
+        put_cluster.client() as raw,
+        log_cluster.client() as client,
+    ):
+        for number in range(options.rounds):
+            note(f"round {number + 1} of {options.rounds}")
+            puts = await _rate(lambda: raw.submit(encode_put(b"%016d" % next(keys), _VALUE)), clients, options)
+            appends = await _rate(lambda: client.call(Events.events.append, _VALUE), clients, options)
+            first, last, began_s = position, await client.call(Events.events.last_position), trio.current_time()
+            async for record in Events.events.follow(client, after=first):
+                position += 1
+                wrong += record.position != position or record.value != _VALUE
+                if position == last:
+                    break
+            reads = (last - first) / (trio.current_time() - began_s)
+            rounds.append((puts, appends, reads, appends / puts, reads / appends))
+    names = ("puts_per_s", "appends_per_s", "reads_per_s", "appends_to_puts", "reads_to_appends")
+    medians = {name: round(statistics.median(column), 2) for name, *column in zip(names, *rounds, strict=True)}
+    return medians | {"wrong_reads": wrong}
+
+
+async def _rate(call: Callable[[], Awaitable[object]], clients: int, options: RunOptions) -> float:
+    count, is_over = 0, False
+
+    async def caller() -> None:
+        nonlocal count
+        while not is_over:
+            await call()
+            count += 1
+
+    await call()
+    async with trio.open_nursery() as nursery:
+        for _ in range(clients):
+            nursery.start_soon(caller)
+        await trio.sleep(options.warmup)
+        count, began_s = 0, trio.current_time()
+        await trio.sleep(options.seconds)
+        is_over = True
+    return count / (trio.current_time() - began_s)
+
+
+class _Store:
+    """A store whose snapshot is random bytes. It keeps only their checksum, and counts its records."""
+
+    def __init__(self, size_mb: int) -> None:
+        self._size_mb, self.checksum, self.count = size_mb, 0, 0
+
+    def apply(self, _record: LogRecord[bytes]) -> None:
+        self.count += 1
+
+    async def snapshot(self, file: IO[bytes]) -> None:
+        file.write(self.count.to_bytes(8))
+        self.checksum = 0
+        for _ in range(self._size_mb):
+            await trio.to_thread.run_sync(file.write, data := os.urandom(_MB))
+            self.checksum = zlib.crc32(data, self.checksum)
+
+    async def restore(self, file: IO[bytes]) -> None:
+        self.count = int.from_bytes(file.read(8))
+        while data := await trio.to_thread.run_sync(file.read, _MB):
+            self.checksum = zlib.crc32(data, self.checksum)
+
+
+async def _measure_checkpoints(folder: Path, size_mb: int) -> list[dict[str, Any]]:
+    async with local_cluster(state_machine=_SERVICE, data_dir=folder / "stores") as cluster, cluster.client() as client:
+        return [await _checkpoint_beside_appends(cluster, client, size) for size in (max(1, size_mb // 10), size_mb)]
+
+
+async def _checkpoint_beside_appends(cluster: LocalCluster, client: replog.Client, size_mb: int) -> dict[str, Any]:
+    note(f"a checkpoint of {size_mb:,} MB")
+    fact: dict[str, Any] = {"mb": size_mb, "host_mib": 0, "node_mib": 0, "failed_calls": 0, "slowest_call_ms": 0}
+
+    async def append() -> None:
+        began_s = trio.current_time()
+        try:
+            await client.call(Events.events.append, _VALUE)
+        except replog.ReplogError:
+            fact["failed_calls"] += 1
+        fact["slowest_call_ms"] = max(fact["slowest_call_ms"], round(1000 * (trio.current_time() - began_s)))
+
+    async def append_at_a_fixed_rate() -> None:
+        for due_s in itertools.count(trio.current_time(), 1 / _APPENDS_PER_S):
+            await trio.sleep_until(due_s)
+            calls.start_soon(append)
+
+    async def sample() -> None:
+        while True:
+            fact["host_mib"] = max(fact["host_mib"], anonymous_mib(os.getpid()))
+            fact["node_mib"] = max(fact["node_mib"], *map(anonymous_mib, cluster.pids.values()))
+            await trio.sleep(_SAMPLE_S)
+
+    await append()
+    ballot, old, new = (await client.status()).ballot, _Store(size_mb), _Store(size_mb)
+    async with trio.open_nursery() as calls, trio.open_nursery() as background:
+        background.start_soon(append_at_a_fixed_rate)
+        background.start_soon(sample)
+        async with Events.events.replicate(client, old) as replicated:
+            began_s = trio.current_time()
+            await replicated.checkpoint(trim=True)
+        uploaded_s = trio.current_time()
+        async with Events.events.replicate(client, new) as replicated:
+            fact["wrong_restores"] = int((new.checksum, new.count) != (old.checksum, replicated.position))
+        fact |= {"upload_s": round(uploaded_s - began_s, 1), "restore_s": round(trio.current_time() - uploaded_s, 1)}
+        background.cancel_scope.cancel()
+    return fact | {"elections": int((await client.status()).ballot != ballot)}

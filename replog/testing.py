@@ -9,7 +9,7 @@ import functools
 import logging
 import warnings
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from contextvars import Context
 from datetime import UTC, datetime, timedelta
 from itertools import starmap
@@ -18,9 +18,9 @@ from typing import Any, Final, NoReturn, Self, TypeVar, cast, overload
 
 import msgspec
 
-from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
+from replog.apply.deploys.versions import CLUSTER_VERSION_12, NEWEST_CLUSTER_VERSION
 from replog.apply.execution.command_loop import Outcome
-from replog.apply.execution.state_access import scan_range
+from replog.apply.execution.state_access import Reader, scan_range
 from replog.apply.execution.time_slice import never
 from replog.apply.machine_wrapper import MachineWrapper
 
@@ -413,20 +413,22 @@ class Sandbox(blocking.Client):
     def upgrade(self, machine: StateMachine | None = None) -> None:
         """Activate the newest version of the state machine, and run its migration to the end.
 
-        A service first tries the new version on every row and timer. If that fails, the activation is aborted: the old
-        version stays active, and ``restart`` accepts the old code.
+        A service first tries the new version on every row and timer. If that fails, the old version stays active, and
+        ``restart`` accepts the old code. An ``up`` that reads a table causes a ``UserWarning``.
 
         Args:
             machine: New code to restart with first.
 
         Raises:
-            CommandFailed: The new version cannot use a row, or a migration step raised an exception.
+            CommandFailed: The new version cannot use a row, a conversion or index function is nondeterministic, or a
+                migration step raised an exception.
             SchemaChanged: The new version would break pending timers.
         """
         if machine is not None:
             self.restart(machine)
         version = version_range(self._observed)[1]
         self._check_activation(version)
+        warning = self._try_version(version)
         self._apply(ActivateMachine(version, 1))
         self._check_activation(version)  # a timer that was due may have set another
         while (progress := self._applier.versions.migration) is not None:
@@ -437,6 +439,23 @@ class Sandbox(blocking.Client):
                 raise failed from (cause.__cause__ or cause if isinstance(cause, SchemaChanged) else cause)
             self._apply(MigrateStep(version, progress.steps))
         self._check_invariants()
+        if warning:
+            warnings.warn(warning, stacklevel=3)
+
+    def _try_version(self, version: int) -> str:
+        """Run the trial that a leader runs before an activation. Return its warning, or raise ``CommandFailed``."""
+        versions, begin_trial = self._applier.versions, self._observed._replog_hooks().begin_trial
+        if begin_trial is None or version <= versions.machine or versions.cluster < CLUSTER_VERSION_12:
+            return ""
+        trial = begin_trial(versions.machine, version)
+        with closing(Reader(self._store)) as view:
+            report = Context().run(trial.step, view, never)
+        if report.problem:
+            text = f"SchemaChanged: {report.problem}"
+            raise CommandFailed(f"the migration failed: {text}", text=text) from trial.cause or SchemaChanged(
+                report.problem
+            )
+        return report.warning
 
     def _abort_activation(self, version: int) -> None:
         self._apply(AbortActivation(version, self._applier.versions.aborts))

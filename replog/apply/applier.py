@@ -32,6 +32,7 @@ from .change_feed import ChangeFeed
 from .deploys.command_history import CommandHistory
 from .deploys.revealed_record import RevealedRecord
 from .deploys.state_compatibility_check import check_state
+from .deploys.trial_runner import TrialRunner
 from .deploys.verified_results import CodeState, Refutation, VerifiedResults
 from .deploys.version_gate import VersionGate
 from .deploys.versions import (
@@ -58,7 +59,7 @@ from .execution.traceback_log import TracebackLog
 from .first_release.replay import SWITCH_KEY, FirstReleaseReplay
 from .idempotency_table import NOT_FOUNDED, SUPPORT_QUERY, SUPPORTED
 from .limits import OFFSET_BITS
-from .machine_hooks import ScrubCursor, hooks_of
+from .machine_hooks import ScrubCursor, TrialReport, hooks_of
 from .metadata import (
     SESSION_PREFIX,
     Meta,
@@ -82,6 +83,7 @@ from .submission_format import (
     ControlEntry,
     Erase,
     MalformedSubmission,
+    MigrateStep,
     Repairs,
     SessionSettings,
     Tick,
@@ -159,6 +161,10 @@ class Applier:
         )
         self._reads = ReadRunner(store, self._loop.methods)
         self.long_queries = LongQueries(machine.query, self._loop.snapshots, self._reads, tracebacks)
+        self._trials = TrialRunner(self._hooks, self._reads)
+        self.keys_beside_steps = 0
+        """About how many keys commands and timers have changed during migrations. It paces the steps."""
+        self._counted_keys = 0
         self.submissions_malformed = self.slots_malformed = 0
         self._is_flushing = False
         self._failure: BaseException | None = None
@@ -192,7 +198,7 @@ class Applier:
         if self.log_time_ms:
             self._check_versions(Slot(self.applied_through + 1))
         if not self.is_stateless and self.refutation is None:
-            check_state(machine, store, is_new=not self.log_time_ms)
+            check_state(machine, store, is_new=not self.log_time_ms, code=code)
 
     def _check_versions(self, slot: Slot) -> None:
         """Stop applying if this node's state machine code does not support the version that the state needs.
@@ -406,6 +412,8 @@ class Applier:
         if time_ms >= self._loop.idempotency.next_expiry_ms:
             self._loop.idempotency.expire(time_ms)
         self._time_slice.begin_slot()
+        if self.versions.migration is not None:
+            self._counted_keys = self._store.unflushed_keys
         return time_ms
 
     def _end_slot(self, run: SlotRun, is_first: bool) -> None:
@@ -420,6 +428,8 @@ class Applier:
             if results.state is not self.code_state and run.recorded_writes is None:
                 self._history.clear()
             self.code_state, self.refutation = results.state, results.refutation
+        if self.versions.migration is not None:
+            self._count_keys()
         if digest.retained is not None:
             self.feed.end_slot(slot, run.written_bytes)
         self.applied_through = slot
@@ -428,6 +438,10 @@ class Applier:
             self._loop.methods.slots.append((slot, run.method_seconds))
         if is_first and self.log_time_ms:  # the first batch runs no command, because no session is open
             self._check_versions(Slot(slot + 1))
+
+    def _count_keys(self) -> None:
+        before, self._counted_keys = self._counted_keys, self._store.unflushed_keys
+        self.keys_beside_steps += max(0, self._counted_keys - before)
 
     def _apply_control(self, entry: Control, run: SlotRun, time_ms: int, *, is_first: bool) -> Iterator[bool]:
         """Apply a log entry that is not a client's: a version change, a verification entry, a tick or an erasure.
@@ -453,7 +467,12 @@ class Applier:
                 erasure_mark.write_mark(self._store, run.slot, time_ms, keys, self._sessions, self._timers.count)
             case _ if isinstance(entry, VersionEntry):
                 members = self.membership.version if self.membership else 1
+                if self.versions.migration is not None:
+                    self._count_keys()
                 yield from self._gate.apply(entry, run, time_ms, membership_version=members, is_first=is_first)
+                self._counted_keys = self._store.unflushed_keys
+                if isinstance(entry, MigrateStep):
+                    self._time_slice.left = 0  # a slot can hold many steps, and each is long
                 self._follow_gate()
 
     def _decode(self, slot: Slot, value: bytes) -> SlotValue:
@@ -606,6 +625,26 @@ class Applier:
     def activation_problem(self, version: int) -> str:
         """Return why activating this machine version would break pending timers or destroy data, or ""."""
         return self._gate.activation_problem(version) or self._gate.activation_loss(version)
+
+    def resume_trial(self, number: int, version: int) -> TrialReport:
+        """Try ``version`` of a service on some more rows, and write nothing. An unknown number begins a trial.
+
+        Raises:
+            StorageError: The state could not be read.
+        """
+        report = self._trials.resume(number, self.versions.machine, version)
+        self.raise_failure()
+        return report
+
+    def end_trial(self, number: int) -> None:
+        """Free the memory of a trial."""
+        self._trials.end(number)
+
+    @property
+    def are_indexes_checked(self) -> bool:
+        """Whether ``scrub_indexes`` has compared every row and index entry without finding a problem."""
+        is_current = self._scrubbed_versions == (self.versions.machine, self.versions.reindexes)
+        return not self._hooks.is_service or (is_current and self._scrub_cursor is None)
 
     def scrub_indexes(self) -> str | None:
         """Compare the next few rows of a service with its indexes. It starts again after a migration or a reindex.

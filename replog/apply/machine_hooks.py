@@ -8,7 +8,7 @@ from __future__ import annotations
 import abc
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import attrs
 
@@ -26,6 +26,32 @@ class ScrubCursor(NamedTuple):
 
     number: int = 0
     key: bytes = b""
+
+
+class TrialReport(NamedTuple):
+    """What the trial of a version has found so far.
+
+    Attributes:
+        rows: How many rows and timers it has tried.
+        problem: Why the version must not be activated, or "". It is set only at the end.
+        warning: What the operator should know about the conversions, or "". It is set only at the end.
+    """
+
+    rows: int = 0
+    is_done: bool = False
+    problem: str = ""
+    warning: str = ""
+
+
+class VersionTrial(Protocol):
+    """Tries a version on the stored data, and writes nothing. The state may change between two steps."""
+
+    @property
+    def cause(self) -> BaseException | None:
+        """The application's exception for the first unusable row, if there is one."""
+
+    def step(self, state: Reader, is_over: Callable[[], bool], /) -> TrialReport:
+        """Try rows until all are done, or until ``is_over`` returns true after one of them."""
 
 
 @attrs.frozen(kw_only=True)
@@ -51,6 +77,12 @@ class MachineHooks:
     """Returns what data the activation of ``new`` would destroy, or "". Only the leader asks, before it proposes."""
     check_indexes: Callable[[StateView], None] = lambda view: None
     """Raises ``SchemaChanged`` if an index does not match its rows. It reads them all, so a node does not call it."""
+    sample_indexes: Callable[[StateView], None] = lambda view: None
+    """Does the same for the first rows of each table."""
+    index_code: Callable[[], int] = int
+    """Returns a checksum of the index functions, which is the same in each process that runs the same code."""
+    begin_trial: Callable[[int, int], VersionTrial] | None = None
+    """Returns a new trial of the change from version ``old`` to ``new``. Only a service has one."""
     scrub_indexes: Callable[[StateView, ScrubCursor], tuple[ScrubCursor | None, str]] = lambda view, cursor: (None, "")
     """Compares a few rows with their indexes. Returns the next cursor, or None at the end, and a problem or ""."""
     method_name: Callable[[bytes], str] = lambda payload: "apply"

@@ -22,7 +22,14 @@ from replog.paxos.values import decode_membership, encode_value, genesis_of
 from replog.storage.state.interface import GENESIS_KEY, MEMBERSHIP_KEY, StateStore
 from replog.storage.state.read_only import open_records_read_only
 
-from .deploys.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, Records
+from .deploys.versions import (
+    BASE_CLUSTER_VERSION,
+    NEWEST_CLUSTER_VERSION,
+    VERSIONS_KEY,
+    Records,
+    after_restore,
+    read_versions,
+)
 from .sessions.session_table import SessionOptions
 from .submission_format import SessionSettings
 
@@ -269,6 +276,8 @@ def begin_new_timeline(store: StateStore, cluster: bytes) -> Meta:
     write_meta(store, meta)
     write_restored(store, Restored(cluster, before.applied_through, before.log_time_ms, position))
     write_safe(store, None)
+    if (versions := after_restore(read_versions(store))) != read_versions(store):
+        store.put_record(VERSIONS_KEY, _encoder.encode(versions))
     store.put_record(MEMBERSHIP_KEY, None)
     store.put_record(GENESIS_KEY, None)
     flush(store, position)

@@ -22,7 +22,7 @@ from typing import Final
 import attrs
 from msgspec.structs import replace
 
-from replog.errors import Refused
+from replog.errors import Refused, UnsupportedVersion
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.values import stamp_of
 
@@ -161,8 +161,17 @@ class Replay:
         """
         applier = self.applier
         code_state, commands, versions = applier.code_state, applier.commands_applied, applier.versions
-        with defer_interrupts():
-            outcomes = applier.apply(slot, value)
+        try:
+            with defer_interrupts():
+                outcomes = applier.apply(slot, value)
+        except UnsupportedVersion as error:
+            if (needed := applier.versions.newest_machine) <= applier.local_versions.machine_max:
+                raise
+            raise UnsupportedVersion(
+                f"cannot replay slot {slot:,}: it begins the activation of version {needed}, which this state machine "
+                "lacks. Name the code that the cluster ran then, even if the activation was aborted, or use a later "
+                "backup."
+            ) from error
         # The list of commands is not in the digest, so no certificate follows its change.
         has_new_versions = applier.versions != replace(versions, commands=applier.versions.commands)
         if applier.commands_applied != commands or has_new_versions:
@@ -227,7 +236,7 @@ def _refuted(refutation: Refutation, before: CodeState | None) -> Diverged:
         f"the replayed state differs from the replicas' state: this state machine computes other results in "
         f"{refutation.slots}. {theirs}. Name that state machine (--state-machine or --config), or stop before slot "
         f"{refutation.first_slot}. If the archive spans a change of behaviour, use a backup made after the change; "
-        'see "Restore across a change of code" in docs/operate/deploy-problems.md.',
+        'see "Restore across a change of code" in docs/operate/upgrade.md.',
         refutation.last_slot,
     )
 

@@ -496,7 +496,7 @@ class Client(AsyncCalls):
         """Put a version of the state machine in force, and wait for its migration. This cannot be undone.
 
         A service first tries the version on every row, index entry and pending timer. If that finds a problem, the old
-        version stays in force. Repair the rows and call this again, or run ``replog upgrade abort``.
+        version stays in force. Repair the rows or deploy corrected code, and call this again.
 
         If the version is already in force, the call does nothing, except that it resumes a paused migration.
 

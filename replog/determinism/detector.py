@@ -17,7 +17,8 @@ from __future__ import annotations
 
 import random
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from types import BuiltinFunctionType, FrameType, MethodType
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -26,7 +27,7 @@ from replog.apply.execution.state_access import StagedState
 from replog.apply.machine_hooks import hooks_of
 from replog.state_machine import Command, Migration, StateMachine
 
-from .call_sites import CallSite, call_site
+from .call_sites import CallSite, call_site, is_application_file
 from .sources import (
     BUILT_INS,
     MODEL_CONSTRUCTORS,
@@ -65,17 +66,31 @@ class Finding(NamedTuple):
     message: str
 
 
+@contextmanager
+def unwatched() -> Iterator[None]:
+    """Hide replog's own I/O from the detector that is watching this thread, if one is."""
+    hook = sys.getprofile()
+    if is_watched := isinstance(getattr(hook, "__self__", None), Detector):
+        sys.setprofile(None)
+    try:
+        yield
+    finally:
+        if is_watched:
+            sys.setprofile(hook)
+
+
 class Detector:
     """Records the nondeterministic calls of one state machine. Only one thread at a time may use it.
 
     It detects nothing while another profile hook is set, because a profiler's hook cannot be restored from Python.
 
     Args:
+        machine: None for a detector that only ``run`` uses.
         calls_max: How many function calls of each command are examined. The rest of the command runs at full speed.
     """
 
-    def __init__(self, machine: StateMachine, calls_max: int = sys.maxsize) -> None:
-        self._words = _SERVICE_WORDS if hooks_of(machine).is_service else _PLAIN_WORDS
+    def __init__(self, machine: StateMachine | None, calls_max: int = sys.maxsize) -> None:
+        self._words = _SERVICE_WORDS if machine is None or hooks_of(machine).is_service else _PLAIN_WORDS
         self.is_enabled = not type(machine).__module__.startswith("replog.")
         """Whether commands are watched. replog's own state machines need not be."""
         self._calls_max = self._calls_left = calls_max
@@ -123,6 +138,32 @@ class Detector:
                     set_limit(limit)
 
         return watched if self.is_enabled else function
+
+    def run(self, function: Callable[..., _Result], *arguments: Any) -> _Result:
+        """Call a conversion of a row outside the log, and record its nondeterministic calls."""
+        if sys.getprofile() is not None:
+            return function(*arguments)
+        hook = self._on_conversion_event  # see ``watching``
+        self._unseeded.clear()
+        sys.setprofile(hook)
+        try:
+            return function(*arguments)
+        finally:
+            sys.setprofile(None)
+
+    def _on_conversion_event(self, frame: FrameType, event: str, argument: Any) -> None:
+        """Handle an event like ``_on_event``. It also finds ``hash``, which differs between processes for a string."""
+        if event == "c_call":
+            if argument.__name__ in _C_NAMES:
+                self._on_built_in(frame, argument)
+            elif (
+                argument is hash
+                and frame.f_code.co_name != "__hash__"
+                and is_application_file(frame.f_code.co_filename)
+            ):
+                self._record(frame, Source(Kind.RANDOMNESS, "hash"))
+        elif event == "return" and frame.f_code.co_qualname in _PYTHON_NAMES:
+            self._on_python_function(frame, argument)
 
     def _on_event(self, frame: FrameType, event: str, argument: Any) -> None:
         """Handle an event of the profile hook. This runs twice for each function call, so it must be short."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from itertools import islice
@@ -36,9 +36,12 @@ class Frame(msgspec.Struct, gc=False):
         stored_records: The records that were read from the state although their class may now refuse their values, by
             ``id``. A validator may have become stricter since, and the command can still return or store them.
         upgraded_rows: The table, stored key and bytes of each row that a command has read through the ``up`` of a
-            version that is not active yet. See ``round_trip_check``.
+            version that is not active yet. See ``down_check``.
         failed_conversion: The first exception of such a version's ``up`` or ``down``, as text, even if it was caught.
             See ``postponed_timers``.
+        request: The encoded call, if a command of a class whose version is not active yet is running.
+        find_lossy_argument: Names an argument of that call which ``down`` does not restore, or returns "".
+        refused_write: Why ``down_check`` has refused a write, even if the command has caught the exception.
     """
 
     layout: Any
@@ -55,6 +58,9 @@ class Frame(msgspec.Struct, gc=False):
     stored_records: dict[int, Any] | None = None
     upgraded_rows: list[tuple[Any, bytes, bytes]] | None = None
     failed_conversion: str = ""
+    request: bytes = b""
+    find_lossy_argument: Callable[[], str] | None = None
+    refused_write: str = ""
 
     @property
     def staged(self) -> StagedState:

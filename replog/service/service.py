@@ -25,6 +25,7 @@ from .context import Frame, current_frame, entered, running
 from .handlers import handlers_of
 from .schema import deploy_check, table_check
 from .schema import description as descriptions
+from .schema.index_check import index_code
 from .table_repair import ServiceRepairer
 from .tables.atomic import Fallback, savepoint
 from .tables.row_loans import check_loans
@@ -39,7 +40,8 @@ from .versions.converted_methods import add_converted_methods
 from .versions.lost_field_check import check_lost_fields
 from .versions.postponed_timers import postpone_timer
 from .versions.preparation import Preparation, abort_step, running_preparation
-from .versions.round_trip_check import check_round_trips
+from .versions.round_trip_check import check_round_trips, lossy_argument
+from .versions.trial import Trial
 
 _P = ParamSpec("_P")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -241,6 +243,9 @@ class Service(Scheduling, HookedMachine):
             activation_problem=lambda view, old, new: deploy_check.activation_problem(view, layout, old, new),
             activation_loss=lambda view, old, new: row_migration.lost_keys(view, layout, old, new),
             check_indexes=functools.partial(_check_indexes, self),
+            sample_indexes=functools.partial(_check_indexes, self, is_complete=False),
+            index_code=functools.partial(index_code, layout),
+            begin_trial=functools.partial(Trial, layout),
             scrub_indexes=functools.partial(_scrub_indexes, self),
             method_name=_method_name,
             key_name=_key_name,
@@ -364,13 +369,15 @@ def _dispatch(
     elif (allowed := state.versions.allowed_commands) is not None and method.name not in allowed and not is_timer:
         raise unlisted_command(method.name)
     token = running.set(frame := Frame(layout, state, version, time_ms, upcoming, caller, is_timer))
+    if version != layout.version and time_ms is not None:
+        frame.request, frame.find_lossy_argument = data, functools.partial(lossy_argument, method, data, version)
     try:
         reply = method.run(service, request.arguments)
         if frame.loans:
             check_loans(frame)
         if (request.fields != method.optional_fields or method.until) and not is_timer:
             check_lost_fields(frame, method, request)
-        if version != layout.version and time_ms is not None:
+        if frame.request:
             check_round_trips(frame, method, data)
         if upcoming is not None and time_ms is not None and isinstance(upcoming, Preparation):
             upcoming.follow_timers(frame)
@@ -400,9 +407,9 @@ def _repair(layout: Layout, state: StagedState, command: Command) -> bytes:
         return apply_repair(ServiceRepairer(frame), state, command)
 
 
-def _check_indexes(service: Service, view: StateView) -> None:
+def _check_indexes(service: Service, view: StateView, *, is_complete: bool = True) -> None:
     with entered(_reading(service, view)) as frame:
-        deploy_check.check_indexes(frame, service._replog_layout)
+        deploy_check.check_indexes(frame, service._replog_layout, is_complete=is_complete)
 
 
 def _scrub_indexes(service: Service, view: StateView, cursor: ScrubCursor) -> tuple[ScrubCursor | None, str]:

@@ -13,9 +13,9 @@ from replog.apply.repairs import RepairRefused, RowImport, RowRepair, etag_of, r
 
 from .calls.methods import decode_request
 from .context import Frame
+from .tables.down_check import write_refusal
 from .tables.index import COPY, Duplicate
 from .tables.table import Table
-from .versions.round_trip_check import overwrite_refusal
 
 _ADVICE_ATTRIBUTE: Final = "_replog_repair_with"
 
@@ -75,7 +75,7 @@ class ServiceRepairer:
         table = self._table(repair.table, [repair.key])
         key = _key_of(table, repair.key)
         stored = self._frame.state.get(repair.key)
-        if repair.row is not None and (refusal := overwrite_refusal(self._frame, table, stored)):
+        if repair.row is not None and (refusal := write_refusal(self._frame, table, stored, repair.row)):
             raise RepairRefused(refusal)
         if repair.entries is not None:
             self._remove_undecoded(table, repair.key, repair.entries)
@@ -96,7 +96,7 @@ class ServiceRepairer:
                 continue
             if etag_of(old) != etag:
                 raise refusal_of_row(at, "the table's row with this key has changed since the file was checked")
-            if refusal := overwrite_refusal(frame, table, old):
+            if refusal := write_refusal(frame, table, old, data):
                 raise refusal_of_row(at, refusal)
             _key_of(table, stored_key)
             if not is_decoded_by_write:

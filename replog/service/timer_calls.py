@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from typing import Any, Final
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, CLUSTER_VERSION_11, CLUSTER_VERSION_12
 
 from .calls.method_lookup import method_of
 from .calls.methods import Method, decode_request, with_version
@@ -18,6 +18,7 @@ from .class_members import unlisted_command
 from .context import Frame
 from .values.value_codecs import Shape
 from .versions.converted_methods import ConvertedMethod
+from .versions.round_trip_check import check_timer_arguments
 from .versions.widened_timers import names_with_ints
 
 _NAME_BYTES_MAX: Final = 256
@@ -36,6 +37,8 @@ def set_timer(frame: Frame, at_ms: int, target: object, args: tuple[Any, ...], k
         later = (names for first, names in versions.commands or () if first > versions.machine)
         if not any(command in names for names in later):
             raise unlisted_command(command)
+    if frame.request and versions.cluster >= CHECKED_DOWN_WRITES:
+        check_timer_arguments(frame, method_of(target), args, kwargs)
     frame.state.schedule(name, max(0, at_ms), payload)
 
 

@@ -180,6 +180,9 @@ class NodeVersions:
         activation_phase: What the cluster does for that version: ``preparing``, ``dry_run``, ``passed`` (a dry run has
             found no problem) or ``aborting``. Empty if no version is being activated.
         index_problem: The first index that the node has found not to match its rows, and what to do; or empty.
+        index_check_steps: How far the node has come in comparing the indexes with their rows, or None if it is done.
+        migration_rows: How many rows the present phase of a service's migration has been through.
+        abandoned_at_ms: The log time at which a preparation last failed, was aborted or met other code; 0 if none has.
         waiting_commands: The commands of the node's code that the cluster refuses until every member has them.
         missing_commands: The commands that the cluster runs and that the node's code lacks.
         client_versions: For each version of a service's class that has called since the node started, the seconds since
@@ -214,6 +217,9 @@ class NodeVersions:
     index_problem: str = ""
     waiting_commands: tuple[str, ...] = ()
     missing_commands: tuple[str, ...] = ()
+    index_check_steps: int | None = attrs.field(default=None, eq=False)
+    migration_rows: int = 0
+    abandoned_at_ms: int = 0
 
 
 @attrs.frozen(kw_only=True)

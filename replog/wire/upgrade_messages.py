@@ -24,11 +24,11 @@ class UpgradeAction(enum.StrEnum):
 
     ACTIVATE = "activate"
     DRY_RUN = "dry_run"
-    """Run the preparation of the version, and stop before the version takes effect."""
+    """Try the version on the stored data. A leader of release 0.4 logs a preparation for that, and stops at its end."""
     ABORT = "abort"
     """Undo the preparation that is running or has stopped, whichever version it is for."""
     ABORT_DRY_RUN = "abort_dry_run"
-    """The same, but refused if another operator's activation has replaced the dry run."""
+    """Undo a logged dry run, if there is one. It is refused if another operator's activation is running."""
     REINDEX = "reindex"
     """Correct the index entries of a service that do not match their rows."""
 
@@ -65,11 +65,11 @@ class UpgradeState(enum.StrEnum):
     WAITING = "waiting"
     """The leader cannot check the request yet, and has proposed nothing."""
     PROPOSED = "proposed"
-    """The leader has proposed a log entry, and the version is not in force yet."""
+    """The leader is trying the version or has proposed a log entry, and the version is not in force yet."""
     MIGRATING = "migrating"
     """The version is in force, and its rows are being migrated."""
     PAUSED = "paused"
-    """A step of the version's migration has failed."""
+    """A step of the version's migration has failed, or a dry run has found a problem."""
     PASSED = "passed"
     """A dry run has found no problem. Only a request for a dry run gets this reply."""
     DONE = "done"
@@ -87,6 +87,7 @@ class UpgradeAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
         failures: How many steps of the unfinished migration have failed.
         aborts: How many activations have been aborted in this cluster.
         reindexes: How often a reindex has begun in this cluster.
+        warning: What the trial of the version has found that does not keep it from being activated.
     """
 
     request: int
@@ -97,3 +98,4 @@ class UpgradeAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     failures: Version = 0
     aborts: Version = 0
     reindexes: Version = 0
+    warning: str = ""

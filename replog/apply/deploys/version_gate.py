@@ -13,7 +13,8 @@
     ListCommands       sets which commands of a service may run                              no
 
 If the migration begins with a preparation, the last step of that raises the machine version. That step is the point of
-no return. A dry run stops instead, and the last step of an abort ends the migration with the old version in force.
+no return. A dry run of release 0.4 stops instead, and the last step of an abort ends the migration with the old
+version in force.
 
 ``PrepareCluster`` may reach a node of an older release, which skips it. It therefore changes no replicated state. A
 leader proposes ``ActivateCluster`` only after every member has reported a durable mark (``node.deploys.upgrades``).
@@ -152,6 +153,8 @@ class VersionGate:
             UnsupportedVersion: The entry activates a version that this node lacks.
         """
         before = self.versions
+        if isinstance(entry, AbortActivation):
+            self.local = replace(self.local, abort_entries=self.local.abort_entries + 1)
         match entry:
             case FoundCluster(cluster, machine):
                 is_founded = is_first and before.cluster == BASE_CLUSTER_VERSION < cluster
@@ -198,7 +201,7 @@ class VersionGate:
                 assert_never(entry)
         self.check(run.slot, after)
         if after != before:
-            self._set(after)
+            self._set(replace(after, abandoned_at_ms=time_ms) if _is_abandoned(before, after) else after)
             progress = after.migration
             position: tuple[int | bytes, ...]
             position = () if progress is None else (progress.steps, progress.cursor, bool(progress.error))
@@ -284,6 +287,18 @@ class VersionGate:
         version, aborts = self._flushing
         if (version, aborts) != (self.local.durable, self.local.durable_aborts):
             self.local = replace(self.local, durable=version, durable_aborts=aborts)
+
+
+def _is_abandoned(before: Versions, after: Versions) -> bool:
+    """Return whether a change of the versions leaves steps of a preparation that later code may not reproduce."""
+    old, new = before.migration, after.migration
+    if old is None or not before.is_preparing:
+        return False
+    if new is None or new.failures > old.failures:
+        return True
+    if old.is_stopped and not before.abandoned_at_ms:  # release 0.4 has not recorded that
+        return True
+    return bool(old.cursor and old.codes) and new.codes != old.codes
 
 
 def _aborted(versions: Versions, entry: AbortActivation) -> Versions:

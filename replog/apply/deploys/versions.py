@@ -44,6 +44,8 @@ VERSIONED_JOB_RESULTS: Final = CLUSTER_VERSION_13
 """A queue keeps a job's result in the type of the active version. A version that would misread it does not start."""
 
 VERSIONS_KEY: Final = b"versions"
+COUNTED_CURSOR: Final = b"\xc1replog"
+"""Starts the cursor of a service's step. A MessagePack array follows, whose first item is the number of rows done."""
 
 
 class Records(Protocol):
@@ -66,7 +68,7 @@ class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
         error: Why the last step failed, which pauses the migration. The text may differ between replicas.
         failures: How often the migration has stopped: after a step that failed, or at the end of a dry run.
         prepared_for: The new version if the migration begins with a preparation, otherwise 0.
-        is_dry_run: Whether the old version stays in force at the end of the preparation.
+        is_dry_run: Whether the old version stays in force at the end of the preparation. Only release 0.4 logs that.
         has_passed: Whether a dry run has ended without a problem. It then waits to be aborted or started again.
         is_aborting: Whether the steps now delete what the preparation has written.
         codes: The fingerprints that the last ``RestartableStep`` named.
@@ -82,6 +84,12 @@ class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
     has_passed: bool = False
     is_aborting: bool = False
     codes: tuple[str, ...] = ()
+
+    @property
+    def rows(self) -> int:
+        """How many rows the steps of a service have been through in this phase, or 0 if they do not count them."""
+        is_counted = self.cursor.startswith(COUNTED_CURSOR)
+        return int(msgspec.msgpack.decode(self.cursor[len(COUNTED_CURSOR) :])[0]) if is_counted else 0
 
     @property
     def is_stopped(self) -> bool:
@@ -101,6 +109,11 @@ class Versions(msgspec.Struct, array_like=True, frozen=True, dict=True):
     """How often ``replog upgrade reindex`` has begun."""
     commands: CommandTable | None = None
     """The commands of a service that may run, because every member has had them. With None, all commands may run."""
+    abandoned_at_ms: int = 0
+    """The log time at which a preparation last failed, was aborted or met other code; 0 if none has.
+
+    Only the code of that time can replay its steps, so the archive of an earlier backup may no longer restore.
+    """
 
     @cached_property
     def allowed_commands(self) -> frozenset[str] | None:
@@ -159,6 +172,7 @@ class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
         durable: The value of ``prepared`` in the last completed flush.
         durable_aborts: The value of ``Versions.aborts`` in the last completed flush.
         commands: The class's commands at each version, or None if it is not a service.
+        abort_entries: How many ``AbortActivation`` entries this applier has seen, with or without an effect.
     """
 
     machine: str = ""
@@ -169,6 +183,7 @@ class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
     durable: int = BASE_CLUSTER_VERSION
     durable_aborts: int = 0
     commands: CommandTable | None = None
+    abort_entries: int = 0
 
 
 def command_table(versions: Iterable[int], names_at: Callable[[int], Iterable[str]]) -> CommandTable:
@@ -229,6 +244,18 @@ def read_versions(store: Records) -> Versions:
             "this state or backup, use that build. Otherwise stop the node, and install another node's state "
             "(`replog backup install`) or use another backup."
         ) from error
+
+
+def after_restore(versions: Versions) -> Versions:
+    """Return the versions with which a restored state starts. A running preparation waits for the operator.
+
+    The original cluster may have aborted it, and its end could not be undone.
+    """
+    progress = versions.migration
+    if progress is not None and versions.is_preparing and not (progress.is_stopped or progress.is_aborting):
+        error = "the cluster was restored from a state in which the preparation was running"
+        progress = msgspec.structs.replace(progress, error=error, failures=progress.failures + 1)
+    return msgspec.structs.replace(versions, migration=progress, abandoned_at_ms=0)
 
 
 def founding_entry(machine: StateMachine) -> bytes:

@@ -222,6 +222,15 @@ class Reader:
             self._remember(error)
             raise
 
+    def stored_timer(self, name: bytes) -> Timer | None:
+        """Return the pending timer with this name, or None. For library code only."""
+        try:
+            first = next(scan_timers(self._store, name, name), None)
+        except StorageError as error:
+            self._remember(error)
+            raise
+        return first if first is not None and first.name == name else None
+
     def row_error(self, key: bytes) -> str:
         """Return the text that ``set_row_error`` has kept, or "". For library code only, and only if ``is_local``."""
         assert self.is_local

@@ -2,29 +2,35 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
+from itertools import count
 from json import dumps, loads
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from cyclopts import Parameter
 
-from replog.cli.support.progress import bytes_progress, text_progress
+from replog.cli.support.progress import bytes_progress, noting_interruption, text_progress
 from replog.cli_kit.console import shown
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from replog.cli_kit.printing import done, note, print_json, print_line, print_text
 from replog.cli_kit.signals import cleaning_up_on_termination
-from replog.errors import CommandFailed, ConfigError, NotAllowed, Refused
+from replog.errors import CommandFailed, ConfigError, NotAllowed, Refused, Unavailable
 from replog.process.operating_system import require_supported
 
 if TYPE_CHECKING:
-    from replog.client.admin.upgrade import UpgradeResult, UpgradeStatus
+    from replog.client.admin.upgrade import UpgradeStatus
 
 _STATUS_TIMEOUT_S: Final = 5.0
 _SHOWN_CHARACTERS_MAX: Final = 300
 _AFTER_ABORT: Final = (
-    "  the log now has slots that only the new code can replay. If you go back to the old code, take a new backup: an "
-    "earlier backup with its archive needs the new code"
+    "  take a new backup: the log now has slots that only the present code can replay, so an earlier backup with its "
+    "archive needs that code"
+)
+_AFTER_INTERRUPTION: Final = (
+    "if the activation has begun, the cluster goes on with it. `replog upgrade abort` stops it until the version takes "
+    "effect, and `replog upgrade status` shows how far it is"
 )
 
 
@@ -40,22 +46,22 @@ def activate(
 ) -> None:
     """Put a version of the state machine in force, and wait for its migration. This cannot be undone.
 
-    A service first tries the version on every row, index entry and pending timer, while the old version keeps serving.
-    If that finds a problem, the command names the rows and the old version stays in force. Repair them and run the
-    command again, or run `replog upgrade abort`.
+    For a service, the leader first tries the version on every row and pending timer, and writes nothing. If that finds
+    a problem, the command names the rows or the line of code, and the old version stays in force. The cluster then
+    prepares the version while the old one keeps serving. Until that has ended, `replog upgrade abort` stops it.
 
-    Every member except witnesses must be running code that has the version. The command is safe to interrupt and to
-    repeat, because the cluster does the work. It waits as long as the preparation makes progress. A migration that
-    outlasts the timeout continues by itself.
+    Every member except witnesses must be running code that has the version. The command is safe to repeat. It waits as
+    long as the trial and the preparation make progress. Once the trial has passed, the cluster goes on by itself after
+    an interruption or a timeout.
 
     Example: `replog upgrade activate --backup before.backup --endpoints 10.0.0.1:7101`
 
     Args:
         version: A version in the range that the state machine's class declares. Defaults to the newest that every
             member has.
-        dry_run: Try the version, show some rows before and after their conversion, and abort the activation.
+        dry_run: Only try the version, and show some rows before and after their conversion. Nothing is written.
         backup: Take a backup first, to a file that ends in .backup or into a directory. A repeated command keeps the
-            backup from before the activation.
+            backup from before the activation. After a failed or aborted preparation, it takes another one beside it.
     """
     import attrs
     import trio
@@ -74,7 +80,12 @@ def activate(
     if dry_run:
         _dry_run(endpoints, version, timeout, is_json=json)
         return
-    result = trio.run(partial(request_upgrade, endpoints, version, timeout_s=timeout, on_progress=text_progress()))
+    with noting_interruption(_AFTER_INTERRUPTION):
+        result = trio.run(
+            partial(
+                request_upgrade, endpoints, version, timeout_s=timeout, on_progress=text_progress(), on_warning=_warn
+            )
+        )
     with done():
         if json:
             print_json(attrs.asdict(result) | ({} if backup is None else {"backup": backup_path and str(backup_path)}))
@@ -83,6 +94,10 @@ def activate(
         print_text(f"state machine version {result.machine_version} {state}")
         if result.is_migrating:
             note(("next:", "bold"), "  rows are still being migrated; `replog upgrade status` shows the progress")
+
+
+def _warn(text: str) -> None:
+    note(("warning:", "bold"), f"  {shown(text)}")
 
 
 @cleaning_up_on_termination()
@@ -96,7 +111,10 @@ def _back_up(endpoints: tuple[str, ...], target: Path, status: UpgradeStatus, ve
 
     if is_output_stream(target):
         raise ConfigError("--backup takes a file or a directory; for a pipe, run `replog backup create` first.")
-    if status.machine_version >= version or (status.activating_version and target.is_file()):
+    if status.needs_backup:
+        others = (target.with_stem(f"{target.stem}.{number}") for number in count(2))
+        target = next(one for one in others if not one.exists()) if target.is_file() else target
+    elif status.machine_version >= version or (status.activating_version and target.is_file()):
         note(f"no backup was taken, because the activation of version {version} has already begun")
         return None
     with needing_space(target, "Free some space, and run the command again."), bytes_progress("backing up") as progress:
@@ -111,12 +129,16 @@ def _dry_run(endpoints: tuple[str, ...], version: int, timeout_s: float, *, is_j
 
     from replog.client.admin.upgrade import request_dry_run
 
-    problem, result = trio.run(
-        partial(request_dry_run, endpoints, version, timeout_s=timeout_s, on_progress=text_progress())
-    )
-    if problem:
+    with noting_interruption("a dry run changes nothing, and ends with this command"):
+        tried, result = trio.run(
+            partial(request_dry_run, endpoints, version, timeout_s=timeout_s, on_progress=text_progress())
+        )
+    if result.has_changed:
         note(("note:", "bold"), _AFTER_ABORT)
-        raise Refused(f"the dry run failed, and was aborted: {problem}")
+    if tried.warning:
+        _warn(tried.warning)
+    if tried.reason:
+        raise Refused(f"the dry run failed: {tried.reason}")
     samples = _sample_rows(endpoints, version, timeout_s)
     if is_json:
         print_json(attrs.asdict(result) | {"has_changed": False, "tried_version": version, "samples": samples})
@@ -126,7 +148,6 @@ def _dry_run(endpoints: tuple[str, ...], version: int, timeout_s: float, *, is_j
             print_line(f"  before  {_as_text(sample['before'])}")
             print_line(f"  after   {_as_text(sample['after'])}")
         print_text(f"version {version} can use every row and timer; version {result.machine_version} stays in force")
-    note(("note:", "bold"), _AFTER_ABORT)
 
 
 def _sample_rows(endpoints: tuple[str, ...], version: int, timeout_s: float) -> list[dict[str, Any]]:
@@ -158,14 +179,19 @@ def abort(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 30.0, json
     """
     import trio
 
-    from replog.client.admin.upgrade import request_abort
+    from replog.client.admin.upgrade import ask_upgrade_status, request_abort
 
-    result: UpgradeResult = trio.run(partial(request_abort, endpoints, timeout_s=timeout, on_progress=text_progress()))
+    with noting_interruption("the abort may be unfinished; run the command again before you start the old code"):
+        result = trio.run(partial(request_abort, endpoints, timeout_s=timeout, on_progress=text_progress()))
     with done():
         if json:
             print_json(result)
         elif result.has_changed:
             print_text(f"the activation was aborted; state machine version {result.machine_version} stays in force")
-            note(("note:", "bold"), _AFTER_ABORT)
         else:
             print_text(f"no activation is unfinished; state machine version {result.machine_version} is in force")
+        if result.has_changed:
+            with suppress(NotAllowed, Unavailable):  # without the status, assume that the activation was logged
+                if not trio.run(partial(ask_upgrade_status, endpoints, timeout_s=_STATUS_TIMEOUT_S)).needs_backup:
+                    return
+            note(("note:", "bold"), _AFTER_ABORT)

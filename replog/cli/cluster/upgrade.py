@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 from cyclopts import Parameter
 
+from replog.cli.support.progress import noting_interruption, text_progress
 from replog.cli_kit.console import shown
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text
@@ -50,7 +51,8 @@ def _print_status(found: UpgradeStatus) -> None:
     if found.migration_error:
         print_text(f"migration: paused after {found.migration_steps:,} steps: {shown(found.migration_error)}")
     elif found.is_migrating and found.activation_phase != "passed":
-        print_text(f"migration: running, {found.migration_steps:,} steps done")
+        rows = f"{found.migration_rows:,} rows and " if found.migration_rows else ""
+        print_text(f"migration: running, {rows}{found.migration_steps:,} steps done")
     if found.code_in_force:
         guard = "; replies are guarded" if found.is_guarded else ""
         print_text(f"code in force: {shown(found.code_in_force)}{guard}")
@@ -98,7 +100,8 @@ def finalize(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 30.0, j
 
     from replog.client.admin.upgrade import request_upgrade
 
-    result = trio.run(partial(request_upgrade, endpoints, 0, timeout_s=timeout))
+    with noting_interruption("the cluster may be finalized already, or partly; run the command again to finish"):
+        result = trio.run(partial(request_upgrade, endpoints, 0, timeout_s=timeout))
     with done():
         if json:
             print_json(result)
@@ -117,10 +120,10 @@ def reindex(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 300.0, j
     """
     import trio
 
-    from replog.cli.support.progress import text_progress
     from replog.client.admin.upgrade import request_reindex
 
-    result = trio.run(partial(request_reindex, endpoints, timeout_s=timeout, on_progress=text_progress()))
+    with noting_interruption("the cluster finishes a reindex that has begun; `replog upgrade status` shows it"):
+        result = trio.run(partial(request_reindex, endpoints, timeout_s=timeout, on_progress=text_progress()))
     with done():
         if json:
             print_json(result)

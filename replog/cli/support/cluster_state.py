@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, Literal
+from itertools import islice
+from typing import Final
 
 import msgspec
 
 from replog.apply.deploys.schema_query import PAGE_ITEMS_MAX, SCHEMA_QUERY, SchemaAnswer, SchemaRequest
+from replog.apply.execution.state_access import Rows
+from replog.apply.inspection import ANSWER_PREFIX, REQUEST_PREFIX, AskRows, StoredRows
 from replog.blocking import Client
+from replog.determinism.detector import unwatched
 from replog.errors import CommandFailed, Refused
 from replog.service.schema import description
 from replog.service.tools.schema_report.schema_file import Deployed
@@ -19,9 +23,13 @@ _FIRST_PAGE_ITEMS: Final = 16
 class ClusterState:
     """A read-only view of the leader's state. It is not a snapshot: each page is a query of its own.
 
+    It has the methods of ``Reader`` that tables and indexes use, because a conversion may read them.
+
     Raises:
         Refused: The cluster runs no service, or a release that cannot describe it.
     """
+
+    is_local = False
 
     def __init__(self, client: Client, timeout_s: float) -> None:
         self._client, self._timeout_s = client, timeout_s
@@ -39,22 +47,45 @@ class ClusterState:
     def get(self, key: bytes) -> bytes | None:
         return dict(self._ask(SchemaRequest("rows", key, count=1)).items).get(key)
 
-    def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        return self._pages("rows", prefix)
+    def scan(
+        self, prefix: bytes, *, start: bytes | None = None, stop: bytes | None = None, is_reverse: bool = False
+    ) -> Rows:
+        count, has_more = _FIRST_PAGE_ITEMS, True
+        while has_more:
+            answer = self._query(REQUEST_PREFIX, AskRows(prefix, start, stop, is_reverse, count))
+            page = msgspec.msgpack.decode(answer.removeprefix(ANSWER_PREFIX), type=StoredRows)
+            yield from page.rows
+            if has_more := page.has_more:
+                last, count = page.rows[-1][0], PAGE_ITEMS_MAX
+                start, stop = (start, last) if is_reverse else (last + b"\0", stop)
+
+    def first_rows(
+        self, prefix: bytes, count: int, start: bytes | None = None, stop: bytes | None = None, is_reverse: bool = False
+    ) -> list[tuple[bytes, bytes]]:
+        return list(islice(self.scan(prefix, start=start, stop=stop, is_reverse=is_reverse), count))
+
+    def first_row(self, prefix: bytes, start: bytes | None, stop: bytes | None) -> tuple[bytes, bytes] | None:
+        return next(self.scan(prefix, start=start, stop=stop), None)
+
+    def count(self, prefix: bytes, start: bytes | None = None, stop: bytes | None = None) -> int:
+        return sum(1 for _ in self.scan(prefix, start=start, stop=stop))
 
     def timer_payloads(self, prefix: bytes) -> Iterator[bytes]:
-        return (payload for _, payload in self._pages("timers", prefix))
+        return (payload for _, payload in self.scan_timers(prefix, b""))
 
-    def _pages(self, subject: Literal["rows", "timers"], prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        request = SchemaRequest(subject, prefix, count=_FIRST_PAGE_ITEMS)
+    def scan_timers(self, prefix: bytes, start: bytes) -> Rows:
+        request = SchemaRequest("timers", prefix, start, _FIRST_PAGE_ITEMS)
         while items := self._ask(request).items:
             yield from items
-            request = SchemaRequest(subject, prefix, items[-1][0] + b"\0", PAGE_ITEMS_MAX)
+            request = SchemaRequest("timers", prefix, items[-1][0] + b"\0", PAGE_ITEMS_MAX)
+
+    def _query(self, prefix: bytes, request: msgspec.Struct) -> bytes:
+        with unwatched():
+            return self._client.query(prefix + msgspec.msgpack.encode(request), timeout=self._timeout_s)
 
     def _ask(self, request: SchemaRequest) -> SchemaAnswer:
         try:
-            answer = self._client.query(SCHEMA_QUERY + msgspec.msgpack.encode(request), timeout=self._timeout_s)
-            return msgspec.msgpack.decode(answer, type=SchemaAnswer)
+            return msgspec.msgpack.decode(self._query(SCHEMA_QUERY, request), type=SchemaAnswer)
         except (CommandFailed, msgspec.DecodeError, UnicodeDecodeError):
             raise Refused(
                 "the leader's release of replog cannot describe its service. Upgrade it, or run `replog schema dump "

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from replog.cli_kit.printing import note, stderr_console
+from replog.cli_kit.signals import cleaning_up_on_termination
 
 _LINE_EVERY_S = 5.0
 _MIB = 2**20
@@ -37,6 +38,18 @@ def text_progress() -> Callable[[str], None]:
     """Return a progress callback that takes a line of text, and prints one such line now and then."""
     is_due = _every(_LINE_EVERY_S)
     return lambda text: note(text) if is_due() else None
+
+
+@contextmanager
+def noting_interruption(consequence: str) -> Iterator[None]:
+    """Say what goes on in the cluster if Ctrl-C or SIGTERM ends the block."""
+    with cleaning_up_on_termination():
+        try:
+            yield
+        except (KeyboardInterrupt, BaseExceptionGroup) as error:
+            if isinstance(error, KeyboardInterrupt) or error.subgroup(KeyboardInterrupt):
+                note(("note:", "bold"), f"  {consequence}")
+            raise
 
 
 def _lines(what: str) -> Callable[[int, int], None]:

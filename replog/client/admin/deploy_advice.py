@@ -10,8 +10,8 @@ from replog.wire.status import NodeVersions
 from .member_report import UNNAMED, MemberReport
 
 _SHOWN_COMMANDS_MAX: Final = 5
-_HALT_PAGE: Final = 'see "The cluster halts after a deploy" in docs/operate/deploy-problems.md.'
-_OUTVOTED_PAGE: Final = 'see "A node computes other results" in docs/operate/deploy-problems.md.'
+_HALT_PAGE: Final = 'see "The cluster halts after a deploy" in docs/operate/upgrade.md.'
+_OUTVOTED_PAGE: Final = 'see "A node computes other results" in docs/operate/upgrade.md.'
 
 
 class DeployHalt(NamedTuple):
@@ -111,6 +111,16 @@ def index_advice(members: Sequence[MemberReport]) -> list[str]:
     """Return what to do about the indexes that members have found not to match their rows."""
     found = (member.versions.index_problem for member in members if member.versions is not None)
     return [f"{problem}." for problem in dict.fromkeys(found) if problem]
+
+
+def backup_advice(members: Sequence[MemberReport], backup_time_ms: int) -> list[str]:
+    """Return the advice to take a backup, if the newest one is from before a preparation that was given up."""
+    if all(member.versions is None or member.versions.abandoned_at_ms <= backup_time_ms for member in members):
+        return []
+    return [
+        "take a new backup: the log has a preparation that failed, was aborted or began with other code, and only the "
+        "code of that time can replay it from the archive."
+    ]
 
 
 def command_advice(members: Sequence[MemberReport], witnesses: Sequence[str]) -> list[str]:

@@ -1,7 +1,8 @@
 """Make deletions final: remove from every member's files what was deleted or overwritten up to one slot.
 
 1. Wait until every member answers and only one leads, and find the highest slot in any log. A former leader's log can
-   hold proposals that were never chosen, and they contain arguments too.
+   hold proposals that were never chosen, and they contain arguments too. Also wait until a member has compared the
+   indexes with their rows, because a stale entry keeps a value of a deleted row.
 2. Have the leader log ``Erase`` entries until one lies above that slot. The erasure covers the log up to that entry.
 3. Wait until the state on every member's disk, and the archive, include it. From then on no member needs the earlier
    slots, and no member can open a snapshot that lacks a deletion.
@@ -82,7 +83,7 @@ async def erase_cluster(
         before_mark: Called once every member answers, before the erasure's slot is chosen.
 
     Raises:
-        Refused: A member, the archiver, an upgrade or a migration holds the erasure up. The message names it.
+        Refused: A member, the archiver, an upgrade, a migration or a stale index holds the erasure up.
         Unavailable: No endpoint answers.
         NotAllowed: The client lacks the admin role.
     """
@@ -108,6 +109,7 @@ class _Erasure:
         self._unchecked_files: dict[str, list[str]] = {}
 
     async def run(self, erase_node: EraseNode, before_mark: Callable[[], Awaitable[object]]) -> ErasureResult:
+        await self._wait(self._check_indexes)
         await self._wait(self._find_highest_slot)
         await before_mark()
         await self._wait(self._log_mark)
@@ -180,6 +182,21 @@ class _Erasure:
 
     # --- the steps ---
 
+    async def _check_indexes(self) -> _Wait:
+        known = [status.versions for status in self._statuses if status.role != "witness"]
+        if any(one.migrating_from is not None for one in known) and (leader := self._leader()):
+            _refuse_unfinished_upgrade(leader[1])  # the comparison pauses meanwhile
+        if problem := next((one.index_problem for one in known if one.index_problem), ""):
+            raise Refused(
+                f"nothing was erased, because an index may still hold values of deleted rows: {problem}. Erase again "
+                "after `replog upgrade reindex`."
+            )
+        steps = [one.index_check_steps for one in known]
+        if None in steps:
+            return _Wait([])
+        reason = "no member has finished comparing the indexes with their rows; see `replog status`"
+        return _Wait([*self._absent(self._members), reason], sum(filter(None, steps)))
+
     async def _find_highest_slot(self) -> _Wait:
         old = [status for status in self._statuses if status.versions.cluster_max < CLUSTER_VERSION_12]
         if old:
@@ -250,7 +267,7 @@ def _refuse_unfinished_upgrade(leader: NodeStatus) -> None:
         )
     if leader.versions.migrating_from is not None:
         raise Refused(
-            "nothing was erased, because a migration, a dry run or a reindex is unfinished, and it can still hold keys "
+            "nothing was erased, because a migration or a reindex is unfinished, and it can still hold keys "
             "of deleted rows. Finish or abort it first; see `replog upgrade status`."
         )
 

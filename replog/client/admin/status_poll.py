@@ -26,6 +26,7 @@ from replog.wire.codec import FrameError
 from replog.wire.status import NodeStatus, decode_status
 
 from .cluster_report import UNNAMED, ClusterReport, MemberReport, MembersReport, SavedReport, judge, lag_of, own_cluster
+from .deploy_advice import backup_advice
 from .quorum_analysis import connected_peers_of
 
 SECOND_LOOK_AFTER_S = 0.3
@@ -220,7 +221,8 @@ def assemble(views: Sequence[_PollResult], *, asked: int, earlier: ClusterReport
         cluster_id=known.cluster_id,
         membership=known.membership,
     )
-    return attrs.evolve(judged, saved=known.saved, next_steps=(*judged.next_steps, *_address_steps(views, known)))
+    steps = (*_address_steps(views, known), *backup_advice(judged.members, known.saved.backup_time_ms))
+    return attrs.evolve(judged, saved=known.saved, next_steps=(*judged.next_steps, *steps))
 
 
 def _address_steps(views: Sequence[_PollResult], known: _ClusterFacts) -> Iterator[str]:

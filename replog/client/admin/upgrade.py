@@ -23,7 +23,7 @@ from replog.wire.upgrade_messages import ProceedRequest, UpgradeAction, UpgradeA
 from replog.wire.version_negotiation import RELEASE, WIRE_VERSION_3, WIRE_VERSION_4, WIRE_VERSION_5
 
 from .cluster_report import ClusterReport
-from .deploy_advice import code_advice, command_advice, index_advice
+from .deploy_advice import backup_advice, code_advice, command_advice, index_advice
 from .status_poll import poll_cluster
 
 _POLL_INTERVAL_S: Final = 0.1
@@ -72,6 +72,9 @@ class UpgradeStatus:
             found no problem) or ``aborting``. Empty if no version is being activated.
         client_versions: For each version of a service's class that clients have called with, the seconds since its last
             call. It covers the members that answered, since each of them started. Watches do not count.
+        migration_rows: How many rows the present phase of a service's migration has been through.
+        needs_backup: Whether a preparation has failed or was aborted since the last backup. Other code may then be
+            unable to replay the archive.
     """
 
     cluster_version: int
@@ -88,6 +91,8 @@ class UpgradeStatus:
     activating_version: int | None = None
     client_versions: dict[int, float] = attrs.field(factory=dict, eq=False)
     activation_phase: str = ""
+    migration_rows: int = 0
+    needs_backup: bool = False
 
 
 @attrs.frozen(kw_only=True)
@@ -133,6 +138,7 @@ def upgrade_status_of(report: ClusterReport) -> UpgradeStatus | None:
         MemberVersions(node=row.node, role=row.role, release=row.version, versions=row.versions) for row in rows
     )
     full = [member for member in members if member.node not in report.membership.witnesses]
+    backup_steps = backup_advice(rows, report.saved.backup_time_ms)
     status = UpgradeStatus(
         cluster_version=newest.cluster_version,
         machine_version=newest.machine_version,
@@ -141,6 +147,8 @@ def upgrade_status_of(report: ClusterReport) -> UpgradeStatus | None:
         is_migrating=newest.migrating_from is not None,
         migration_steps=newest.migration_steps,
         migration_error=newest.migration_error,
+        migration_rows=newest.migration_rows,
+        needs_backup=bool(backup_steps),
         members=members,
         code_in_force=newest.code_in_force,
         is_guarded=newest.is_guarded,
@@ -148,7 +156,7 @@ def upgrade_status_of(report: ClusterReport) -> UpgradeStatus | None:
         activation_phase=newest.activation_phase,
         client_versions=_last_calls([versions for _, versions in answered]),
     )
-    steps = [*(code_advice(rows) or _next_steps(status, full)), *index_advice(rows)]
+    steps = [*(code_advice(rows) or _next_steps(status, full)), *index_advice(rows), *backup_steps]
     return attrs.evolve(status, next_steps=(*steps, *command_advice(rows, report.membership.witnesses)))
 
 
@@ -263,6 +271,7 @@ async def request_upgrade(
     tls: TlsChoice | Credentials = None,
     cluster: bytes = b"",
     on_progress: Callable[[str], None] | None = None,
+    on_warning: Callable[[str], None] | None = None,
 ) -> UpgradeResult:
     """Repeat an ``UpgradeRequest`` at the current leader until the version is in force and its rows are migrated.
 
@@ -273,6 +282,7 @@ async def request_upgrade(
         machine_version: The state machine version to activate, or 0 to finalize the cluster version.
         cluster: The expected cluster id. Empty accepts the cluster of the first node that answers.
         on_progress: Receives the leader's description of the work, about ten times a second.
+        on_warning: Receives the warning of the version's trial, if it has one.
 
     Raises:
         Refused: A member lacks the version or is not connected, or a step of the migration failed.
@@ -282,7 +292,9 @@ async def request_upgrade(
     """
     what = f"activate state machine version {machine_version}" if machine_version else "finalize the upgrade"
     leader = _LeaderFinder(endpoints, read_once(tls), cluster)
-    answer, has_changed = await _repeat(leader, UpgradeRequest(1, machine_version), what, timeout_s, on_progress)
+    answer, has_changed = await _repeat(
+        leader, UpgradeRequest(1, machine_version), what, timeout_s, on_progress, on_warning
+    )
     if answer.state is UpgradeState.PAUSED:
         raise Refused(answer.reason)
     if not (machine_version or has_changed) and answer.cluster_version < NEWEST_CLUSTER_VERSION:
@@ -292,18 +304,22 @@ async def request_upgrade(
 
 async def request_dry_run(
     endpoints: Sequence[str], version: int, *, timeout_s: float, on_progress: Callable[[str], None] | None = None
-) -> tuple[str, UpgradeResult]:
-    """Run the preparation of a service's version, and abort it. Raises as ``request_upgrade`` does.
+) -> tuple[UpgradeAnswer, UpgradeResult]:
+    """Have the leader try a service's version on the stored data. Raises as ``request_upgrade`` does.
+
+    A leader of release 0.4 logs a preparation for that, which this function then aborts.
 
     Returns:
-        The problem that the preparation has found, or "", and the result of the abort.
+        The leader's answer, whose ``reason`` is the problem or "", and whether such an abort has changed the log.
     """
     leader = _LeaderFinder(endpoints, read_once(None), b"", WIRE_VERSION_5)
     request = UpgradeRequest(1, version, action=UpgradeAction.DRY_RUN)
     tried, _ = await _repeat(leader, request, f"try state machine version {version}", timeout_s, on_progress)
     request = UpgradeRequest(1, action=UpgradeAction.ABORT_DRY_RUN, aborts=tried.aborts)
     aborted, _ = await _repeat(leader, request, "finish the abort of the dry run", timeout_s, on_progress)
-    return tried.reason, _result(aborted, has_changed=True)
+    if aborted.machine_version != tried.machine_version:
+        raise Refused(f"an activation has replaced the dry run, and version {aborted.machine_version} is in force.")
+    return tried, _result(aborted, has_changed=aborted.aborts != tried.aborts)
 
 
 async def request_abort(
@@ -333,6 +349,7 @@ async def _repeat(
     what: str,
     timeout_s: float,
     on_progress: Callable[[str], None] | None,
+    on_warning: Callable[[str], None] | None = None,
 ) -> tuple[UpgradeAnswer, bool]:
     """Repeat a request until its answer is final. Return that answer, and whether the leader had work to do for it.
 
@@ -342,6 +359,7 @@ async def _repeat(
     is_abort = request.action in (UpgradeAction.ABORT, UpgradeAction.ABORT_DRY_RUN)
     first: UpgradeAnswer | None = None  # the first answer that said PROPOSED
     last: UpgradeAnswer | None = None
+    earliest: UpgradeAnswer | None = None
     unreached_since_s = None
     while True:
         answer = await leader.ask(request, deadline_s)
@@ -349,7 +367,10 @@ async def _repeat(
         is_advancing = answer and last and state is last.state is UpgradeState.PROPOSED and answer != last
         if is_advancing and (request.machine_version or is_abort):
             deadline_s = now_s + timeout_s
-        last = answer or last
+        last, earliest = answer or last, earliest or answer
+        if answer is not None and answer.warning and on_warning is not None:
+            on_warning(answer.warning)
+            on_warning = None
         if answer is not None and state is UpgradeState.PROPOSED and first is None:
             first, request = (
                 answer,
@@ -359,7 +380,7 @@ async def _repeat(
             begun = {UpgradeState.PROPOSED: answer.reindexes, UpgradeState.MIGRATING: answer.reindexes - 1}
             request = replace(request, reindexes=begun.get(answer.state))  # a reindex that is running already counts
         if answer is not None and state is UpgradeState.DONE:
-            if is_abort and first is not None and answer.machine_version != first.machine_version:
+            if is_abort and earliest is not None and answer.machine_version != earliest.machine_version:
                 raise Refused(f"cannot {what}: version {answer.machine_version} has taken effect meanwhile.")
             return answer, first is not None
         if answer is not None and state in (UpgradeState.PAUSED, UpgradeState.PASSED):
@@ -380,10 +401,11 @@ async def _repeat(
     if last is not None and last.state is UpgradeState.MIGRATING:
         return last, first is not None
     reason = answer.reason if answer is not None else leader.problem
-    if first is not None or leader.is_doubtful:
+    if first is not None or leader.is_doubtful or (is_abort and last is not None):
+        may_go_on = request.machine_version and request.action is UpgradeAction.ACTIVATE
         raise OutcomeUnknown.of_request(
             f"the request to {what} was sent, but had not taken effect after {timeout_s:g} s: {reason}. Repeating it "
-            "is safe."
+            f"is safe.{' The cluster may go on with it; `replog upgrade abort` stops it.' if may_go_on else ''}"
         )
     raise Unavailable(f"cannot {what}: {reason}. Nothing was changed.")
 

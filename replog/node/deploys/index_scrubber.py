@@ -19,8 +19,14 @@ class IndexScrubber:
     def __init__(self, position: NodePosition, log: EventLog, now_s: float) -> None:
         self._position, self._log = position, log
         self.due_s = now_s + IDLE_INTERVAL_S
-        self.problem = ""
-        """The first index that does not match its rows, and what to do. Empty if none is known."""
+        self.steps = 0
+        """How many steps have found no problem."""
+        self._problem, self._reindexes = "", 0
+
+    @property
+    def problem(self) -> str:
+        """The first index that does not match its rows, and what to do. Empty if none is known since a reindex."""
+        return self._problem if self._problem and self._reindexes == self._position.applier.versions.reindexes else ""
 
     def step(self, now_s: float) -> bool:
         applier = self._position.applier
@@ -29,6 +35,7 @@ class IndexScrubber:
         found = applier.scrub_indexes()
         if found and found != self.problem:
             self._log.warning("index_mismatch", reason=found)
-        self.problem = found or ""
+        self._problem, self._reindexes = found or "", applier.versions.reindexes
+        self.steps += found == ""
         self.due_s = now_s + (STEP_INTERVAL_S if found == "" else IDLE_INTERVAL_S)
         return False

@@ -12,6 +12,10 @@ even one that joins or is rolled back meanwhile.
 Activating a machine version takes one phase, because code that lacks the version stops before its slot. The entry names
 the membership that was checked, and has no effect if another membership precedes it in the log.
 
+A service's activation is proposed only after its read-only trial has passed (``trials``). A dry run is only that.
+
+An abort always goes through the log, because an activation may be in the log and not applied yet.
+
 An abort is done only when every member has flushed its last step. A member that restarts replays its log from the last
 flush, and the old code would stop at the slots of the preparation. A member that reaches those slots anyway, such as
 one that joins, fetches a snapshot from after the abort.
@@ -24,10 +28,12 @@ import platform
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
+import attrs
 import msgspec
 
 from replog.apply.deploys.versions import (
     BASE_CLUSTER_VERSION,
+    BOUNDED_STEP_RANGES,
     CLUSTER_VERSION_10,
     CLUSTER_VERSION_12,
     NEWEST_CLUSTER_VERSION,
@@ -58,11 +64,18 @@ from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeRe
 from replog.wire.version_negotiation import CLIENT_PROFILE, TEXT_CHARACTERS_MAX, Profile
 
 from .command_list import CommandList, hash_of_commands
+from .trials import UNASKED_S_MAX, TrialKey, Trials
 
 REPEAT_S: Final = 1.0
 """How long a leader waits for a proposed entry to take effect before it proposes the entry again."""
 OUTDATED_WAIT_S: Final = 5.0
 """How long a node whose code does not fit its state waits for a member that can send it a newer state."""
+KEYS_PER_EXTRA_STEP: Final = 64
+EXTRA_STEPS_MAX: Final = 1024
+"""The leader adds a step of a service for each so many keys that commands have written since its last steps.
+
+This backpressure keeps a bulk writer from adding rows faster than the steps get through them.
+"""
 _PYTHON: Final = platform.python_version()
 _NOT_APPLIED: Final = "the log entry is not applied yet"
 _AUDITED_NAMES: Final = {
@@ -77,6 +90,32 @@ _ClusterEntry = FoundCluster | PrepareCluster | ActivateCluster
 _Entry = _ClusterEntry | ActivateMachine | BeginActivation | AbortActivation | Reindex | MigrateStep
 _Plan = tuple[UpgradeState, str, _Entry | None]
 """How far a request has come, the reason to report, and the entry to propose."""
+
+
+@attrs.define
+class _Term:
+    """What a leader remembers of its operators' requests. It starts anew with each election and each new state.
+
+    Attributes:
+        begun: The version of an activation that this leader has proposed and not applied, or 0.
+        is_cancelled: Whether an abort has come after the last new request for an activation.
+        abort_entries: The value of ``LocalVersions.abort_entries`` when the leader proposed an abort without knowing of
+            a migration, or None. The abort is applied once that number has changed.
+        has_stopped_activation: Whether that abort has met a trial or a proposed activation.
+        abort_asked_at_s: When a client last asked for that abort.
+    """
+
+    established_at: int | None
+    applier: ApplierPort
+    begun: int = 0
+    is_cancelled: bool = False
+    abort_entries: int | None = None
+    has_stopped_activation: bool = False
+    abort_asked_at_s: float = 0.0
+
+    @property
+    def awaits_abort(self) -> bool:
+        return self.abort_entries == self.applier.local_versions.abort_entries
 
 
 def own_profile(applier: ApplierPort) -> Profile:
@@ -124,11 +163,23 @@ def _unsupported(applier: ApplierPort) -> UnsupportedVersion:
     return unsupported_machine(applier.local_versions, applier.versions, applier.refutation.first_slot)
 
 
-def _next_step(applier: ApplierPort, progress: MigrationProgress) -> MigrateStep:
+def _phase(versions: Versions) -> tuple[object, ...]:
+    """Return a value that changes when a migration begins, stops, resumes, ends or moves on to its next phase."""
+    progress = versions.migration
+    stops = progress and (progress.failures, progress.is_stopped)
+    return *_machine_versions(versions), versions.reindexes, versions.activation_phase, stops
+
+
+def _step_entry(applier: ApplierPort, number: int) -> MigrateStep:
     versions, state = applier.versions, applier.code_state
     if not versions.has_restartable_steps:
-        return MigrateStep(versions.newest_machine, progress.steps)
-    return RestartableStep(versions.newest_machine, progress.steps, applier.code, state.in_force if state else "")
+        return MigrateStep(versions.newest_machine, number)
+    return RestartableStep(versions.newest_machine, number, applier.code, state.in_force if state else "")
+
+
+def _running(what: str, progress: MigrationProgress) -> str:
+    rows = f"{progress.rows:,} rows and " if progress.rows else ""
+    return f"the {what} is running, and {rows}{progress.steps:,} steps are done"
 
 
 class Upgrades:
@@ -174,6 +225,9 @@ class Upgrades:
         """The audit fields of the change that this node proposed and has not seen in force."""
         self._give_up_at_s = math.inf
         """When a node with an outdated state stops waiting for a snapshot."""
+        self._trials, self._term = Trials(position), _Term(None, applier)
+        self._extra_steps_end = self._paced_keys = 0
+        """The number after the last extra step that was proposed, and ``keys_beside_steps`` at that time."""
         if _is_outdated(applier) and len(replica.membership.members) == 1:
             raise _unsupported(applier)
 
@@ -187,14 +241,14 @@ class Upgrades:
         self.profiles.pop(peer, None)
 
     def step(self, now_s: float) -> bool:
-        """Follow the applier's versions, and propose the next entry that is due. Return whether one was proposed.
+        """Follow the applier's versions, and propose the next entry that is due. Return whether work is left.
 
         Raises:
             UnsupportedVersion: The code does not fit this node's state, and no member has a newer state that it fits.
         """
         applier = self._position.applier
         is_unchanged = applier.versions is self._versions and applier.local_versions is self._local
-        if is_unchanged and not self._is_busy and applier.refutation is None:
+        if is_unchanged and not self._is_busy and applier.refutation is None and not self._trials.running:
             return False
         self._follow(applier)
         progress = applier.versions.migration
@@ -204,9 +258,24 @@ class Upgrades:
             return False
         if self.is_founding():
             return self._propose(FoundCluster(self._founding_version, applier.local_versions.machine_max), now_s)
+        is_trying = self._trials.step(now_s)
         if progress is not None and not (progress.is_stopped or self._is_paused()):
-            return self._propose(_next_step(applier, progress), now_s)
-        return False
+            is_trying |= self._propose_steps(applier, progress, now_s)
+        return is_trying
+
+    def _propose_steps(self, applier: ApplierPort, progress: MigrationProgress, now_s: float) -> bool:
+        if progress.steps < self._extra_steps_end and now_s < self._repeat_at_s:
+            return False
+        if not self._propose(_step_entry(applier, progress.steps), now_s):
+            return False
+        if applier.is_service and applier.versions.cluster >= BOUNDED_STEP_RANGES:
+            written, self._paced_keys = applier.keys_beside_steps - self._paced_keys, applier.keys_beside_steps
+            first = max(progress.steps + 1, self._extra_steps_end)
+            for number in range(first, first + min(written // KEYS_PER_EXTRA_STEP, EXTRA_STEPS_MAX)):
+                if not self._propose(_step_entry(applier, number), now_s):
+                    break
+                self._extra_steps_end = number + 1
+        return True
 
     def is_newer_state_known(self) -> bool:
         """Return whether a connected member's state is past the machine versions that this node's code lacks."""
@@ -233,8 +302,17 @@ class Upgrades:
         """React to a change of the applier's versions: log it, schedule a flush and update the advertised versions."""
         before, versions, local = self._versions, applier.versions, applier.local_versions
         is_switched = _machine_versions(before) != _machine_versions(versions)
-        if is_switched or local.prepared > self._local.prepared:
+        is_abandoned = before.abandoned_at_ms != versions.abandoned_at_ms  # corrected code must not replay those steps
+        if is_switched or is_abandoned or local.prepared > self._local.prepared:
             self._flush_soon()
+        is_new_term = self._term.established_at != self._replica.established_at or self._term.applier is not applier
+        if is_new_term:
+            self._term = _Term(self._replica.established_at, applier)
+        if is_new_term or _phase(before) != _phase(versions) or applier.refutation is not None:
+            self._trials.end_all()
+            self._term.begun = self._extra_steps_end = 0
+        if is_new_term or not self._is_current() or before.migration is None or before.migration.is_stopped:
+            self._paced_keys = applier.keys_beside_steps
         self.command_list.follow()
         if versions != msgspec.structs.replace(before, commands=versions.commands):
             self._proposed = None
@@ -268,18 +346,24 @@ class Upgrades:
         Args:
             asker: The fields that identify the caller and the request in the audit log.
         """
-        versions = self._position.applier.versions
+        self._follow(self._position.applier)
+        self._is_busy = True
+        versions, warning = self._position.applier.versions, ""
         if not self._is_current() or self.is_founding():
             state, reason, entry = UpgradeState.WAITING, "the leader is still applying earlier slots", None
         elif request.action in (UpgradeAction.ABORT, UpgradeAction.ABORT_DRY_RUN):
-            state, reason, entry = self._plan_abort(request, versions)
+            state, reason, entry = self._plan_abort(request, versions, now_s, asker)
         elif request.action is UpgradeAction.REINDEX:
             state, reason, entry = self._plan_reindex(request, versions)
         elif request.machine_version or request.action is UpgradeAction.DRY_RUN:
             state, reason, entry = self._plan_activation(request, versions)
+            if isinstance(entry, BeginActivation):
+                (state, reason, entry), warning = self._plan_trial(request, entry, now_s, asker)
         else:
             state, reason, entry = self._plan_finalization(versions)
         if entry is not None and self._propose(entry, now_s):
+            if isinstance(entry, BeginActivation):
+                self._term.begun, self._term.abort_entries = entry.version, None
             facts = {**asker, "version": entry.version}
             if self._unaudited is None or self._unaudited | {"other": asker["other"]} != facts:  # each try reconnects
                 self._log.info("audit_proposed", **facts)
@@ -294,6 +378,7 @@ class Upgrades:
             failures,
             versions.aborts,
             versions.reindexes,
+            warning,
         )
 
     def _plan_finalization(self, versions: Versions) -> _Plan:
@@ -316,22 +401,22 @@ class Upgrades:
     def _plan_activation(self, request: UpgradeRequest, versions: Versions) -> _Plan:
         target, progress = request.machine_version, versions.migration
         is_dry_run = request.action is UpgradeAction.DRY_RUN
-        if versions.is_aborting or request.aborts not in (None, versions.aborts):
+        if request.aborts is None and not is_dry_run:
+            self._term.is_cancelled = False
+        is_cancelled = self._term.is_cancelled and not is_dry_run and target > versions.machine
+        if versions.is_aborting or is_cancelled or request.aborts not in (None, versions.aborts):
             return UpgradeState.REFUSED, "the activation was aborted; see `replog upgrade status`", None
         if is_dry_run and (reason := self._why_no_dry_run(target, versions)):
             return UpgradeState.REFUSED, reason, None
         if target == versions.newest_machine:
             if progress is None:
                 return UpgradeState.DONE, "", None
-            if progress.is_dry_run and not is_dry_run:
-                pass  # the activation replaces the dry run
+            if progress.is_dry_run or is_dry_run:
+                pass  # an activation replaces a logged dry run, and a trial ignores a paused preparation
             elif not progress.is_stopped:
                 state = UpgradeState.PROPOSED if versions.is_preparing else UpgradeState.MIGRATING
-                phase = "preparation" if versions.is_preparing else "migration"
-                return state, f"the {phase} is running, and {progress.steps:,} steps are done", None
+                return state, _running("preparation" if versions.is_preparing else "migration", progress), None
             elif request.resume_after != progress.failures:
-                if progress.has_passed:
-                    return UpgradeState.PASSED, "", None
                 return UpgradeState.PAUSED, _why_paused(versions, progress), None
         elif reason := _why_impossible(target, versions):
             return UpgradeState.REFUSED, reason, None
@@ -353,8 +438,34 @@ class Upgrades:
             return UpgradeState.REFUSED, reason, None
         if versions.cluster < CLUSTER_VERSION_12:
             return UpgradeState.PROPOSED, _NOT_APPLIED, ActivateMachine(target, membership.version)
-        entry = BeginActivation(target, membership.version, versions.aborts, is_dry_run)
-        return UpgradeState.PROPOSED, _NOT_APPLIED, entry
+        if self._term.awaits_abort:
+            return UpgradeState.WAITING, "an abort is not applied yet", None
+        return UpgradeState.PROPOSED, _NOT_APPLIED, BeginActivation(target, membership.version, versions.aborts, False)
+
+    def _plan_trial(
+        self, request: UpgradeRequest, entry: BeginActivation, now_s: float, asker: dict[str, str]
+    ) -> tuple[_Plan, str]:
+        """Hold ``entry`` back until the version's trial has passed. Also return the warning of that trial."""
+        applier, key = self._position.applier, TrialKey(entry.version, request.action is UpgradeAction.DRY_RUN)
+        if not applier.is_service or entry.version == applier.versions.machine:
+            return (UpgradeState.PROPOSED, _NOT_APPLIED, entry), ""
+        report = self._trials.ask(key, now_s, is_first=request.aborts is None)
+        # A client takes a result in its first reply for that of an earlier dry run.
+        if not report.is_done or (key.is_dry_run and request.aborts is None):
+            return (UpgradeState.PROPOSED, f"the trial is running, and {report.rows:,} rows are done", None), ""
+        if not (report.problem or key.is_dry_run):
+            return (UpgradeState.PROPOSED, _NOT_APPLIED, entry), report.warning
+        self._trials.end(key)
+        problem = report.problem and f"{report.problem}. Version {applier.versions.machine} stays in force"
+        if key.is_dry_run:
+            self._log.info("audit_done", **asker, version=key.version)
+            return (UpgradeState.PAUSED, f"{problem}.", None) if problem else (
+                UpgradeState.PASSED,
+                "",
+                None,
+            ), report.warning
+        advice = "and nothing was changed. Repair the data or deploy corrected code, then run the command again"
+        return (UpgradeState.REFUSED, f"{problem}, {advice}", None), ""
 
     def _why_no_dry_run(self, target: int, versions: Versions) -> str:
         progress = versions.migration
@@ -368,14 +479,16 @@ class Upgrades:
             return f"version {versions.newest_machine} is being activated; see `replog upgrade status`"
         return ""
 
-    def _plan_abort(self, request: UpgradeRequest, versions: Versions) -> _Plan:
+    def _plan_abort(self, request: UpgradeRequest, versions: Versions, now_s: float, asker: dict[str, str]) -> _Plan:
         progress, is_dry_run = versions.migration, request.action is UpgradeAction.ABORT_DRY_RUN
         if request.aborts not in (None, versions.aborts):  # a later activation is someone else's
             return self._await_flushed_abort(versions)
-        if is_dry_run and (progress is None or not progress.is_dry_run):
+        if is_dry_run and (progress is None or not progress.is_dry_run):  # only release 0.4 has logged its dry runs
+            if progress is None or progress.is_stopped:
+                return UpgradeState.DONE, "", None
             return UpgradeState.REFUSED, "an activation has replaced the dry run; see `replog upgrade status`", None
         if progress is None:
-            return self._await_flushed_abort(versions)
+            return self._plan_early_abort(versions, now_s, asker)
         if not versions.is_preparing:
             reason = f"version {versions.machine} has taken effect, and a version cannot be taken back"
             return UpgradeState.REFUSED, reason, None
@@ -383,12 +496,37 @@ class Upgrades:
             reason = f"cluster version {versions.cluster} has no aborts; run `replog upgrade finalize` first"
             return UpgradeState.REFUSED, reason, None
         if progress.is_aborting and not progress.error:
-            return UpgradeState.PROPOSED, f"the abort is running, and {progress.steps:,} steps are done", None
+            return UpgradeState.PROPOSED, _running("abort", progress), None
         return (
             UpgradeState.PROPOSED,
             _NOT_APPLIED,
             AbortActivation(versions.newest_machine, versions.aborts, is_dry_run),
         )
+
+    def _plan_early_abort(self, versions: Versions, now_s: float, asker: dict[str, str]) -> _Plan:
+        """Stop an activation that is still in its trial or in the log. The abort's entry directly follows that one."""
+        term = self._term
+        if versions.cluster < CLUSTER_VERSION_12:
+            return self._await_flushed_abort(versions)
+        is_stale = not term.is_cancelled or now_s > term.abort_asked_at_s + UNASKED_S_MAX
+        if term.abort_entries is None or (is_stale and not term.awaits_abort):
+            self._proposed = None  # an equal entry may precede the activation
+            if not self._propose(AbortActivation(term.begun or versions.machine, versions.aborts), now_s):
+                return UpgradeState.WAITING, "the leader cannot propose the abort yet", None
+            term.abort_entries = term.applier.local_versions.abort_entries
+            stopped = [key for key in self._trials.running if not key.is_dry_run]
+            term.has_stopped_activation = bool(term.begun or stopped)
+            if term.has_stopped_activation:
+                self._log.info("audit_proposed", **asker, version=term.begun or stopped[0].version)
+            for key in stopped:
+                self._trials.end(key)
+        term.is_cancelled, term.abort_asked_at_s = True, now_s
+        if term.awaits_abort:
+            return UpgradeState.PROPOSED if term.has_stopped_activation else UpgradeState.WAITING, _NOT_APPLIED, None
+        plan = self._await_flushed_abort(versions)
+        if plan[0] is UpgradeState.DONE:
+            term.abort_entries, term.begun = None, 0
+        return plan
 
     def _await_flushed_abort(self, versions: Versions) -> _Plan:
         membership = self._replica.membership
@@ -413,7 +551,7 @@ class Upgrades:
         if progress is not None and progress.error and versions.is_reindexing:
             return UpgradeState.REFUSED, _why_paused(versions, progress), None
         if progress is not None and versions.is_reindexing:
-            return UpgradeState.MIGRATING, f"the reindex is running, and {progress.steps:,} steps are done", None
+            return UpgradeState.MIGRATING, _running("reindex", progress), None
         if request.reindexes is not None and request.reindexes < versions.reindexes:
             return UpgradeState.DONE, "", None
         if progress is not None:
@@ -432,7 +570,6 @@ class Upgrades:
         is_done = {
             "finalize_upgrade": facts["version"] <= versions.cluster,
             "activate_version": facts["version"] <= versions.machine,
-            "try_version": versions.activation_phase == "passed",
             "abort_activation": facts["version"] > versions.newest_machine,
             "reindex": versions.migration is None,
         }
@@ -465,9 +602,10 @@ def _why_paused(versions: Versions, progress: MigrationProgress) -> str:
         problem = f"{progress.error.removeprefix('SchemaChanged: ')}. Version {versions.machine} stays in force."
         advice = (
             f" Repair the data or deploy corrected code, then run `replog upgrade activate {target}` again. To go back "
-            "to the old code, run `replog upgrade abort` first."
+            "to the old code, run `replog upgrade abort` first. If you change the code, take a new backup: only the "
+            "present code can replay the failed preparation from the archive."
         )
-        return problem if progress.is_dry_run else problem + advice
+        return problem + advice
     phase = "is not in force yet, and" if versions.is_preparing else "is in force, but"
     return (
         f"state machine version {target} {phase} its migration is paused because step {progress.steps + 1:,} failed: "

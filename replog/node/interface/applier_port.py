@@ -16,6 +16,7 @@ from replog.apply.deploys.versions import LocalVersions, Versions
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.execution.method_counters import CountsByKind
 from replog.apply.execution.space_estimate import SpaceEstimate
+from replog.apply.machine_hooks import TrialReport
 from replog.apply.metadata import Restored, Safe
 from replog.apply.submission_format import Commands
 from replog.paxos.ballot import Slot
@@ -91,6 +92,7 @@ class ApplierPort(Protocol):
     revealed_at_start: Slot
     refutation: Refutation | None
     local_versions: LocalVersions
+    keys_beside_steps: int
 
     @property
     def versions(self) -> Versions: ...
@@ -100,6 +102,10 @@ class ApplierPort(Protocol):
 
     @property
     def is_service(self) -> bool: ...
+    def resume_trial(self, number: int, version: int) -> TrialReport: ...
+    def end_trial(self, number: int) -> None: ...
+    @property
+    def are_indexes_checked(self) -> bool: ...
     def scrub_indexes(self) -> str | None: ...
     def digest_chain(self, slots: Iterable[Slot]) -> DigestChain: ...
     def hold_results(self, through: Slot, chosen_through: Slot) -> Revealed: ...

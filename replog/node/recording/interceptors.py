@@ -246,6 +246,7 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
         redaction(ApplierPort.first_difference, result),
         redaction(ApplierPort.command_result, result),
         redaction(ApplierPort.key_name, key_name),
+        redaction(ApplierPort.resume_trial, lambda report: report._replace(problem=index_problem(report.problem))),
         redaction(ApplierPort.scrub_indexes, index_problem),
         redaction(ChangeFeedPort.changes, changes),
         redaction(ChangeFeedPort.select, redactor.writes),

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, Final, TypeVar, cast
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, CLUSTER_VERSION_12
 from replog.service.context import current_frame, has_cluster_version
 from replog.service.tables.atomic import savepoint
 from replog.service.tables.row_loans import check_loans
@@ -31,6 +31,8 @@ def run_isolated(call: Callable[[], object], method: str, **arguments: object) -
     """
     frame = current_frame("a recipe")
     outer_loans, frame.loans = frame.loans, {}  # the calling command may still store the rows that it has changed
+    outer_refusal, outer_rows, frame.refused_write = frame.refused_write, frame.upgraded_rows, ""
+    frame.upgraded_rows = outer_rows.copy() if outer_rows else None
     try:
         with savepoint():
             try:
@@ -38,13 +40,17 @@ def run_isolated(call: Callable[[], object], method: str, **arguments: object) -
             except SystemExit as error:
                 raise RuntimeError("the method called sys.exit") from error
             check_loans(frame)
+            if frame.refused_write:
+                raise TypeError(frame.refused_write)
     except MemoryError:
         raise
     except Exception as error:
         frame.staged.report_failure(method, pack((method, arguments)), error)
         return error
     finally:
-        frame.loans = outer_loans
+        frame.loans, frame.refused_write = outer_loans, outer_refusal
+        if frame.upgraded_rows and has_cluster_version(CHECKED_DOWN_WRITES):
+            frame.upgraded_rows = outer_rows  # the calling command cannot copy what ``call`` has read
     return None
 
 

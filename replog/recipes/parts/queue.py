@@ -27,7 +27,7 @@ from typing import Any, ClassVar, Final, Generic, Literal, TypeVar, cast, overlo
 import attrs
 
 from replog import blocking
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12, VERSIONED_JOB_RESULTS
 from replog.apply.limits import REPLY_BYTES_MAX
 from replog.client import Client
 from replog.errors import Rejected
@@ -41,15 +41,17 @@ from replog.recipes.job import Job as Job
 from replog.recipes.job import JobState as JobState
 from replog.recipes.leases import DURATION_MAX, seconds_of
 from replog.service.calls.method_lookup import method_of
-from replog.service.calls.methods import command, is_rejection, query
+from replog.service.calls.methods import command, decode_request, is_rejection, query
 from replog.service.context import allow_on_full_disk, current_frame, has_cluster_version, next_id
 from replog.service.handlers import Handler, handler_at, mark_handler
 from replog.service.service import part_name_checked
 from replog.service.tables.atomic import savepoint
+from replog.service.tables.down_check import reads_back, refuse, unstorable
 from replog.service.tables.table import Table, row_version_checked
 from replog.service.values import keys
 from replog.service.values.value_codecs import NONE, Shape, pack, unpack
 from replog.service.versions.caller_version_check import compatible_since
+from replog.service.versions.converted_methods import ConvertedMethod
 from replog.service.versions.postponed_timers import POSTPONED_MS
 from replog.state_machine import VERSION_MAX
 
@@ -107,6 +109,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     _replog_value_variable: ClassVar = T  # type: ignore[misc]
     _replog_value_tables = ("_jobs", "_cron_schedules")
+    _replog_result_table = "_unhandled_results"
     _replog_repair_with = ("requeue", "release", "fail", "discard")
 
     _jobs = ValueTable[int, Job[T]](name="jobs")
@@ -294,7 +297,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """Acknowledge a job like ``ack``, and pass its result to ``on_done``."""
         allow_on_full_disk()
         if job := self._taken(id, attempt):
-            self._end_done(job, pack(self._replog_result_shape().unstructure(result)))
+            self._end_done(job, self._encode_result(result))
         return job is not None
 
     @command
@@ -396,7 +399,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """Return the result of a job whose ``on_done`` has failed, or None for any other job."""
         stored = self._unhandled_results.get(id)
         plain = None if stored is None else unpack(stored)  # a handler that takes no result has got none
-        return None if plain is None else self._replog_result_shape().structure(plain)
+        return None if plain is None else self._kept_result_shape().structure(plain)
 
     @query
     def get(self, id: int) -> Job[T] | None:
@@ -536,6 +539,31 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             vars(self)["_replog_result"] = shape
         return shape
 
+    def _kept_result_shape(self) -> Shape:
+        """Return the codec of a stored result. Until an activation, it converts a result that is a migrated row."""
+        frame = current_frame("a queue")
+        if frame.version != frame.layout.version and has_cluster_version(VERSIONED_JOB_RESULTS):
+            with suppress(LookupError):  # a subclass may have its own ``complete``
+                if isinstance(
+                    form := frame.layout.form(f"{self._replog_path}complete", frame.version), ConvertedMethod
+                ):
+                    return form.converting.parameters["result"]
+        return self._replog_result_shape()
+
+    def _encode_result(self, result: R) -> bytes:
+        """Encode a result for ``_end_done``. Raise ``TypeError`` if ``down`` would lose a part of it."""
+        frame, shape = current_frame("a queue"), self._kept_result_shape()
+        if not frame.request or shape is self._replog_result_shape():
+            return pack(shape.unstructure(result))
+        # What the worker has sent comes first, because ``down`` may not restore it.
+        sent, newest = decode_request(frame.request).arguments.get("result"), self._replog_result_shape()
+        if sent is not None and reads_back(newest, result, lambda: shape.structure(sent)):
+            return pack(sent)
+        encoded = pack(shape.unstructure(result))
+        if not reads_back(newest, result, lambda: shape.structure(unpack(encoded))):
+            refuse(frame, "a job", unstorable(frame, "its result"))
+        return encoded
+
     def _replog_check_handler(self, handler: Handler, name: str) -> None:
         """Raise ``TypeError`` if the handler called ``name`` has the wrong parameters."""
         has_result = handler.event == "on_done" and self._replog_result_shape() is not NONE
@@ -576,7 +604,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             given = self._for_handler(job, "taken")
             self._store(job, None)
             if self._replog_takes_result(handler):
-                handler.run(current_frame("a queue"), given, self._replog_result_shape().structure(unpack(result)))
+                handler.run(current_frame("a queue"), given, self._kept_result_shape().structure(unpack(result)))
             else:
                 handler.run(current_frame("a queue"), given)
 
@@ -767,13 +795,15 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def _first_decodable(self) -> Job[T] | None:
         """Return the first ready job. Move undecodable ones before it to the dead-letter list, up to a limit.
 
-        A job is only delayed if ``up`` refuses it before the activation, because the old code could still run it.
+        Before an activation, a job is only delayed if ``up`` refuses it or ``down`` does not restore it, because the
+        old code could still run it.
         """
         for _ in range(SET_ASIDE_MAX):
             job = self._first_ready()
-            if job is None or type(job.value) is not Undecodable:
+            is_lossy = job is not None and self._replog_migrations and self._jobs.is_lossy(job.id)
+            if job is None or not (is_lossy or type(job.value) is Undecodable):
                 return job
-            if current_frame("a queue").failed_conversion:
+            if is_lossy or current_frame("a queue").failed_conversion:
                 self._change(job, "delayed", self.now + timedelta(milliseconds=POSTPONED_MS), taker="")
                 continue
             self._end_dead(job, failures=job.failures + 1, error="the nodes cannot decode the job", taker="")

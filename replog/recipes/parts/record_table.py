@@ -13,6 +13,7 @@ import attrs
 from replog.errors import Rejected
 from replog.recipes.record import LogRecord, ValueT, cursor_suffix
 from replog.service.context import Frame, current_frame, running
+from replog.service.tables.down_check import check_write, checks_writes
 from replog.service.tables.table import K, Table, V
 from replog.service.values import keys
 from replog.service.values.batch_decoding import plan_of, tagged_decoder
@@ -51,7 +52,9 @@ class RecordTable(Table[K, V]):
         """Return the row for a value that the running command appends."""
         if frame.time_ms is None:
             raise TypeError(f"a query cannot append to the log {self.log_name}; make the method a @replog.command")
-        data = self._encode_row(StoredRecord(value, frame.time_ms, frame.staged.id_floor), frame.version)
+        data = self._encode_row(row := StoredRecord(value, frame.time_ms, frame.staged.id_floor), frame.version)
+        if self._migrations and checks_writes(frame, self):
+            check_write(frame, self, None, data, row)
         if len(data) > LOG_RECORD_BYTES_MAX:
             raise Rejected(f"a record must encode to at most {LOG_RECORD_BYTES_MAX:,} bytes, not {len(data):,}")
         return data

@@ -15,6 +15,7 @@ import attrs
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.service.context import Frame, current_frame, has_cluster_version
+from replog.service.tables.down_check import checks_writes, round_trip
 from replog.service.tables.table import K, Table, V
 from replog.service.values.codec_rules import Mode, in_mode, mode
 from replog.service.values.record_codecs import LOCAL_ERRORS
@@ -78,19 +79,37 @@ class ValueTable(Table[K, V]):
 
     def __setitem__(self, key: K, row: Any) -> None:
         if type(row.value) is Undecodable:
-            plain = self._bare_row.unstructure(attrs.evolve(row, value=0)) | {"value": row.value.plain}
-            self._write(current_frame("a table"), self._stored_key(key), pack((row.value.row_version, plain)))
+            self._store_with_value(key, row, row.value.plain, row.value.row_version)
         else:
             super().__setitem__(key, row)
 
-    def replace(self, key: K, old: V | None, new: Any) -> None:
+    def _store_with_value(self, key: K, row: Any, value: Any, row_version: int) -> None:
+        """Store the other fields of ``row`` with a value that is encoded already."""
+        plain = self._bare_row.unstructure(attrs.evolve(row, value=0)) | {"value": value}
+        self._write(current_frame("a table"), self._stored_key(key), pack((row_version, plain)))
+
+    def is_lossy(self, key: K) -> bool:
+        """Return whether an existing row does not survive the ``up`` and ``down`` of a version that is not active."""
+        frame = current_frame("a table")
+        if not checks_writes(frame, self):
+            return False
+        return round_trip(self, frame.state.get(self._stored_key(key), b""), frame.version) == "changed"
+
+    def replace(self, key: K, old: Any, new: Any) -> None:
         """Store ``new``, or delete the row if it is None. ``old`` must be the row that is stored now, or None.
 
         The indexes get these two rows, which saves decoding them. So no index may read a field that storing changes.
         """
         frame = current_frame("a table")
         is_decoded = new is None or type(new.value) is not Undecodable
-        if self._is_simple and is_decoded and frame.state.versions.cluster >= CLUSTER_VERSION_12:
+        if self._migrations and new is not None and is_decoded and checks_writes(frame, self):
+            if old is not None and old.value is new.value:  # the value need not pass ``down``
+                stored = frame.state.get(self._stored_key(key), b"")
+                row_version, plain = unpack(self._converted_up_to(stored, frame.version))
+                self._store_with_value(key, new, plain["value"], row_version)
+            else:
+                self[key] = new
+        elif self._is_simple and is_decoded and frame.state.versions.cluster >= CLUSTER_VERSION_12:
             data = None if new is None else self._encode_row(new, frame.version)
             self._write(frame, self._stored_key(key), data, old, new)
         elif new is None:

@@ -17,6 +17,7 @@ from . import timer_check
 from .checked_state import CheckedState
 from .description import INTERNAL, UNTIL, Schema, methods_at, serves
 from .facts import Facts, differences
+from .result_check import misread_results
 from .table_check import TableProblem, stale_indexes, table_problems
 from .timer_check import BrokenTimers, broken_by_activation, broken_timers, changed_forms
 
@@ -47,12 +48,16 @@ def check_deploy(frame: Frame, layout: Layout, stored: Schema) -> None:
     tables, timers = deploy_problems(frame, layout, stored, is_start=True)
     if tables or timers:
         raise _refusal(frame, layout, tables, timers)
-    _check_earlier_forms(layout, frame.version, stored.methods or {})
+    _check_earlier_forms(layout, frame.version, before := stored.methods or {})
+    after = methods_at(layout, frame.version)
+    for queue, problem in misread_results(frame.state, frame.layout, before, after).items():
+        if queue in misread_results(frame.state, frame.layout, after, before):  # otherwise it rolls an addition back
+            raise SchemaChanged(f"{problem}. Nothing was changed. Go back to the earlier code for that.")
 
 
-def check_indexes(frame: Frame, layout: Layout) -> None:
-    """Raise ``SchemaChanged`` if an index does not match its rows. This reads every row and index entry."""
-    if tables := list(stale_indexes(frame, (), is_complete=True)):
+def check_indexes(frame: Frame, layout: Layout, *, is_complete: bool) -> None:
+    """Raise ``SchemaChanged`` if an index does not match all its rows, or without ``is_complete`` the first ones."""
+    if tables := list(stale_indexes(frame, (), is_complete=is_complete)):
         raise _refusal(frame, layout, tables, [])
 
 

@@ -6,16 +6,25 @@ every such change, so these checks compare the values.
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final
 
+from replog.service.class_members import Layout
 from replog.service.context import Frame
 from replog.service.tables.index import Index
 from replog.service.values.record_codecs import LOCAL_ERRORS
 
 SAMPLED_ROWS: Final = 16
 """How many rows of a table a starting node looks up in its indexes. Reading all of them would delay the start."""
+
+
+def index_code(layout: Layout) -> int:
+    """Return a checksum of the bytecode of the index functions. It does not cover the functions that they call."""
+    codes = filter(None, (getattr(index._value_of, "__code__", None) for index in layout.indexes))
+    parts = [(code.co_code, [one for one in code.co_consts if isinstance(one, (int, float, str))]) for code in codes]
+    return zlib.crc32(ascii(parts).encode(), 0 if layout.previous is None else index_code(layout.previous))
 
 
 def stored_indexes(frame: Frame) -> Iterator[Index[Any, Any, Any]]:

@@ -77,16 +77,14 @@ def table_problems(frame: Frame, stored: dict[str, Facts], layout: Layout, *, is
     If the frame has no state, every table is assumed to have rows that use all of its facts.
 
     Args:
-        is_start: Whether a node is starting with this code. It compares only the first rows with their indexes.
-            It also takes the removal of any optional field or member for a rollback, if no row uses that. A member that
+        is_start: Whether a node is starting with this code. It compares the indexes separately.
+            It takes the removal of any optional field or member for a rollback, if no row uses that. A member that
             joined with the newer code has no record of the older one, so it cannot know what was added.
     """
     found = list(_changed_tables(frame, stored, layout, is_start))
-    return (
-        found
-        if frame.state is None
-        else [*found, *stale_indexes(frame, {one.table for one in found}, is_complete=not is_start)]
-    )
+    if frame.state is None or is_start:
+        return found
+    return [*found, *stale_indexes(frame, {one.table for one in found}, is_complete=True)]
 
 
 def _changed_tables(frame: Frame, stored: dict[str, Facts], layout: Layout, is_start: bool) -> Iterator[TableProblem]:

@@ -13,7 +13,7 @@ from functools import cached_property
 from operator import itemgetter
 from typing import Any, Generic, NamedTuple, TypeVar, overload
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.deploys.versions import CLUSTER_VERSION_12, EXACT_MIGRATIONS
 from replog.service.context import Frame, current_frame, has_cluster_version, note_failed_conversion, running
 from replog.service.values import keys
 from replog.service.values.annotations import Resolver
@@ -21,6 +21,7 @@ from replog.service.values.record_codecs import Keyed, Record
 from replog.service.values.value_codecs import ANY, Choice, Mismatch, Shape, pack, unpack
 from replog.state_machine import KEY_BYTES_MAX, VERSION_MAX
 
+from .down_check import check_write, checks_writes
 from .index import Duplicate as Duplicate  # release 0.2 defined it here
 from .index import Index
 from .pages import KeyRange, Page, PageRequest
@@ -123,7 +124,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         Args:
             to: The service version that changes the row type.
             old: The row type before that version.
-            up: Converts an old row to a new one.
+            up: Converts an old row to a new one. Its result must depend only on that row, so it must not use a clock or
+                randomness.
             down: Converts a new row back. Until ``to`` is active, rows must be stored as the old code stores them. It
                 also converts the rows in the calls of older clients. It is not needed if the service names the old
                 class with ``previous=``. Use that if ``down`` cannot restore what ``up`` has converted, as for a
@@ -244,6 +246,23 @@ class Table(MutableMapping[K, V], Generic[K, V]):
                     raise
         return row  # type: ignore[no-any-return]
 
+    _decode_or_raise = _decode_row
+    """Decodes a row without the override of a recipe's table, which would hide an error."""
+
+    def _converted_up_to(self, data: bytes, version: int) -> bytes:
+        """Return a stored row after the migrations up to ``version``. It passes through no later ``up`` or ``down``."""
+        row_version, plain = unpack(data)
+        row = self._row_shape(row_version).structure(plain)
+        for migration in self._migrations:
+            row = migration.up(row) if row_version < migration.to <= version else row
+        return pack((self._row_version_at(version), self._row_shape(version).unstructure(row)))
+
+    def _migrated(self, data: bytes, row: V, version: int) -> bytes:
+        """Return what the migration to ``version`` stores in place of ``data``, which decodes to ``row``."""
+        if self._awaits_activation(version) and has_cluster_version(EXACT_MIGRATIONS):
+            return self._converted_up_to(data, version)
+        return self._encode_row(row, version)
+
     def _check_row_version(self, version: int) -> None:
         """Raise ``TypeError`` for a row whose type this table does not declare. Its fields may have another meaning."""
         newest = max(self._row_version, self._migrations[-1].to if self._migrations else 1)
@@ -331,6 +350,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             )
         if codec.old_rows:
             data = self._encode_row(row, frame.version)
+            if frame.version != frame.layout.version and checks_writes(frame, self):
+                check_write(frame, self, stored_key, data, row)
         else:
             try:
                 data = pack(

@@ -1,6 +1,8 @@
 """Runs a service across a change of its version.
 
-- ``preparation`` tries the next version on every row and timer, and ``upcoming_indexes`` builds its indexes meanwhile.
+- ``trial`` tries the next version on every row and timer, and writes nothing.
+- ``purity_check`` and ``table_reads`` find the conversions that depend on more than their row.
+- ``preparation`` repeats the trial's checks in the log, and ``upcoming_indexes`` builds its indexes meanwhile.
 - ``migration`` rewrites the rows and index entries once that version has taken effect.
 - ``index_repair`` finds and corrects the entries of an index whose function was changed without a version.
 - ``converted_methods`` serves the callers of an earlier version through a migration's ``up`` and ``down``.

@@ -3,8 +3,8 @@
 The work is a list of key ranges that depends only on the code and the two versions. Commands run between the steps and
 maintain the indexes as usual, so a row behind the cursor stays correct.
 
-A ``preparation`` comes first. Once the version has taken effect, the steps delete the dropped tables and outdated
-indexes, and then rewrite and index each affected table's rows.
+A ``preparation`` comes first. Once the version has taken effect, the steps delete the entries of the changed indexes,
+and rewrite and index each affected table's rows. They delete the dropped tables last, because ``up`` may read them.
 
 At cluster version 11, only a migration that affects an index has a preparation (``upcoming_indexes``). A migration that
 began below that version has none, and rebuilds every affected index.
@@ -19,13 +19,19 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import (
+    BOUNDED_STEP_RANGES,
+    CLUSTER_VERSION_11,
+    CLUSTER_VERSION_12,
+    COUNTED_CURSOR,
+    EXACT_MIGRATIONS,
+)
 from replog.apply.execution.state_access import Reader
 from replog.service.class_members import Layout
 from replog.service.context import Frame
 from replog.service.tables.index import CHANGED, COPY, Index, shortened
 from replog.service.tables.table import Table
-from replog.service.values.value_codecs import pack
+from replog.service.values.value_codecs import pack, unpack
 
 from .upcoming_indexes import OWN, REFUSED, UpcomingIndexes
 
@@ -37,7 +43,8 @@ A node sends no heartbeat during a step. Trying 256 small rows takes a third of 
 """
 STEP_BYTES_MAX: Final = 4 * 2**20
 _CHECKED: Final = b"\xff"
-"""The first byte of a cursor of ``checked_step``."""
+"""The first byte of the checksum of a list of ranges."""
+_TABLE_PREFIX: Final = re.compile(rb"[^#/+]+/")
 _INDEX_PREFIX: Final = re.compile(rb"[^#/]+#[^#/]+/")
 _TAG: Final = re.compile(rb"[\x01-\x14]")
 """Matches the first byte of every result of ``keys.encode``."""
@@ -64,6 +71,40 @@ class KeyRange(NamedTuple):
         if self.has_timers:
             return frame.state.scan_timers(self.prefix, start)
         return frame.state.scan(self.prefix, start=max(start, self.start), stop=self.stop)
+
+    def end(self, state: Reader) -> bytes | None:
+        """Return the lowest key above all that the range has now. Timers cannot be read backwards, and have no end."""
+        last = [] if self.has_timers else state.first_rows(self.prefix, 1, self.start, self.stop, is_reverse=True)
+        return last[0][0] + b"\0" if last else self.stop
+
+    @property
+    def has_rows(self) -> bool:
+        """Whether the keys are the rows of a table."""
+        return not self.has_timers and _TABLE_PREFIX.fullmatch(self.prefix) is not None
+
+
+class _Cursor(NamedTuple):
+    """A position after ``rows`` rows: the key ``start`` in the range ``number``, which ends at ``stop``."""
+
+    rows: int
+    checksum: bytes
+    number: int = 0
+    start: bytes = b""
+    stop: bytes | None = None
+
+    @classmethod
+    def decode(cls, data: bytes, checksum: bytes) -> _Cursor:
+        """Return the encoded position, or the beginning if it belongs to another list of ranges."""
+        if data.startswith(COUNTED_CURSOR):
+            cursor = cls(*unpack(data[len(COUNTED_CURSOR) :]))
+            return cursor if cursor.checksum == checksum else cls(0, checksum)
+        position = data[len(checksum) :] if data.startswith(checksum) else b""
+        return cls(0, checksum, int.from_bytes(position[:2]), position[2:])
+
+    def encode(self, frame: Frame) -> bytes:
+        if frame.state.versions.cluster >= BOUNDED_STEP_RANGES:
+            return COUNTED_CURSOR + pack(tuple(self))
+        return self.checksum + self.number.to_bytes(2) + self.start
 
 
 def preparation_step(frame: Frame, upcoming: UpcomingIndexes, cursor: bytes) -> bytes | None:
@@ -94,20 +135,29 @@ def checked_step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes |
     """Process the next keys of ``ranges``. Return the next cursor, or None after the last range.
 
     A deploy between two steps can change the list of ranges, and a position in the old list would then skip keys. So
-    the cursor starts with a checksum of the list, and the work starts again if that differs. Repeating work is safe.
+    the cursor has a checksum of the list, and the work starts again if that differs. Repeating work is safe.
+
+    A range ends at the key that was its last when the steps reached it. The commands have done the work for later ones.
     """
-    checksum = _checksum(ranges)
-    position = cursor[len(checksum) :] if cursor.startswith(checksum) else b""
-    number, start = int.from_bytes(position[:2]), position[2:]
+    rows, checksum, number, start, stop = _Cursor.decode(cursor, _checksum(ranges))
     while number < len(ranges) and (ranges[number].process is None or not any(ranges[number].scan(frame, start))):
-        number, start = number + 1, b""  # an empty range does not cost a slot
-    following = _step(frame, ranges, number.to_bytes(2) + start)
-    return None if following is None else checksum + following
+        number, start, stop = number + 1, b"", None  # an empty range does not cost a slot
+    if number >= len(ranges):
+        return None
+    current = ranges[number]
+    if frame.state.versions.cluster >= BOUNDED_STEP_RANGES:
+        current = current._replace(stop=stop or current.end(frame.state))
+    count, following = _process(frame, current, start)
+    rows += count if current.has_rows else 0
+    if following is not None:
+        return _Cursor(rows, checksum, number, following, current.stop).encode(frame)
+    return _Cursor(rows, checksum, number + 1).encode(frame) if number + 1 < len(ranges) else None
 
 
-def cursor_at(ranges: list[KeyRange], number: int) -> bytes:
+def cursor_at(frame: Frame, ranges: list[KeyRange], number: int) -> bytes:
     """Return the cursor from which ``checked_step`` starts the range with this number."""
-    return _checksum(ranges) + number.to_bytes(2)
+    progress = frame.state.versions.migration
+    return _Cursor(progress.rows if progress else 0, _checksum(ranges), number).encode(frame)
 
 
 def _checksum(ranges: list[KeyRange]) -> bytes:
@@ -116,17 +166,24 @@ def _checksum(ranges: list[KeyRange]) -> bytes:
 
 def _step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes | None:
     """Process the next keys. A cursor is the number of a range in two bytes, followed by the key to continue at."""
-    number, size = int.from_bytes(cursor[:2]), 0
-    is_12 = frame.state.versions.cluster >= CLUSTER_VERSION_12
-    if number < len(ranges) and (process := ranges[number].process) is not None:
-        keys_max = min(STEP_KEYS_MAX, STEP_ROWS_MAX) if is_12 and not ranges[number].is_deletion else STEP_KEYS_MAX
-        for count, (key, value) in enumerate(islice(ranges[number].scan(frame, cursor[2:]), keys_max + 1)):
+    number = int.from_bytes(cursor[:2])
+    if number < len(ranges) and (following := _process(frame, ranges[number], cursor[2:])[1]) is not None:
+        return number.to_bytes(2) + following
+    return (number + 1).to_bytes(2) if number + 1 < len(ranges) else None
+
+
+def _process(frame: Frame, keys: KeyRange, start: bytes) -> tuple[int, bytes | None]:
+    """Process one step's keys of a range. Return their number, and the next key or None at the end of the range."""
+    count, size, is_12 = 0, 0, frame.state.versions.cluster >= CLUSTER_VERSION_12
+    if keys.process is not None:
+        keys_max = min(STEP_KEYS_MAX, STEP_ROWS_MAX) if is_12 and not keys.is_deletion else STEP_KEYS_MAX
+        for key, value in islice(keys.scan(frame, start), keys_max + 1):
             written = frame.staged.large_bytes if is_12 else 0  # ``up`` can make a row much larger
             if count == keys_max or max(size, written) >= STEP_BYTES_MAX:
-                return number.to_bytes(2) + bytes(key)
-            process(key, value)
-            size += len(value)
-    return (number + 1).to_bytes(2) if number + 1 < len(ranges) else None
+                return count, bytes(key)
+            keys.process(key, value)
+            count, size = count + 1, size + len(value)
+    return count, None
 
 
 def deletions(frame: Frame, prefixes: Iterable[bytes]) -> list[KeyRange]:
@@ -186,7 +243,9 @@ def _prepared_ranges(frame: Frame, old: int) -> list[KeyRange]:
     affected = layout.rebuilt_indexes(old, new)
     changed = [index for index in affected if index._is_changed(frame)]
     dropped = _dropped_tables(layout, old) | (layout.index_prefixes(old) - layout.index_prefixes(new))
-    ranges = deletions(frame, sorted(dropped))
+    ranges, last = list[KeyRange](), deletions(frame, sorted(dropped))
+    if frame.state.versions.cluster < EXACT_MIGRATIONS:
+        ranges, last = last, []
     for index in affected:
         ranges += deletions(frame, [index._prefix]) if index in changed else [KeyRange(index._prefix, None)]
     for name, table in sorted(layout.tables.items(), key=lambda item: item[0]):
@@ -195,7 +254,7 @@ def _prepared_ranges(frame: Frame, old: int) -> list[KeyRange]:
             built = [index for index in changed if index._table.name == name]
             rewrite = partial(_rewrite, frame, table, built, is_converted, layout.indexes_of(table, new))
             ranges.append(KeyRange(table._prefix, rewrite if built or is_converted else None))
-    return ranges + cleanups(frame, [CHANGED, COPY])  # lookups leave the second copies before those are deleted
+    return ranges + last + cleanups(frame, [CHANGED, COPY])  # lookups leave the second copies before their deletion
 
 
 def _unprepared_ranges(frame: Frame, old: int) -> list[KeyRange]:
@@ -226,7 +285,7 @@ def _rewrite(
     entries then move in the indexes ``maintained``, as after any write.
     """
     key, row = stored_key[len(table._prefix) :], table._decode_row(data)
-    if is_converted and (converted := table._encode_row(row, frame.version)) != data:
+    if is_converted and (converted := table._migrated(data, row, frame.version)) != data:
         frame.state.put(stored_key, converted)
         returned, row = row, table._decode_row(converted)
         for index in maintained:

@@ -1,7 +1,8 @@
 """Tries the next service version on all stored data before that version takes effect.
 
-This is the *preparation* from cluster version 12 on. The old version keeps serving, and none of its rows changes, so an
-operator can abort the activation at any point. The steps go through these key ranges:
+This is the *preparation* from cluster version 12 on. Unlike the ``trial`` before it, it runs in the log, builds the
+indexes and sees every write. The old version keeps serving, and none of its rows changes, so an operator can abort the
+activation at any point. The steps go through these key ranges:
 
 1. What an earlier attempt has left. They delete it.
 2. The rows of each table that the new version converts, indexes or declares anew. Each row is converted on trial and
@@ -17,21 +18,22 @@ repaired it. The new version takes effect in the step that finds no suspect left
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import lru_cache, partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12, Versions
+from replog.apply.deploys.versions import CLUSTER_VERSION_12, IDLE_WHILE_PAUSED, VERSIONED_JOB_RESULTS, Versions
 from replog.apply.repairs import timer_etag
 from replog.apply.timers.timer_table import Timer
 from replog.errors import SchemaChanged, error_text
 from replog.service.calls.methods import decode_request
 from replog.service.class_members import Layout
 from replog.service.context import Frame
+from replog.service.schema.checked_state import CheckedState
 from replog.service.schema.deploy_check import ChangedCommands
+from replog.service.schema.description import methods_at
+from replog.service.schema.result_check import misread_results
 from replog.service.tables.index import CHANGED, COPY, Index, shortened
-from replog.service.tables.table import Table
 from replog.service.values import keys
 from replog.state_machine import VALUE_BYTES_MAX
 
@@ -52,12 +54,20 @@ _TRANSIENT_ERRORS: Final = (MemoryError, RecursionError)
 """The applier retries after these. An ``OSError`` counts against the row: ``datetime.fromtimestamp`` can raise one."""
 
 
-class _Problem(NamedTuple):
+class Problem(NamedTuple):
     """Why the new version cannot use a row or timer. ``cause`` is the exception of the application's code, if any."""
 
     subject: str
     reason: str
     cause: Exception | None = None
+
+
+class ConvertedRow(NamedTuple):
+    """A row in the new version: decoded, as the migration stores it (None if it stays), and its index entries."""
+
+    row: Any
+    data: bytes | None
+    entries: list[bytes]
 
 
 class Preparation:
@@ -90,11 +100,14 @@ class Preparation:
         if self._indexes.take_restart(frame):
             return b""
         if problems:
-            raise _refusal(self._new, max(_problem_count(frame), len(problems)), problems) from problems[0].cause
+            count = max(_problem_count(frame), len(problems))
+            raise SchemaChanged(refusal_text(self._new, count, problems)) from problems[0].cause
         if position is not None:
             return position
+        if frame.state.versions.cluster >= VERSIONED_JOB_RESULTS and (misread := self.misread_results(frame.state)):
+            raise SchemaChanged("; ".join(misread.values()))
         frame.state.delete(_PROBLEM_COUNT)  # any suspects that are left are counted again
-        return None if are_all_checked else migration.cursor_at(ranges, len(ranges) - 1)
+        return None if are_all_checked else migration.cursor_at(frame, ranges, len(ranges) - 1)
 
     def _ranges(self, frame: Frame) -> list[KeyRange]:
         ranges = _prepared_entries(frame, self._before, self._old)
@@ -114,7 +127,7 @@ class Preparation:
         if table not in self.tables:
             return
         if old is not None and table in self._indexes.by_table:
-            entries = self.trial(table, stored_key, old)
+            entries = self.entries(table, stored_key, old)
             self._indexes.update(frame, table, stored_key, entries if isinstance(entries, list) else None, None)
         if new is not None:
             self._check_row(frame, table, stored_key, new)
@@ -127,12 +140,12 @@ class Preparation:
 
     # --- checks ---
 
-    def _check_row(self, frame: Frame, name: str, stored_key: bytes, data: bytes) -> _Problem | None:
+    def _check_row(self, frame: Frame, name: str, stored_key: bytes, data: bytes) -> Problem | None:
         """Try a row and build its index entries. If the new version cannot use it, list it as a suspect."""
-        entries = self.trial(name, stored_key, data)
+        entries = self.entries(name, stored_key, data)
         if isinstance(entries, Exception):
             _add_suspect(frame, _SUSPECT_ROW, stored_key)
-            return _Problem(row_name(stored_key), error_text(entries).decode(), entries)
+            return Problem(row_name(stored_key), error_text(entries).decode(), entries)
         if not entries:
             return None
         self._indexes.update(frame, name, stored_key, None, entries)
@@ -143,25 +156,46 @@ class Preparation:
                 _add_suspect(frame, _SUSPECT_ROW, stored_key)
                 _add_suspect(frame, _SUSPECT_ROW, prefix + other)
                 reason = f"the unique index {index.name} has the same value for {row_name(prefix + other)}"
-                problem = _Problem(row_name(stored_key), reason)
+                problem = Problem(row_name(stored_key), reason)
         return problem
 
-    def trial(self, name: str, stored_key: bytes, data: bytes) -> list[bytes] | Exception:
-        """Do everything to a row that the migration will do, without a write. Return its index entries or the error."""
-        table, indexes = self._after.tables[name], self.indexes_of(name)
+    def convert(self, name: str, stored_key: bytes, data: bytes) -> ConvertedRow:
+        """Do to a row what the migration will do, without a write. The application's code can raise any exception."""
+        table = self._after.tables[name]
+        key, row = stored_key[len(table._prefix) :], table._decode_row(data)
+        entries = [index._entry(key, row) for index in self.indexes_of(name)]
+        return ConvertedRow(row, table._migrated(data, row, self._new) if name in self._converted else None, entries)
+
+    def check_converted(self, name: str, stored_key: bytes, converted: ConvertedRow) -> None:
+        """Raise if the migration could not store a converted row, read it back, or keep its index entries right."""
+        table, data = self._after.tables[name], converted.data
+        if data is None:
+            return
+        if len(data) > VALUE_BYTES_MAX:
+            raise ValueError(f"the converted row has {len(data):,} bytes, and the limit is {VALUE_BYTES_MAX:,}")
+        key, row = stored_key[len(table._prefix) :], table._decode_row(data)
+        for index, entry in zip(self.indexes_of(name), converted.entries, strict=True):
+            # The migration moves such an entry when it stores the row, which is too late to refuse a duplicate.
+            if index._entry(key, row) != entry and index._is_unique:
+                raise ValueError(f"the value in the unique index {index.name} changes when the result of up= is stored")
+
+    def entries(self, name: str, stored_key: bytes, data: bytes) -> list[bytes] | Exception:
+        """Return the index entries of a row, or why the new version cannot use it."""
         try:
-            key, row = stored_key[len(table._prefix) :], table._decode_row(data)
-            entries = [index._entry(key, row) for index in indexes]
-            if name in self._converted:
-                _check_converted(table, key, table._encode_row(row, self._new), zip(indexes, entries, strict=True))
+            self.check_converted(name, stored_key, converted := self.convert(name, stored_key, data))
         except _TRANSIENT_ERRORS:
             raise
         except Exception as error:
             return error
-        return entries
+        return converted.entries
+
+    def misread_results(self, state: CheckedState) -> dict[str, str]:
+        """Return a message for each queue that keeps a job's result which the new version would misread."""
+        before, after = methods_at(self._before, self._old), methods_at(self._after, self._new)
+        return misread_results(state, self._after, before, after)
 
     def indexes_of(self, name: str) -> list[Index[Any, Any, Any]]:
-        """Return the indexes of a table for which ``trial`` returns entries, in the same order."""
+        """Return the indexes of a table for which ``convert`` returns entries, in the same order."""
         return self._indexes.by_table.get(name, [])
 
     def _check_entry(self, frame: Frame, index: Index[Any, Any, Any], entry: bytes, key: bytes) -> None:
@@ -179,11 +213,15 @@ class Preparation:
 
     def _check_timer(self, frame: Frame, name: bytes, payload: bytes) -> str:
         """Return why the new version would break a timer, and list it as a suspect. Return "" if it would not."""
-        if reason := self._commands.timer_problem(frame.state.versions, name, payload) or self.try_arguments(payload):
+        if reason := self.timer_problem(frame.state.versions, name, payload):
             _add_suspect(frame, _SUSPECT_TIMER, name)
         return reason
 
-    def try_arguments(self, payload: bytes) -> str:
+    def timer_problem(self, versions: Versions, name: bytes, payload: bytes) -> str:
+        """Return why the new version would break a timer, or ""."""
+        return self._commands.timer_problem(versions, name, payload) or self._try_arguments(payload)
+
+    def _try_arguments(self, payload: bytes) -> str:
         """Convert the rows in a timer's arguments, as the new version does when it fires. Return the problem, or ""."""
         method = None
         try:
@@ -201,13 +239,13 @@ class Preparation:
 
     # --- suspects ---
 
-    def _check_suspect(self, frame: Frame, listed_as: bytes, key: bytes) -> _Problem | None:
+    def _check_suspect(self, frame: Frame, listed_as: bytes, key: bytes) -> Problem | None:
         """Check a suspect again, and take it off the list if it is gone or has been repaired."""
         problem = None
         if listed_as.startswith(_SUSPECT_TIMER):
             timer: Timer | None = frame.staged.pending_timer(key)
             if timer is not None and (reason := self._check_timer(frame, key, timer.payload)):
-                problem = _Problem(f"the timer {timer_etag(timer)}", reason)
+                problem = Problem(f"the timer {timer_etag(timer)}", reason)
         elif (data := frame.state.get(key)) is not None:
             problem = self._check_row(frame, key.partition(b"/")[0].decode(), key, data)
         if problem is None:
@@ -218,7 +256,7 @@ class Preparation:
         if self._check_suspect(frame, listed_as, key) is not None:
             frame.state.put(_PROBLEM_COUNT, (_problem_count(frame) + 1).to_bytes(8))
 
-    def _first_problems(self, frame: Frame) -> tuple[list[_Problem], bool]:
+    def _first_problems(self, frame: Frame) -> tuple[list[Problem], bool]:
         """Return the problems of the first suspects, and whether no suspect is left.
 
         Commands may have added suspects behind the cursor, so the last step reads the list from its start.
@@ -226,19 +264,6 @@ class Preparation:
         listed = islice(frame.state.scan(_SUSPECTS), migration.STEP_KEYS_MAX)
         found = filter(None, (self._check_suspect(frame, listed_as, key) for listed_as, key in listed))
         return list(islice(found, SHOWN_PROBLEMS_MAX)), not any(frame.state.scan(_SUSPECTS))
-
-
-def _check_converted(
-    table: Table[Any, Any], key: bytes, converted: bytes, entries: Iterator[tuple[Index[Any, Any, Any], bytes]]
-) -> None:
-    """Raise if the migration could not store the row ``converted``, read it back, or keep its index entries right."""
-    if len(converted) > VALUE_BYTES_MAX:
-        raise ValueError(f"the converted row has {len(converted):,} bytes, and the limit is {VALUE_BYTES_MAX:,}")
-    row = table._decode_row(converted)
-    for index, entry in entries:
-        # The migration moves such an entry when it stores the row, which is too late to refuse a duplicate.
-        if index._entry(key, row) != entry and index._is_unique:
-            raise ValueError(f"the value in the unique index {index.name} changes when the result of up= is stored")
 
 
 def _add_suspect(frame: Frame, kind: bytes, key: bytes) -> None:
@@ -255,11 +280,12 @@ def row_name(stored_key: bytes) -> str:
     return f"{table.decode()}[{keys.decode(key)!r:.80}]"
 
 
-def _refusal(version: int, count: int, problems: list[_Problem]) -> SchemaChanged:
+def refusal_text(version: int, count: int, problems: list[Problem]) -> str:
+    """Return the message for ``count`` unusable rows and timers, of which ``problems`` are the first."""
     shown = "; ".join(f"{problem.subject}: {problem.reason:.140}" for problem in problems)
     what = "1 row or timer" if count == 1 else f"{count:,} rows or timers"
     first = f". The first {len(problems)}" if count > len(problems) else ""
-    return SchemaChanged(f"version {version} cannot use {what}{first}: {shown}")
+    return f"version {version} cannot use {what}{first}: {shown}"
 
 
 # --- aborting ---
@@ -296,5 +322,7 @@ def running_preparation(layout: Layout, versions: Versions) -> Preparation | Upc
     """Return the preparation that each write must follow, or None. Below cluster version 12 it covers only indexes."""
     if not versions.is_preparing or versions.is_aborting:
         return None
+    if versions.cluster >= IDLE_WHILE_PAUSED and versions.migration and versions.migration.is_stopped:
+        return None  # it starts from the beginning when it is resumed
     create = _preparation if versions.cluster >= CLUSTER_VERSION_12 else _upcoming_indexes
     return create(layout, versions.machine, versions.newest_machine)

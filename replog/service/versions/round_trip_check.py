@@ -1,61 +1,38 @@
-"""Fails a command that would erase data before an activation, because ``down`` does not undo ``up``.
+"""Applies the rules of ``tables.down_check`` to a whole call: its arguments, its timers and its caught refusals.
 
-Between a deploy and its activation, a class with ``down=`` converts each row that it reads with ``up``, and each row
-that it writes with ``down``. If the new row type lacks a field, that round trip resets the field, and a rollback could
-not bring it back. The declarations look the same for a renamed field and a removed one, but the rows do not.
-
-So from cluster version 12 on, a command that stores a converted row fails if a value does not survive the round trip.
-The values are the rows that it replaces, and those that it may have copied: the rows that it has read, and the rows in
-its arguments. A command that only reads or deletes is never refused. An operator's repair or import is refused if the
-row that it replaces does not survive.
+At cluster version 12, no write is checked when it is made. The command fails at its end instead, if it has stored a
+converted row and one of the rows that it has replaced, read or got does not survive.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Literal
+from functools import partial
+from typing import Any
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, CLUSTER_VERSION_12
 from replog.service.calls.methods import Method, decode_request
 from replog.service.context import Frame
+from replog.service.tables.down_check import check_sources, reads_back, refuse, round_trip, unstorable
 from replog.service.tables.table import Table
 from replog.service.values.codec_rules import NEEDS_VERSION_12
-from replog.service.values.record_codecs import LOCAL_ERRORS
 from replog.service.values.value_codecs import pack, unpack
 
 from .converted_methods import ConvertedMethod
 
 
-def round_trip(table: Table[Any, Any], data: bytes, version: int) -> Literal["kept", "changed", "unreadable"]:
-    """Return what happens to a stored row that is read and stored again while ``version`` is active."""
-    try:
-        row_version, plain = unpack(data)
-        row = table._row_shape(row_version).structure(plain)
-        for migration in table._migrations:
-            row = migration.up(row) if row_version < migration.to <= version else row
-        as_the_old_code_stores_it = pack((table._row_version_at(version), table._row_shape(version).unstructure(row)))
-        row = Table._decode_row(table, data)  # a recipe's table would hide the error
-    except LOCAL_ERRORS:
-        raise
-    except Exception:
-        return "unreadable"
-    try:
-        return "kept" if table._encode_row(row, version) == as_the_old_code_stores_it else "changed"
-    except LOCAL_ERRORS:
-        raise
-    except Exception:
-        return "changed"
-
-
-def overwrite_refusal(frame: Frame, table: Table[Any, Any], data: bytes | None) -> str:
-    """Return why an operator's repair or import must not replace the stored row ``data``, or "" if it may."""
-    is_checked = table._awaits_activation(frame.version) and frame.state.versions.cluster >= CLUSTER_VERSION_12
-    if data is None or not is_checked or round_trip(table, data, frame.version) != "changed":
-        return ""
-    return (
-        f"the stored row has a value that down= does not restore, so a rollback from version {frame.layout.version} "
-        "would lose it; activate that version first, or delete the row"
-    )
+def check_timer_arguments(frame: Frame, method: Method, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    """Raise ``TypeError`` if a timer for ``method`` would store a row through ``down``, and lose a value."""
+    form = next((one for one in frame.layout.methods[method.name].forms() if one.since <= frame.version), None)
+    if not isinstance(form, ConvertedMethod) or not form.argument_tables:
+        return
+    newest = frame.layout.methods[method.name]
+    for name, value in form.converting._bind(args, kwargs).items():
+        shape = form.converting.parameters[name]
+        read = partial(shape.structure, unpack(pack(shape.unstructure(value))))
+        if not reads_back(newest.parameters[name], value, read):
+            refuse(frame, f"a timer for {method.name}", unstorable(frame, f"its argument {name}"))
+    check_sources(frame)
 
 
 def check_round_trips(frame: Frame, method: Method, request: bytes) -> None:
@@ -67,6 +44,10 @@ def check_round_trips(frame: Frame, method: Method, request: bytes) -> None:
         return
     if frame.is_timer and frame.failed_conversion:
         raise TypeError(frame.failed_conversion)
+    if frame.state.versions.cluster >= CHECKED_DOWN_WRITES:
+        if frame.refused_write:
+            raise TypeError(frame.refused_write)
+        return
     has_stored = any(_written_rows(frame)) or _has_set_converted_timer(frame)
     if has_stored and (what := lost_value(frame, method, request)):
         raise _refusal(frame, method, what)
@@ -79,7 +60,12 @@ def lost_value(frame: Frame, method: Method, request: bytes) -> str:
         # No command can have used a row that ``up`` refuses. Overwriting it is how an application repairs it.
         if data is not None and round_trip(table, data, frame.version) == "changed":
             return f"{table.name}[{table._key_of(stored_key)!r:.100}]"
-    if isinstance(method, ConvertedMethod) and method.until > frame.version:
+    return lossy_argument(method, request, frame.version)
+
+
+def lossy_argument(method: Method, request: bytes, version: int) -> str:
+    """Name the first argument of a call that does not survive the round trip while ``version`` is active, or ""."""
+    if isinstance(method, ConvertedMethod) and method.until > version:
         arguments = decode_request(request).arguments
         arguments.pop(NEEDS_VERSION_12, None)
         for name, plain in arguments.items():

@@ -24,14 +24,16 @@ _ROLLING_RESTART_RATE = 0.8
 _SERVICE_SLOTS_MIN = 4
 """A service is upgraded only after this many slots, so that its first version has stored rows to migrate."""
 _REINDEX_RATE = 0.05
+_EARLY_ABORT_RATE = 0.05
+"""The probability that a request is an abort although the leader has applied no activation."""
 
 
 class _Habit(NamedTuple):
     """How an operator treats a service's activation.
 
     Attributes:
-        abort_rate: The probability that a request during a preparation aborts it. A passed dry run is always aborted.
-        aborts_max: After this many aborts the operator only activates, so that the migration also gets its turn.
+        abort_rate: The probability that a request during a preparation aborts it.
+        aborts_max: After this many aborts and dry runs the operator only activates, so that the migration runs too.
     """
 
     abort_rate: float
@@ -53,7 +55,7 @@ class UpgradeOperator:
         self._random = targets.scheduler.stream("upgrades")
         self._mean_gap_s = self._random.choice((0.02, 0.05, 0.2))
         self._links: dict[NodeId, SimLink] = {}
-        self._failures = 0
+        self._failures = self._dry_runs = 0
         machine = next(iter(targets.hosts.values())).workload.machine()
         self._tries = targets.scheduler.stream("dry runs") if isinstance(machine, Service) else None
         self._habit = targets.scheduler.stream("upgrade habit").choice(_HABITS)
@@ -83,17 +85,16 @@ class UpgradeOperator:
         if link is None or link.is_closed:
             link = self._links[leader.node] = leader.open_client(self)
         action = self._action(versions, machine_version)
-        link.receive([UpgradeRequest(1, machine_version, self._failures, action)])
+        aborts = versions.aborts if action is UpgradeAction.DRY_RUN else None  # only a repetition gets the result
+        link.receive([UpgradeRequest(1, machine_version, self._failures, action, aborts)])
 
     def _action(self, versions: Versions, machine_version: int) -> UpgradeAction:
         """Choose what to ask for. Only a service has dry runs, aborts and indexes."""
         if self._tries is not None and not versions.reindexes and self._tries.random() < _REINDEX_RATE:
             return UpgradeAction.REINDEX
-        if self._tries is None or versions.aborts >= self._habit.aborts_max:
+        if self._tries is None or versions.aborts + self._dry_runs >= self._habit.aborts_max:
             return UpgradeAction.ACTIVATE
-        if versions.activation_phase == "passed":
-            return UpgradeAction.ABORT_DRY_RUN
-        if versions.is_preparing and self._tries.random() < self._habit.abort_rate:
+        if self._tries.random() < (self._habit.abort_rate if versions.is_preparing else _EARLY_ABORT_RATE):
             return UpgradeAction.ABORT
         is_dry_run = machine_version and self._tries.random() < self._habit.dry_run_rate
         return UpgradeAction.DRY_RUN if is_dry_run else UpgradeAction.ACTIVATE
@@ -118,6 +119,7 @@ class UpgradeOperator:
                 self._targets.count[f"upgrade_{message.state}"] += 1
                 if message.state in (UpgradeState.PAUSED, UpgradeState.PASSED):
                     self._failures = message.failures
+                    self._dry_runs += message.state is UpgradeState.PASSED
 
     def on_closed(self) -> None:
         pass

@@ -18,7 +18,7 @@ from .test_deploys import PATIENT, SETTINGS, deploy, until, until_code_is
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
-async def test_a_bad_row_is_named_and_the_old_code_returns_after_an_abort(tmp_path: Path) -> None:
+async def test_a_bad_row_is_named_and_the_old_code_returns_without_an_abort(tmp_path: Path) -> None:
     async def upgrade(*words: object) -> tuple[int, str]:
         command = [sys.executable, "-m", "replog", "upgrade", *map(str, words), "--timeout=120"]
         command += ["--endpoints", ",".join(cluster.endpoints)]
@@ -41,8 +41,7 @@ async def test_a_bad_row_is_named_and_the_old_code_returns_after_an_abort(tmp_pa
         await deploy_everywhere(Second)
         code, said = await upgrade("activate")
         assert (code, "rows[1]: ValueError" in said) == (4, True), said
-        assert "replog upgrade abort" in (await upgrade("status"))[1]
-        assert (await upgrade("abort"))[0] == 0
+        assert not json.loads((await upgrade("abort", "--json"))[1])["has_changed"]
         await deploy_everywhere(First)
         await client.call(First.save, 1, 7)
 
@@ -75,7 +74,11 @@ async def test_status_names_a_changed_index_and_a_reindex_corrects_it(tmp_path: 
         for key in range(20):
             await client.call(indexed.First.put, key, -key if key == 19 else key)
         await deploy(cluster, "n1", f"{indexed.__name__}:Signed")
+        erase = [sys.executable, "-m", "replog", "compact", "--erase", "--endpoints", cluster.endpoints[0]]
+        refused = await trio.run_process([*erase, "--timeout=120"], capture_stderr=True, check=False)
+        assert (refused.returncode, b"reindex" in refused.stderr) == (4, True)
         await until(is_reported)
         assert "replog upgrade reindex" in await run("status")
         assert "corrected" in await run("upgrade", "reindex")
+        await run("compact", "--erase")
         await run("schema", "check", "--state-machine", f"{indexed.__name__}:Signed")

@@ -1,10 +1,12 @@
 """A node finds a changed index function in the background, and a reindex corrects the entries."""
 
+from contextlib import nullcontext
 from unittest import mock
 
 import pytest
 
 import replog
+from replog.apply.applier import Applier
 from replog.apply.submission_format import MigrateStep, Reindex
 from replog.service.schema import deploy_check
 from replog.service.versions import index_repair, migration
@@ -91,3 +93,22 @@ def test_a_reindex_ends_and_what_it_cannot_correct_is_reported(cls, left):
     sandbox = started_with(cls)
     list(reindex_steps(sandbox))
     assert left in scrub(sandbox)
+
+
+@pytest.mark.parametrize(
+    ("last", "now", "cls", "starts"),
+    [
+        ("a", "a", Signed, True),
+        ("unsure-1", "unsure-2", Signed, True),
+        ("a", "", Signed, True),
+        ("a", "b", Signed, False),
+        ("unsure-1", "unsure-2", Capped, False),
+    ],
+)
+def test_only_other_code_than_the_last_is_refused_for_a_stale_index(last, now, cls, starts):
+    sandbox = started_with(Signed)
+    Applier(Signed(), sandbox._store, code=last)
+    for key in range(20):
+        sandbox.call(Signed.put, key, None)
+    with nullcontext() if starts else pytest.raises(replog.SchemaChanged, match="by_value"):
+        Applier(cls(), sandbox._store, code=now)

@@ -250,6 +250,42 @@ def test_every_timer_of_a_changed_command_is_checked(monkeypatch):
         assert versions(sandbox).machine == (1 if error else 2)
 
 
+def test_the_steps_count_their_rows_and_leave_appended_ones_to_the_commands():
+    sandbox, counts = deployed(numbers(value_of=abs), *range(9)), []
+    for progress in steps(sandbox):
+        if versions(sandbox).is_preparing and progress.steps:
+            counts.append(progress.rows)
+            for key in range(5):
+                sandbox.call(Texts.put, 100 * progress.steps + key, "1")
+    assert counts == [3, 6, 9]
+    sandbox.restart()  # this compares every index entry
+
+
+@pytest.mark.parametrize(("cluster_version", "digests"), [(12, 2), (13, 1)])
+def test_corrected_code_computes_the_same_writes_while_the_preparation_is_paused(monkeypatch, cluster_version, digests):
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", cluster_version)
+    found = set()
+    for value_of in (abs, str):
+        sandbox = deployed(numbers(value_of=abs, unique=True), 1, -1)
+        assert run(sandbox)
+        sandbox.restart(numbers(value_of=value_of, unique=True)())
+        sandbox.call(Texts.put, 0, "5")
+        found.add(sandbox.digest)
+        sandbox.upgrade()
+        sandbox.restart()
+    assert len(found) == digests
+
+
+def test_finalizing_before_any_step_of_cluster_version_12_gives_the_same_rows_and_entries(monkeypatch):
+    count = len(list(steps(expected := after_a_plain_machine({}))))
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 12)
+    for step in range(count):
+        for progress in steps(sandbox := after_a_plain_machine({})):
+            if progress.steps == step:
+                sandbox._apply(ActivateCluster(13))
+        assert sandbox.rows(b"") == expected.rows(b"")
+
+
 # --- aborts and dry runs ---
 
 

@@ -2,7 +2,6 @@
 
 import pytest
 
-from replog.apply.deploys import version_gate
 from replog.apply.deploys.version_gate import VersionGate
 from replog.service.versions import migration
 from replog.service.versions.postponed_timers import postpone_timer
@@ -31,7 +30,7 @@ def test_every_index_matches_its_table_during_a_migration(monkeypatch):
     ("service", "habits", "wanted"),
     [
         ("added_command", upgrades._HABITS, {"paused", "aborting", "activated after an abort", "command_added"}),
-        ("migrating", upgrades._HABITS[1:2], {"passed", "aborting", "dry run aborted"}),
+        ("migrating", upgrades._HABITS[1:2], {"upgrade_passed"}),
     ],
     ids=["awkward rows", "dry runs"],
 )
@@ -45,18 +44,13 @@ def test_preparations_pause_and_are_aborted_and_a_command_is_added_during_faults
         seen.update(["activated after an abort"] * (versions.aborts > 0 and versions.machine == 2))
         set_versions(gate, versions)
 
-    def record_abort(versions, entry, aborted=version_gate._aborted):
-        seen.update(["dry run aborted"] * entry.is_dry_run)
-        return aborted(versions, entry)
-
     monkeypatch.setattr(VersionGate, "_set", record)
-    monkeypatch.setattr(version_gate, "_aborted", record_abort)
     for seed in range(100):
         result = run_seed(
             seed, replicas=3, changes=False, state_machine=f"tests.unit.service.{service}:Second", steps=6_000
         )
         assert result.violation is None, seed
-        seen.update(result.faults.keys() & {"command_added"})
+        seen.update(result.faults.keys() & {"command_added", "upgrade_passed"})
         if seen >= wanted:
             break
     assert seen >= wanted

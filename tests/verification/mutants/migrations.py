@@ -139,7 +139,7 @@ MUTANTS = (
     _mutant(
         "a version takes effect while suspects are left",
         PREPARATION,
-        "None if are_all_checked else migration.cursor_at(ranges, len(ranges) - 1)",
+        "None if are_all_checked else migration.cursor_at(frame, ranges, len(ranges) - 1)",
         "None",
         TRIED,
     ),

@@ -19,6 +19,7 @@ from replog.errors import ConfigError, error_text
 from replog.service.calls.methods import decode_request
 from replog.service.context import Frame, entered
 from replog.service.table_repair import duplicate_text, entry_prefixes, table_refusal, timer_refusal
+from replog.service.tables.down_check import write_refusal
 from replog.service.tables.index import Duplicate, Index
 from replog.service.tables.table import Table
 from replog.service.tools.json import json_form
@@ -404,6 +405,8 @@ def _checked_row(frame: Frame, table: Table[Any, Any], key: bytes, text: str) ->
         raise RepairRefused(duplicate_text(duplicate)) from None
     except Exception as error:
         raise ConfigError(f"row cannot be stored or indexed: {error_text(error).decode()}") from None
+    if refusal := write_refusal(frame, table, frame.state.get(table._prefix + key), data, row):
+        raise RepairRefused(refusal)
     return data
 
 

@@ -18,6 +18,7 @@ from replog.apply.repairs import RepairRefused, etag_of
 from replog.errors import ConfigError, error_text
 from replog.service.context import Frame
 from replog.service.table_repair import table_refusal
+from replog.service.tables.down_check import write_refusal
 from replog.service.tables.table import Table
 from replog.service.tools.json import json_form
 from replog.service.tools.json.csv_cells import CellReader, CellStyle, cell_reader, spellings
@@ -27,7 +28,6 @@ from replog.service.values import constraints, keys
 from replog.service.values.codec_rules import Mode, in_mode
 from replog.service.values.record_codecs import Keyed, Record
 from replog.service.values.value_codecs import STR, Fixed, Items, Nullable, Pairs, Shape, Union, pack
-from replog.service.versions.round_trip_check import overwrite_refusal
 from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
 from .key_ranges import RowFilter, key_range
@@ -265,7 +265,7 @@ class _Checker:
                 raise JsonError(f"must encode to at most {KEY_BYTES_MAX - len(table._prefix)} bytes", subject)
             self._build_key(plain)
             subject = "row"
-            data = self._encoded(self._build_row(self._reader.row(rest)))
+            data = self._encoded(row := self._build_row(self._reader.row(rest)))
             positions = self._unique_positions(stored_key, data)
         except JsonError as error:
             error.subject = subject if type(error) is _Violation else error.subject
@@ -273,23 +273,19 @@ class _Checker:
         except Exception as error:  # a constructor, a migration or an index function may raise anything
             raise JsonError(f"cannot be stored or indexed: {error_text(error).decode():.300}", subject) from None
         old = self._frame.state.get(stored_key)
-        if old is not None and (old == data or self._rewritten(stored_key, old) == data):
-            return CheckedRow(at, stored_key, None, "", [], 0.0)
-        if refusal := overwrite_refusal(self._frame, table, old):
+        is_stored = old is not None and (old == data or self._rewritten(stored_key, old) == data)
+        if refusal := write_refusal(self._frame, table, None if is_stored else old, data, row):
             raise JsonError(f"cannot be stored yet: {refusal}", "row")
+        if is_stored:
+            return CheckedRow(at, stored_key, None, "", [], 0.0)
         etag, padded = etag_of(old), self._padded(key) if old is None else None
         claims = [self._claim(index, position, stored_key) for index, position in positions]
         return CheckedRow(at, stored_key, data, etag, claims, perf_counter() - began_s, padded)
 
     def _encoded(self, row: Any) -> bytes:
-        table, version, shape = self._table, self._frame.version, self._table._codec.row
-        data = table._encode_row(row, version)
+        data = self._table._encode_row(row, self._frame.version)
         if len(data) > VALUE_BYTES_MAX:
             raise JsonError(f"must encode to at most {VALUE_BYTES_MAX:,} bytes, not {len(data):,}", "row")
-        if table._awaits_activation(version) and (
-            pack(shape.unstructure(table._decode_row(data))) != pack(shape.unstructure(row))
-        ):
-            raise JsonError(f"has a value that version {version} cannot store; activate the new version first", "row")
         return data
 
     def _unique_positions(self, stored_key: bytes, data: bytes) -> list[tuple[Any, bytes]]:

@@ -39,9 +39,9 @@ def _samples(frame: Frame, table: Table[Any, Any]) -> Iterator[dict[str, Any]]:
             continue
         try:
             key = to_json(table._codec.key, table._key_of(stored_key))
-            before, after = stored(data), stored(table._encode_row(table._decode_row(data), frame.version))
+            before, after = stored(data), stored(table._migrated(data, table._decode_row(data), frame.version))
         except LOCAL_ERRORS:
             raise
-        except Exception:  # the preparation reports this row
+        except Exception:  # the trial reports this row
             continue
         yield {"table": table.name, "key": key, "before": before, "after": after}

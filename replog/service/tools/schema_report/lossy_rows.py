@@ -1,4 +1,4 @@
-"""Reports a migration whose ``down`` would lose data between the deploy and the activation (``round_trip_check``)."""
+"""Reports a migration whose ``down`` would lose data between the deploy and the activation (``down_check``)."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from replog.service.context import Frame
 from replog.service.schema.facts import Facts
+from replog.service.tables.down_check import round_trip
 from replog.service.tables.table import Table
-from replog.service.versions.round_trip_check import round_trip
 
 from .comparison import Comparison
 

@@ -13,7 +13,7 @@ from replog.wire.upgrade_messages import UpgradeAction
 from tests.unit.node.drivers import Drivers
 
 from .test_command_list import call, deploy, idle
-from .test_upgrades import ask, exchange_profiles, follower_of
+from .test_upgrades import ask, exchange_profiles, follower_of, log_a_dry_run
 
 ROWS = 12
 
@@ -110,7 +110,7 @@ def test_a_member_with_the_old_code_skips_an_aborted_preparation_with_a_snapshot
     cluster = deployed(3)
     leader, late = cluster.wait_for_leader(), follower_of(cluster)
     late.is_partitioned = not has_flushed_a_step
-    ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN)
+    log_a_dry_run(cluster, leader)
     idle(cluster)
     cluster.stop(late.number)
     ask(cluster, leader, action=UpgradeAction.ABORT)
@@ -127,7 +127,7 @@ def test_the_old_code_stops_while_no_member_has_aborted_the_preparation() -> Non
     cluster = deployed(3)
     leader, late = cluster.wait_for_leader(), follower_of(cluster)
     late.is_partitioned = True
-    ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN)
+    log_a_dry_run(cluster, leader)
     idle(cluster)
     exchange_profiles(cluster)
     cluster.stop(late.number)

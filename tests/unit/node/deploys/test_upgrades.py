@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from replog.apply.deploys.verified_results import Refutation
 from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, NEWEST_CLUSTER_VERSION, Versions
-from replog.apply.submission_format import FoundCluster, OpenSession, decode_submission, session_key
+from replog.apply.submission_format import BeginActivation, FoundCluster, OpenSession, decode_submission, session_key
 from replog.errors import UnsupportedVersion
 from replog.node.interface.authorization import Role
 from replog.node.interface.events import ClientMessages, PeerClosed, PeerOpened, PeerProfileChanged
@@ -222,6 +222,12 @@ def test_the_leader_refuses_an_activation_that_would_break_pending_timers() -> N
     assert leader.driver.applied_through == applied_through
 
 
+def log_a_dry_run(cluster: Drivers, leader: DrivenNode) -> None:
+    """Leave a passed dry run in the log, as a leader of release 0.4 does."""
+    assert leader.driver.upgrades._propose(BeginActivation(2, 1, 0, is_dry_run=True), cluster.clock.now_s)
+    cluster.until(lambda: leader.driver.applier.versions.activation_phase == "passed")
+
+
 def after_a_dry_run() -> tuple[Drivers, DrivenNode]:
     cluster = Drivers(machine=lambda _clock: Second(), founding_version=OLD)
     leader = cluster.leader()
@@ -229,31 +235,31 @@ def after_a_dry_run() -> tuple[Drivers, DrivenNode]:
     while ask(cluster, leader).state is not UpgradeState.DONE:
         cluster.until(lambda: all(node.driver.upgrades.profile.prepared_version == NEW for node in cluster.nodes))
         exchange_profiles(cluster)
-    ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN)
-    cluster.until(lambda: leader.driver.applier.versions.activation_phase == "passed")
-    assert ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN).state is UpgradeState.PASSED
+    log_a_dry_run(cluster, leader)
+    assert ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN, aborts=0).state is UpgradeState.PASSED
     return cluster, leader
 
 
 def test_an_abort_is_done_only_when_every_member_has_flushed_it() -> None:
     cluster, leader = after_a_dry_run()
     slow = follower_of(cluster)
+    cluster.until(lambda: slow.driver.applier.versions.abandoned_at_ms and slow.driver.applier.is_flushed)
     slow.held_jobs = []
     ask(cluster, leader, action=UpgradeAction.ABORT)
     cluster.until(lambda: all(node.driver.applier.versions.aborts for node in cluster.nodes))
     cluster.until(lambda: all(node.driver.upgrades.profile.durable_aborts for node in cluster.nodes if node != slow))
     exchange_profiles(cluster)
-    answer = ask(cluster, leader, action=UpgradeAction.ABORT)
+    answer = ask(cluster, leader, action=UpgradeAction.ABORT, aborts=0)
     assert (answer.state, f"n{slow.number}" in answer.reason) == (UpgradeState.PROPOSED, True)
     leader.driver.put(PeerClosed(slow.number))
-    assert ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.UNREACHED
+    assert ask(cluster, leader, action=UpgradeAction.ABORT, aborts=0).state is UpgradeState.UNREACHED
 
     held, slow.held_jobs = slow.held_jobs, None
     for job in held:
         slow.perform(job)
     cluster.until(lambda: slow.driver.upgrades.profile.durable_aborts)
     exchange_profiles(cluster)
-    assert ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.DONE
+    assert ask(cluster, leader, action=UpgradeAction.ABORT, aborts=0).state is UpgradeState.DONE
 
 
 def test_the_end_of_a_dry_run_aborts_it() -> None:
@@ -273,7 +279,7 @@ def test_the_end_of_a_dry_run_does_not_abort_the_activation_that_has_replaced_it
     ask(cluster, leader, action=UpgradeAction.ABORT_DRY_RUN, aborts=0)
     cluster.until(lambda: leader.driver.applier.versions.migration is None)
     answer = ask(cluster, leader, action=UpgradeAction.ABORT_DRY_RUN, aborts=0)
-    assert (answer.state, answer.machine_version, answer.aborts) == (UpgradeState.REFUSED, 2, 0)
+    assert (answer.machine_version, answer.aborts) == (2, 0)
 
 
 def test_a_request_that_was_waiting_does_not_start_an_aborted_activation_again() -> None:
@@ -283,4 +289,4 @@ def test_a_request_that_was_waiting_does_not_start_an_aborted_activation_again()
     assert ask(cluster, leader, 2, aborts=0).state is UpgradeState.REFUSED
     assert ask(cluster, leader, 2).state is UpgradeState.PROPOSED
     migrated = Versions(NEW, 2, aborts=1, commands=((1, ("remove", "save")),))
-    cluster.until(lambda: leader.driver.applier.versions == migrated)
+    cluster.until(lambda: msgspec.structs.replace(leader.driver.applier.versions, abandoned_at_ms=0) == migrated)

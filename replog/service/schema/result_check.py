@@ -1,0 +1,38 @@
+"""Finds the results of jobs that new code would misread.
+
+A queue keeps a worker's result while the job's ``on_done`` has failed. No migration converts that result, so its type
+must stay the same until the job is requeued or discarded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from replog.service.class_members import Layout
+from replog.service.tables.table import Table
+
+from .checked_state import CheckedState
+from .facts import Facts, differences
+
+
+def misread_results(
+    view: CheckedState, layout: Layout, before: Mapping[str, Facts], after: Mapping[str, Facts]
+) -> dict[str, str]:
+    """Return a message for each queue of ``layout`` that keeps a result whose type differs in the methods ``after``."""
+    found = {}
+    for part in layout.parts:
+        table, path = getattr(part, part._replog_result_table, None), part._replog_path
+        old, new = (_result_facts(methods.get(f"{path}complete", {})) for methods in (before, after))
+        if isinstance(table, Table) and old and new and any(differences(old, new)):
+            for stored_key, _ in view.scan(table._prefix):
+                found[path[:-1]] = (
+                    f"job {table._key_of(stored_key)} of {path[:-1]} keeps a result for its failed on_done, and the "
+                    f"new code has another result type; first {path}requeue each such job, or read {path}result_of and "
+                    f"{path}discard it"
+                )
+                break
+    return found
+
+
+def _result_facts(facts: Facts) -> Facts:
+    return {path: fact for path, fact in facts.items() if path.startswith("arguments.result")}

@@ -1,0 +1,93 @@
+"""Finds an ``up``, ``down`` or index function whose result does not depend only on its row.
+
+Each replica converts a row by itself, and does so at each read until the migration has stored it. A random id or the
+present time would therefore make the replicas diverge after the point of no return.
+
+Each row is converted twice, which finds counters and compiled sources of randomness. The first conversion runs under
+the nondeterminism detector, which also finds a source that changes slowly, such as ``date.today()``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import PurePath
+from typing import Any, Final, TypeVar
+
+from replog.determinism.detector import Detector
+from replog.determinism.sources import Kind
+from replog.service.tables.table import Table
+
+from .preparation import ConvertedRow, Preparation
+
+_T = TypeVar("_T")
+_RULE: Final = (
+    "The replicas would store different data, so up=, down= and index functions must depend only on their row. Derive "
+    "an id from the row, as in uuid5(NAMESPACE_OID, old.email). Take a time from the row, or write a constant such as "
+    "datetime(2030, 1, 1, tzinfo=UTC)"
+)
+
+
+class FaultyConversion(Exception):
+    """The new version's code is at fault, and no repair of a row would help. The trial ends at once."""
+
+
+class PurityCheck:
+    """Converts rows for a trial, while version ``old`` is active."""
+
+    def __init__(self, preparation: Preparation, old: int) -> None:
+        self._preparation, self._old, self._detector = preparation, old, Detector(None)
+
+    def watched(self, function: Callable[..., _T], *arguments: Any) -> _T:
+        """Call a function, and raise ``FaultyConversion`` if it has made a nondeterministic call."""
+        try:
+            return self._detector.run(function, *arguments)
+        finally:
+            for site, _ in self._detector.take():
+                # A sleep changes no result, and a named time zone has the same rules on every host.
+                if site.kind is not Kind.SLEEP and site.action != "calls ZoneInfo()":
+                    raise FaultyConversion(f"{site.place} {site.action} in a conversion. {_RULE}")
+
+    def convert(
+        self, table: Table[Any, Any], stored_key: bytes, data: bytes, is_repeatable: Callable[[], bool]
+    ) -> ConvertedRow:
+        """Convert a row like ``Preparation.convert``, or raise ``FaultyConversion``.
+
+        Args:
+            is_repeatable: Returns whether the tables that the conversion has read are still the same.
+        """
+        first, undone = self.watched(self._up_and_down, table, stored_key, data)
+        second, undone_again = self._up_and_down(table, stored_key, data)
+        if (first.data, first.entries, undone) == (second.data, second.entries, undone_again) or not is_repeatable():
+            return first
+        pending = [one for one in table._migrations if one.to > self._old]
+        functions: list[Any]
+        if first.data != second.data:
+            what, functions = f"up= of the table {table.name}", [one.up for one in pending]
+        elif undone != undone_again:
+            what, functions = f"down= of the table {table.name}", [one.down for one in pending]
+        else:
+            entries = zip(self._preparation.indexes_of(table.name), first.entries, second.entries, strict=True)
+            index = next(index for index, one, other in entries if one != other)
+            what, functions = f"the index {index.name}", [index._value_of]
+        places = " or ".join(map(_place, functions))
+        raise FaultyConversion(f"{what} ({places}) gives two different results for one row. {_RULE}")
+
+    def _up_and_down(self, table: Table[Any, Any], stored_key: bytes, data: bytes) -> tuple[ConvertedRow, bytes | None]:
+        converted, migrations = self._preparation.convert(table.name, stored_key, data), table._migrations
+        if not migrations or migrations[-1].to <= self._old or migrations[-1].down is None:
+            return converted, None
+        try:
+            return converted, table._encode_row(converted.row, self._old)
+        except MemoryError:
+            raise
+        except Exception:  # ``down`` may refuse a row, which only the callers of the old version notice
+            return converted, None
+
+
+def _place(function: Any) -> str:
+    """Return where a function is defined, such as ``app.py:12``."""
+    while isinstance(function, partial):  # a recipe passes the application's function to one of its own
+        function = next(filter(callable, function.args), function.func)
+    code = getattr(function, "__code__", None)
+    return f"{function!r:.80}" if code is None else f"{PurePath(code.co_filename).name}:{code.co_firstlineno}"

@@ -1,0 +1,190 @@
+"""Judges a conversion that reads a table, such as an ``up`` that merges an address into a user.
+
+Such a conversion sees that table as it is each time. That is harmless for a row, which is stored once. But the row's
+index entries are computed earlier, in the preparation, and would not follow a change of the other table.
+
+No declaration says which values reach an index. So the trial converts the row again while the tables seem to be empty,
+or to hold other values, and refuses the version if an entry differs. A dependence that these probes miss shows when the
+nodes compare their indexes after the migration (``index_repair``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Any, Final
+
+from replog.apply.deploys.versions import EXACT_MIGRATIONS
+from replog.apply.execution.state_access import Reader, Rows
+from replog.errors import StorageError, Unavailable
+from replog.service.class_members import Layout
+from replog.service.context import Frame, entered
+from replog.service.tables.table import Table
+from replog.service.values.value_codecs import pack, unpack
+
+from .preparation import ConvertedRow, Preparation
+from .purity_check import FaultyConversion
+
+NOT_THE_ROWS_FAULT: Final = (MemoryError, StorageError, Unavailable)
+"""The exceptions in a conversion that say nothing about the row or the code."""
+_PROBES_MAX: Final = 16
+"""How many altered forms of the rows that it has read a conversion is tried with."""
+_Change = Callable[[bytes, bytes | None], bytes | None]
+
+
+class ObservedState:
+    """The state as a conversion sees it in a trial. It has the methods of ``Reader`` that tables and indexes use.
+
+    Args:
+        change: Returns the value to show in place of a key's stored one. None is no value.
+
+    Attributes:
+        read: The names of the tables that were read, and ``table#index`` for an index.
+    """
+
+    is_local = False
+
+    def __init__(self, state: Reader, change: _Change | None = None) -> None:
+        self._state, self._change, self.versions = state, change, state.versions
+        self.read: set[str] = set()
+
+    def get(self, key: bytes, default: bytes | None = None) -> bytes | None:
+        self.read.add(_name_of(key))
+        value = self._state.get(key) if self._change is None else self._change(key, self._state.get(key))
+        return default if value is None else value
+
+    def scan(self, prefix: bytes, **bounds: Any) -> Rows:
+        self.read.add(_name_of(prefix))
+        rows, change = self._state.scan(prefix, **bounds), self._change
+        if change is _hidden:
+            return iter(())
+        return rows if change is None else ((key, change(key, value) or value) for key, value in rows)
+
+    def first_row(self, prefix: bytes, start: bytes | None, stop: bytes | None) -> tuple[bytes, bytes] | None:
+        return next(self.scan(prefix, start=start, stop=stop), None)
+
+    def count(self, prefix: bytes, start: bytes | None = None, stop: bytes | None = None) -> int:
+        self.read.add(_name_of(prefix))
+        count = self._state.count(prefix, start, stop)
+        return int(not count) if self._change is _hidden else count
+
+
+class TableReads:
+    """Checks the conversions from version ``old`` to ``new`` that have read a table.
+
+    Attributes:
+        warnings: A message for each table whose conversion has done so.
+    """
+
+    def __init__(self, layout: Layout, preparation: Preparation, old: int, new: int) -> None:
+        self._layout, self._preparation, self._new = layout.at(new), preparation, new
+        self._dropped = layout.at(old).tables.keys() - self._layout.tables.keys()
+        self._converted = {name for name, one in self._layout.tables.items() if layout.is_converted(one, old, new)}
+        self._unbuilt = set(map(_name_of, layout.index_prefixes(new) - layout.index_prefixes(old)))
+        self.warnings: dict[str, str] = {}
+
+    def check(
+        self, state: Reader, table: Table[Any, Any], row: tuple[bytes, bytes], shown: ConvertedRow, read: set[str]
+    ) -> None:
+        """Raise ``FaultyConversion`` unless the migration can store ``shown``, which was computed from ``read``."""
+        subject, probe = f"the conversion of {table.name} reads", partial(self._probe, state, table.name, *row)
+        names = " and ".join(sorted({name.partition("#")[0] for name in read}))
+        if read & self._dropped and state.versions.cluster < EXACT_MIGRATIONS:
+            raise FaultyConversion(
+                f"{subject} {min(read & self._dropped)}, which cluster version {state.versions.cluster} would drop "
+                "first; run `replog upgrade finalize`"
+            )
+        if unbuilt := read & self._unbuilt:
+            raise FaultyConversion(
+                f"{subject} the index {min(unbuilt).partition('#')[2]}, which is not built yet; add that index in an "
+                "earlier version"
+            )
+        if converted := read & self._converted:
+            later = probe(partial(self._migrated, state))
+            if later is None or later.data != shown.data:
+                raise FaultyConversion(
+                    f"{subject} {min(converted)}, and would have another result once that table is migrated too; read "
+                    "it through the new class, or migrate it in a later version"
+                )
+        indexes = self._preparation.indexes_of(table.name)
+        for other in filter(None, map(probe, _changes(state) if indexes else ())):
+            for index, entry, other_entry in zip(indexes, shown.entries, other.entries, strict=True):
+                if entry != other_entry:
+                    raise FaultyConversion(
+                        f"the index {index.name} depends on what is read from {names}, so a write there would make it "
+                        "wrong; store that value in the row first, and index it in a later version"
+                    )
+        self.warnings[table.name] = (
+            f"{subject} {names}. It sees that table as it is at each conversion, so a write there changes the rows "
+            "that are not migrated yet"
+        )
+
+    def _probe(self, state: Reader, name: str, stored_key: bytes, data: bytes, change: _Change) -> ConvertedRow | None:
+        """Convert a row while the tables seem to have other values. Return None if the conversion refuses them."""
+        observed: Any = ObservedState(state, change)
+        try:
+            with entered(Frame(self._layout, observed, self._new, None)):
+                return self._preparation.convert(name, stored_key, data)
+        except NOT_THE_ROWS_FAULT:
+            raise
+        except Exception:
+            return None
+
+    def _migrated(self, state: Reader, key: bytes, value: bytes | None) -> bytes | None:
+        if value is not None and (name := _name_of(key)) in self._converted:
+            # The trial reports an unusable row when it reaches that row's own table.
+            with suppress(Exception), entered(Frame(self._layout, state, self._new, None)):
+                return self._layout.tables[name]._converted_up_to(value, self._new)
+        return value
+
+
+def _name_of(key: bytes) -> str:
+    return key.partition(b"/")[0].decode()
+
+
+def _hidden(key: bytes, value: bytes | None) -> None:
+    return None
+
+
+def _changes(state: Reader) -> Iterator[_Change]:
+    """Yield the probes: no rows, the first or last row of a table in place of each, and rows with one altered value."""
+
+    def replaced(is_last: bool, key: bytes, value: bytes | None) -> bytes | None:
+        name = _name_of(key)
+        rows = [] if "#" in name else state.first_rows(f"{name}/".encode(), 1, is_reverse=is_last)
+        return rows[0][1] if rows else value
+
+    def altered(number: int, key: bytes, value: bytes | None) -> bytes | None:
+        if value is not None and "#" not in _name_of(key):
+            row_version, plain = unpack(value)
+            for other in islice(_alterations(plain), number, None):
+                used.add(number)
+                return pack((row_version, other))
+        return value
+
+    used: set[int] = set()
+    yield from (_hidden, partial(replaced, False), partial(replaced, True))
+    for number in range(_PROBES_MAX):
+        yield partial(altered, number)
+        if number not in used:
+            return
+
+
+def _alterations(plain: Any) -> Iterator[Any]:
+    """Yield copies of plain data that each differ in one value."""
+    match plain:
+        case bool():
+            yield not plain
+        case int() | float():
+            yield from (-plain - 1, plain * 1000 + 1)
+        case str():
+            yield f"1{plain}1"
+        case bytes():
+            yield bytes(byte ^ 1 for byte in plain)
+        case dict():
+            yield from (plain | {name: other} for name, one in plain.items() for other in _alterations(one))
+        case list():
+            for at, one in enumerate(plain):
+                yield from ([*plain[:at], other, *plain[at + 1 :]] for other in _alterations(one))

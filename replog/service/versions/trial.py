@@ -1,0 +1,206 @@
+"""The *trial*: tries the next service version on every stored row and timer, and writes nothing.
+
+``replog schema check`` runs it with local code. The leader runs it for a dry run and before an activation, and so does
+the sandbox. It makes the checks of ``preparation``, and also those that must not run in the log, because replicas could
+disagree on them (``purity_check``, ``table_reads``).
+
+Commands run between its steps, so a trial can miss a row that is written meanwhile. The preparation finds that one.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final
+
+from replog.apply.deploys.versions import EXACT_MIGRATIONS
+from replog.apply.execution.state_access import Reader
+from replog.apply.machine_hooks import TrialReport
+from replog.apply.repairs import timer_etag
+from replog.errors import error_text
+from replog.service.class_members import Layout
+from replog.service.context import Frame, entered
+from replog.service.tables.table import Table
+
+from .migration import KeyRange
+from .preparation import SHOWN_PROBLEMS_MAX, Preparation, Problem, refusal_text, row_name
+from .purity_check import FaultyConversion, PurityCheck
+from .table_reads import NOT_THE_ROWS_FAULT, ObservedState, TableReads
+
+TIMERS: Final = "pending timers"
+REPEATED_VALUES_MAX: Final = 10_000
+"""For how many repeated values of a table's unique indexes the trial counts the rows."""
+
+
+class _SeenValues:
+    """Finds the values that may occur twice. It keeps eight bytes of a hash for each value."""
+
+    def __init__(self) -> None:
+        self._buckets: dict[bytes, bytearray] = defaultdict(bytearray)
+        self.repeated: set[bytes] = set()
+
+    def add(self, value: bytes) -> None:
+        digest = hashlib.blake2b(value, digest_size=10).digest()
+        if digest[2:] not in (bucket := self._buckets[digest[:2]]):
+            bucket += digest[2:]
+        elif len(self.repeated) < REPEATED_VALUES_MAX:
+            self.repeated.add(value)
+
+
+class Trial:
+    """One trial of the change from version ``old`` to ``new``.
+
+    Its findings are listed by subject: ``table NAME``, ``part NAME`` or ``TIMERS``.
+
+    Args:
+        is_remote: Whether the state can also change within a step.
+
+    Attributes:
+        counts, problems: The number of unusable rows or timers, and the first of them.
+        refusals: The findings that concern no single row.
+    """
+
+    _state: Reader
+    _observed: ObservedState
+    _is_over: Callable[[], bool]
+
+    def __init__(self, layout: Layout, old: int, new: int, *, is_remote: bool = False) -> None:
+        self._layout, self._new, self._is_remote = layout.at(new), new, is_remote
+        self._preparation = Preparation(layout, old, new)
+        self._purity = PurityCheck(self._preparation, old)
+        self._reads = TableReads(layout, self._preparation, old, new)
+        self._rows, self._steps = 0, self._run()
+        self.counts: Counter[str] = Counter()
+        self.problems: dict[str, list[Problem]] = {}
+        self.refusals: dict[str, str] = {}
+
+    @property
+    def warnings(self) -> dict[str, str]:
+        """What the operator should know about a version that may be activated."""
+        return {f"table {name}": text for name, text in self._reads.warnings.items()}
+
+    @property
+    def cause(self) -> BaseException | None:
+        """The application's exception for the first unusable row, if there is one."""
+        return next((first.cause for first, *_ in self.problems.values()), None)
+
+    def step(self, state: Reader, is_over: Callable[[], bool]) -> TrialReport:
+        """Try rows until all are done, or until ``is_over`` returns true after one of them."""
+        observed: Any = ObservedState(state)
+        self._state, self._observed, self._is_over = state, observed, is_over
+        with entered(Frame(self._layout, observed, self._new, None)):
+            for _ in self._steps:
+                return TrialReport(self._rows)
+        found = list(self.refusals.values())
+        if first := [problem for some in self.problems.values() for problem in some][:SHOWN_PROBLEMS_MAX]:
+            found.append(refusal_text(self._new, self.counts.total(), first))
+        return TrialReport(self._rows, True, "; ".join(found), "; ".join(self.warnings.values()))
+
+    def _run(self) -> Iterator[None]:
+        """Do the whole trial. This generator yields at the end of each step."""
+        work = {
+            f"table {name}": self._try_table(self._layout.tables[name]) for name in sorted(self._preparation.tables)
+        }
+        for subject, steps in (work | {TIMERS: self._try_timers()}).items():
+            try:
+                yield from steps
+            except FaultyConversion as fault:
+                self.refusals[subject] = str(fault)
+                return
+        self.refusals |= {f"part {name}": text for name, text in self._preparation.misread_results(self._state).items()}
+
+    def _visit(self, keys: KeyRange) -> Iterator[None]:
+        """Process the keys that a range has now. Each step begins a new scan, because it has a new view."""
+        keys, start = keys._replace(stop=keys.end(self._state)), b""
+        assert keys.process is not None
+        while True:
+            for key, value in keys.scan(Frame(self._layout, self._state, self._new, None), start):
+                keys.process(key, value)
+                self._rows += 1
+                if self._is_over():
+                    start = key + b"\0"
+                    break
+            else:
+                return
+            yield
+
+    def _add(self, subject: str, problem: Problem) -> None:
+        self.counts[subject] += 1
+        if self.counts[subject] <= SHOWN_PROBLEMS_MAX:
+            self.problems.setdefault(subject, []).append(problem)
+
+    # --- rows ---
+
+    def _try_table(self, table: Table[Any, Any]) -> Iterator[None]:
+        seen = _SeenValues()
+        yield from self._visit(KeyRange(table._prefix, partial(self._try_row, table, seen)))
+        if seen.repeated:
+            yield from self._find_duplicates(table, seen.repeated)
+
+    def _try_row(self, table: Table[Any, Any], seen: _SeenValues, stored_key: bytes, data: bytes) -> None:
+        read = self._observed.read = set()
+        try:
+            converted = self._purity.convert(table, stored_key, data, lambda: not (self._is_remote and read))
+            self._preparation.check_converted(table.name, stored_key, converted)
+        except (FaultyConversion, *NOT_THE_ROWS_FAULT):
+            raise
+        except Exception as error:
+            self._add(f"table {table.name}", Problem(row_name(stored_key), error_text(error).decode(), error))
+            return
+        if read:
+            self._reads.check(self._state, table, (stored_key, data), converted, read)
+        is_inexact = self._observed.versions.cluster < EXACT_MIGRATIONS and table._awaits_activation(self._new)
+        if is_inexact and converted.data not in (None, table._converted_up_to(data, self._new)):
+            raise FaultyConversion(
+                f"the migration would pass {row_name(stored_key)} through the down= of a later version, which does not "
+                "restore it; run `replog upgrade finalize`"
+            )
+        for position in self._unique_values(table, stored_key, converted.entries):
+            seen.add(position)
+
+    def _unique_values(self, table: Table[Any, Any], stored_key: bytes, entries: list[bytes]) -> dict[bytes, str]:
+        """Return the name of each unique index by the row's position in it."""
+        pairs, key = (
+            zip(self._preparation.indexes_of(table.name), entries, strict=True),
+            stored_key[len(table._prefix) :],
+        )
+        return {position: index.name for index, entry in pairs if (position := index._unique_position(entry, key))}
+
+    def _find_duplicates(self, table: Table[Any, Any], repeated: set[bytes]) -> Iterator[None]:
+        """Read the table again, to name the rows that have the values ``repeated``."""
+        holders: dict[bytes, bytes] = {}
+        reported: set[bytes] = set()
+
+        def values_of(stored_key: bytes, data: bytes | None) -> dict[bytes, str]:
+            entries = None if data is None else self._preparation.entries(table.name, stored_key, data)
+            return self._unique_values(table, stored_key, entries) if isinstance(entries, list) else {}
+
+        def compare(stored_key: bytes, data: bytes) -> None:
+            pairs, is_holder = dict[bytes, tuple[str, bytes]](), False
+            for position, index in values_of(stored_key, data).items():
+                first = holders.get(position)
+                # A command may have moved the value from the first row to this one.
+                if first is not None and (first in reported or position in values_of(first, self._state.get(first))):
+                    pairs |= {first: (index, stored_key), stored_key: (index, first)}
+                elif position in repeated:
+                    holders[position], is_holder = stored_key, True
+            for one, (index, other) in pairs.items():
+                if one not in reported:
+                    reason = f"the unique index {index} has the same value for {row_name(other)}"
+                    self._add(f"table {table.name}", Problem(row_name(one), reason))
+            reported.update(one for one in pairs if one != stored_key or is_holder)
+
+        return self._visit(KeyRange(table._prefix, compare))
+
+    # --- timers ---
+
+    def _try_timers(self) -> Iterator[None]:
+        for prefix in self._preparation.timer_prefixes:
+            yield from self._visit(KeyRange(prefix, self._try_timer, has_timers=True))
+
+    def _try_timer(self, name: bytes, payload: bytes) -> None:
+        if reason := self._purity.watched(self._preparation.timer_problem, self._state.versions, name, payload):
+            timer = None if self._is_remote else self._state.stored_timer(name)
+            self._add(TIMERS, Problem("a timer" if timer is None else f"the timer {timer_etag(timer)}", reason))

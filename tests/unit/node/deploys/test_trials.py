@@ -1,0 +1,118 @@
+"""The leader tries a version without the log, orders an abort in the log, and keeps its steps ahead of writers."""
+
+from __future__ import annotations
+
+import pytest
+
+import replog
+from replog.apply.applier import Applier
+from replog.apply.deploys import trial_runner
+from replog.apply.offline_replay import replay
+from replog.apply.submission_format import AbortActivation
+from replog.node.deploys.trials import UNASKED_S_MAX
+from replog.wire.upgrade_messages import UpgradeAction, UpgradeRequest, UpgradeState
+from tests.verification.changes.cluster import Cluster, Request
+
+from .test_command_list import deploy, idle
+from .test_deploys_during_preparation import Texts, deployed
+from .test_upgrades import ask
+
+
+class Faulty(replog.Service, version=2, previous=Texts):
+    rows = replog.Table[int, int]()
+    rows.migrate(to=2, old=str, up=lambda text: 1 // (int(text) - 9))
+
+
+@pytest.fixture
+def one_row_a_slice(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(trial_runner, "TRIAL_SLICE_S_MAX", 0)
+
+
+@pytest.mark.parametrize(
+    ("code", "action", "state"),
+    [
+        (None, UpgradeAction.DRY_RUN, UpgradeState.PASSED),
+        (Faulty, UpgradeAction.DRY_RUN, UpgradeState.PAUSED),
+        (Faulty, UpgradeAction.ACTIVATE, UpgradeState.REFUSED),
+    ],
+)
+def test_a_dry_run_and_a_refused_activation_log_nothing(one_row_a_slice, code, action, state) -> None:
+    cluster = deployed(1)
+    if code:
+        deploy(cluster, code, 1)
+    leader = cluster.wait_for_leader()
+    before = leader.driver.applied_through
+    assert ask(cluster, leader, 2, action=action).reason.endswith(" 1 rows are done")
+    answer = ask(cluster, leader, 2, action=action, aborts=0)
+    assert (answer.state, "rows[8]: ZeroDivisionError" in answer.reason) == (state, bool(code))
+    assert ask(cluster, leader, action=UpgradeAction.ABORT_DRY_RUN, aborts=0).state is UpgradeState.DONE
+    idle(cluster)
+    assert leader.driver.applied_through == before
+
+
+def test_an_activation_whose_client_leaves_during_the_trial_is_forgotten(one_row_a_slice) -> None:
+    leader = (cluster := deployed(1)).wait_for_leader()
+    ask(cluster, leader, 2)
+    idle(cluster, UNASKED_S_MAX + 1)
+    assert (leader.driver.applier.versions.newest_machine, leader.driver.applier._trials._trials) == (1, {})
+
+
+def test_an_abort_stops_an_activation_that_is_in_its_trial(one_row_a_slice) -> None:
+    leader = (cluster := deployed(1)).wait_for_leader()
+    ask(cluster, leader, 2)
+    cluster.until(lambda: ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.DONE)
+    assert ask(cluster, leader, 2, aborts=0).state is UpgradeState.REFUSED
+    cluster.until(lambda: ask(cluster, leader, 2).state is UpgradeState.DONE)
+
+
+def test_an_abort_stops_an_activation_that_is_not_applied_yet() -> None:
+    leader = (cluster := deployed(3)).wait_for_leader()
+    leader.request(UpgradeRequest(1, 2))
+    assert ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.PROPOSED
+    idle(cluster)
+    assert (leader.driver.applier.versions.newest_machine, leader.driver.applier.versions.aborts) == (1, 1)
+
+
+def test_a_leader_without_a_quorum_does_not_say_that_there_is_nothing_to_abort() -> None:
+    leader = (cluster := deployed(3)).wait_for_leader()
+    leader.is_partitioned = True
+    assert {ask(cluster, leader, action=UpgradeAction.ABORT).state for _ in range(3)} == {UpgradeState.WAITING}
+
+
+class Events(replog.Service):
+    build = "events"
+    events = replog.Table[tuple[str, int], int]()
+    by_value = events.index(abs)
+
+    @replog.command
+    def append(self, tenant: str, first: int) -> None:
+        self.events.update({(tenant, number): 0 for number in range(first, first + 100)})
+
+
+class Indexed(Events, version=2):
+    by_text = Events.events.index(str, since=2)
+
+
+@pytest.mark.parametrize("action", [UpgradeAction.ACTIVATE, UpgradeAction.REINDEX])
+def test_the_steps_end_beside_a_writer_that_inserts_ahead_of_them(action) -> None:
+    cluster = Cluster(Events)
+    cluster.call(Events.append, "z", 0)
+    cluster.restart(Indexed())
+    Request(cluster, action, 2).ask()
+    for turn in range(15):
+        cluster.turn()
+        if not cluster.is_working:
+            break
+        cluster.call(Events.append, "a", 100 * turn)
+    assert (turn > 0, cluster.versions.migration) == (True, None)
+    cluster.restart()  # this compares every index entry
+
+
+def test_a_replay_with_the_old_code_names_the_code_that_an_aborted_preparation_needs() -> None:
+    backup = (cluster := Cluster(Events)).back_up()
+    cluster.restart(Indexed())
+    Request(cluster, UpgradeAction.ACTIVATE, 2).ask()
+    cluster.turn()
+    cluster._apply(AbortActivation(2, 0))
+    with pytest.raises(replog.UnsupportedVersion, match="later backup"):
+        replay(Applier(Events(), backup.store()), enumerate(cluster.archive[backup.slot :], backup.slot + 1))

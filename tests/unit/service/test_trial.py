@@ -1,0 +1,227 @@
+"""A migration stores what its trial has shown, or the trial refuses it before anything is logged."""
+
+import itertools
+import os
+import time
+from dataclasses import dataclass, field
+from datetime import date
+from random import Random
+from uuid import NAMESPACE_OID, uuid4, uuid5
+
+import pytest
+
+import replog
+from replog.apply.submission_format import ActivateMachine
+from replog.recipes import KV, Job, Queue
+from replog.testing import Sandbox
+
+from .cluster_versions import unfinalized
+from .test_preparation import run
+
+COUNTER = itertools.count()
+
+
+@dataclass(frozen=True)
+class User:
+    name: str
+    extra: str = field(default_factory=lambda: str(uuid4()))
+
+
+class Old(replog.Service):
+    users = replog.Table[str, str]()
+    addresses = replog.Table[str, str]()
+    settings = KV[str]()
+
+    @replog.command
+    def add(self, name: str) -> None:
+        self.users[name], self.addresses[name] = name, f"{name} street"
+        self.settings.put(name, "on")
+
+
+def new(up, value_of=lambda user: user.name, *, drops=(), address_up=None, setting_up=None):
+    class New(replog.Service, version=2, previous=Old, drops=drops):
+        users = replog.Table[str, User]()
+        users.migrate(to=2, old=str, up=up)
+        by_value = users.index(value_of)
+        settings = KV[str]()
+        if not drops:
+            addresses = replog.Table[str, str]()
+        if address_up:
+            addresses.migrate(to=2, old=str, up=address_up)
+        if setting_up:
+            settings.migrate(to=2, old=str, up=setting_up)
+
+    return New
+
+
+def filled(cluster_version=13):
+    sandbox = unfinalized(Old(), cluster_version)
+    sandbox.call(Old.add, "ann")
+    return sandbox
+
+
+def refusal(sandbox, code):
+    """Return why the upgrade fails. It must leave no trace."""
+    before = sandbox.digest, sandbox._applier.applied_through
+    with pytest.raises(replog.CommandFailed) as caught:
+        sandbox.upgrade(code())
+    assert (sandbox.digest, sandbox._applier.applied_through) == before
+    return str(caught.value)
+
+
+def plain(name):
+    return User(name, "")
+
+
+def merged(name):
+    return User(name, Old.addresses[name])
+
+
+IMPURE = {
+    "random": lambda _: str(uuid4()),
+    "clock": lambda _: str(date.today()),
+    "counter": lambda _: str(next(COUNTER)),
+    "process": lambda _: str(os.getpid()),
+    "hash": lambda value: str(hash(value)),
+}
+
+
+@pytest.mark.parametrize("place", ["value_of", "address_up", "setting_up", "down"])
+@pytest.mark.parametrize("kind", IMPURE)
+def test_an_impure_function_is_refused_at_its_line(kind, place):
+    class WithDown(Old, version=2):
+        users = replog.Table[str, str]()
+        users.migrate(to=2, old=str, up=str, down=IMPURE[kind])
+
+    said = refusal(filled(), WithDown if place == "down" else new(plain, **{place: IMPURE[kind]}))
+    assert f"test_trial.py:{IMPURE[kind].__code__.co_firstlineno}" in said
+    assert "uuid5" in said
+
+
+def test_a_random_default_is_refused():
+    assert "uuid4()" in refusal(filled(), new(User))
+
+
+def test_a_derived_id_a_seeded_generator_and_a_sleep_pass():
+    def up(name):
+        time.sleep(0)
+        return User(name, f"{uuid5(NAMESPACE_OID, name)} {Random(name).random()}")
+
+    with pytest.warns(replog.NondeterminismWarning, match="sleep"):
+        (sandbox := filled()).upgrade((code := new(up))())
+    assert sandbox.rows(code.users) == {"ann": up("ann")}
+
+
+def test_an_up_that_reads_a_dropped_table_gets_its_rows_and_a_warning():
+    with pytest.warns(UserWarning, match="reads addresses"):
+        (sandbox := filled()).upgrade((code := new(merged, drops=["addresses"]))())
+    assert (sandbox.rows(code.users), sandbox.rows(b"addresses")) == ({"ann": User("ann", "ann street")}, {})
+    assert "finalize" in refusal(filled(12), code)
+
+
+@pytest.mark.parametrize(
+    "up",
+    [
+        merged,
+        lambda name: User(name, Old.addresses.get("nobody", "")),
+        lambda name: User(name, str(len(Old.addresses))),
+        lambda name: User(name, str(name in Old.addresses)),
+        lambda name: User(name, max(Old.addresses.values())),
+    ],
+)
+def test_an_index_must_not_depend_on_another_table(up):
+    assert "the index by_value depends" in refusal(filled(), new(up, lambda user: user.extra))
+    assert "the index by_value depends" in refusal(filled(), new(plain, lambda user: up(user.name).extra))
+
+
+def test_an_up_must_read_a_migrated_table_through_the_new_class():
+    assert "migrated too" in refusal(filled(), new(merged, address_up=str.upper))
+    code = new(lambda name: User(name, code.addresses[name]), address_up=str.upper)
+    with pytest.warns(UserWarning, match="reads addresses"):
+        (sandbox := filled()).upgrade(code())
+    assert sandbox.rows(code.users)["ann"].extra == "ANN STREET"
+
+
+def test_an_up_must_not_read_an_index_that_is_not_built():
+    code = new(lambda name: User(name, str(code.by_value.count())))
+    assert "not built" in refusal(filled(), code)
+
+
+def test_a_migration_does_not_pass_through_a_later_version():
+    class Third(Old, version=3):
+        users = replog.Table[str, int]()
+        users.migrate(to=2, old=str, up=str.upper, down=str.lower)
+        users.migrate(to=3, old=str, up=len, down=lambda length: "?" * length)
+
+    for sandbox in (unfinished := filled(12), finalized := filled()):
+        sandbox.restart(Third())
+    assert run(finalized) == ""
+    assert list(finalized.rows(b"users/").values()) == [b"\x92\x02\xa3ANN"]
+    with pytest.raises(replog.CommandFailed, match="finalize"):
+        unfinished._try_version(2)
+
+
+# --- the results that a queue keeps ---
+
+
+@dataclass(frozen=True)
+class Receipt:
+    fee: int = 0
+
+
+@dataclass(frozen=True)
+class Renamed:
+    cents: int = 0
+
+
+@dataclass(frozen=True)
+class Extended(Receipt):
+    note: str = ""
+
+
+def charging(result, down=None, **keywords):
+    class Charging(replog.Service, **keywords):
+        charges = Queue[int, result]()
+        last = replog.Table[int, result if down else Receipt]()
+        if down:
+            last.migrate(to=2, old=Receipt, up=lambda old: Renamed(old.fee), down=down)
+
+        @charges.on_done
+        def charged(self, job: Job[int], receipt: result) -> None:
+            raise KeyError(job.value)
+
+    return Charging
+
+
+Charging = charging(Receipt)
+
+
+def keep_a_result(sandbox):
+    job = sandbox.call(Charging.charges.push, 1)
+    sandbox.call(Charging.charges.take, has_result=True)
+    sandbox.call(Charging.charges.complete, job, 1, Receipt(250))
+    return job
+
+
+def test_a_kept_result_holds_back_code_that_would_misread_it():
+    job = keep_a_result(sandbox := Sandbox(Charging()))
+    for harmless in (charging(Extended), Charging):
+        sandbox.restart(harmless())
+    with pytest.raises(replog.SchemaChanged, match=r"charges\.requeue"):
+        sandbox.restart(charging(Renamed)())
+    assert "charges.requeue" in refusal(sandbox, charging(Renamed, version=2, previous=Charging))
+    sandbox.call(Charging.charges.discard, job)
+    sandbox._apply(ActivateMachine(2, 1))
+    job = keep_a_result(sandbox)
+    assert "charges.requeue" in run(sandbox)
+    sandbox.call(Charging.charges.discard, job)
+    sandbox.upgrade()
+
+
+@pytest.mark.parametrize("down", [lambda new: Receipt(new.cents), lambda new: Receipt()])
+def test_a_result_that_is_a_migrated_row_is_kept_as_the_old_code_keeps_it(down):
+    old, deployed = Sandbox(Charging()), Sandbox(Charging())
+    deployed.restart(charging(Renamed, down, version=2)())
+    for sandbox in (old, deployed):
+        keep_a_result(sandbox)
+    assert old.digest == deployed.digest

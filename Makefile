@@ -36,7 +36,7 @@ lint: env  ## check formatting, lint and types
 slow: slow-tests sim-slow types-darwin types-win32  ## run the slow tests, more seeds, and the type checks for macOS and Windows
 
 compat: env  ## check the programs and data of every release; needs the git history
-	$(BIN)/python -m pytest -n 3 tests/system/compat/check_interface.py tests/system/compat/check_data.py tests/system/compat/check_upgrade.py tests/system/compat/check_shop_upgrade.py tests/system/compat/check_recipes_upgrade.py
+	$(BIN)/python -m pytest -n 3 tests/system/compat/check_interface.py tests/system/compat/check_data.py tests/system/compat/check_activations.py tests/system/compat/check_upgrade.py tests/system/compat/check_shop_upgrade.py tests/system/compat/check_recipes_upgrade.py
 
 exhaustive:  ## run every check that CI does not (hours)
 	$(MAKE) --keep-going long sim sim-migration sim-keys sim-leases sim-payments fuzz fuzz-decoders model edges drill \

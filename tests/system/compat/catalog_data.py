@@ -36,6 +36,8 @@ def wait_for_pending_work(cluster: Cluster) -> None:
 
     def is_migrated() -> bool:
         status = cluster.upgrade(TODAY, "status")
+        if "was restored" in status["migration_error"]:  # a restored preparation waits for the operator
+            cluster.upgrade(TODAY, "activate", 2)
         return status["machine_version"] == 2 and not status["is_migrating"]
 
     cluster.wait_until("the migration has finished", is_migrated)

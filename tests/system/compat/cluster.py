@@ -14,7 +14,13 @@ from tests.ports import reserved_ports
 
 from .releases import PROGRAMS, Tree
 
-MACHINES = {"shop": "shop_sm:Shop", "ledger": "ledger:Ledger", "catalog": "catalog:CatalogV2", "crew": "crew:Crew"}
+MACHINES = {
+    "shop": "shop_sm:Shop",
+    "ledger": "ledger:Ledger",
+    "catalog": "catalog:CatalogV2",
+    "crew": "crew:Crew",
+    "amounts": "amounts:Texts",
+}
 WAIT_S_MAX = 120.0
 
 

@@ -2,16 +2,14 @@
 
 import sys
 from collections import defaultdict
-from random import Random
 
-from .deployment import Deployment, Violation, small_steps
-from .pairs import Pair
+from .deployment import Deployment, Violation, pair_of, small_steps
 
 
 def main(seeds: str = "0:500") -> int:
     outcomes: dict[str, list[int]] = defaultdict(list)
     numbers = range(*map(int, seeds.split(":")))
-    print(f"{len(numbers):,} seeds, {len({Pair.draw(Random(seed)) for seed in numbers}):,} distinct pairs", flush=True)
+    print(f"{len(numbers):,} seeds, {len(set(map(pair_of, numbers))):,} distinct pairs", flush=True)
     with small_steps():
         for seed in numbers:
             try:
@@ -19,7 +17,7 @@ def main(seeds: str = "0:500") -> int:
             except Exception as violation:
                 what = violation.args[0] if isinstance(violation, Violation) else f"raised {type(violation).__name__}"
                 if not outcomes[kind := f"VIOLATION: {what}"]:
-                    print(f"seed {seed}, {Deployment(seed).pair}: {violation!s:.600}")
+                    print(f"seed {seed}, {pair_of(seed)}: {violation!s:.600}")
                 outcomes[kind].append(seed)
     for outcome, found in sorted(outcomes.items()):
         print(f"{len(found):6,}  {outcome}; first seed {min(found)}")

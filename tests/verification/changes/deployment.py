@@ -1,11 +1,18 @@
-"""Deploys a generated pair in a sandbox, runs calls, and rolls back or activates. A model of plain dicts is the oracle.
+"""Generates a *history*: an operator ships a generated pair while clients call. A model of plain dicts is the oracle.
 
-The rule: a change is refused while the old code can still run, or every row, index and timer is right afterwards. A
-correctly declared change whose data is in order must not be refused.
+Between any two steps, the operator may interrupt a command, abort, correct the code, roll back, restart, take a backup
+or erase. The rules are:
+
+- A change is refused while the old code can still run, or every row, index, timer and result is right afterwards.
+- A correctly declared change whose data is in order is not refused.
+- An acknowledged write reads back.
+- The code that last ran starts.
+- A backup with its archive restores, unless a logged preparation was given up. The cluster must then say so.
 """
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections import Counter
 from collections.abc import Iterator
@@ -16,16 +23,34 @@ from typing import Any
 from unittest import mock
 
 import replog
-from replog.apply import submission_format
-from replog.apply.submission_format import ActivateMachine, MigrateStep
-from replog.service import migration  # this path also exists in release 0.3, so the same seeds can run against it
-from replog.testing import Sandbox
+from replog.apply.submission_format import Erase
+from replog.service.versions import migration
+from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeState
 
-from .pairs import TIMER_CHANGES, Classes, Fields, Pair, fields_of, results_of, row_of
+from .cluster import Cluster, Request, version_after_restore
+from .pairs import (
+    IMPURITIES,
+    TIMER_CHANGES,
+    Classes,
+    Fields,
+    Pair,
+    Receipt,
+    RenamedReceipt,
+    fields_of,
+    results_of,
+    row_of,
+)
 
 ROWS = 24
 """More than a starting node samples."""
 STEPS_MAX = 1_000
+HISTORIES_PER_PAIR = 4
+"""Consecutive seeds share a pair, because building its classes takes as long as a history."""
+classes_of = functools.lru_cache(maxsize=1)(Classes)
+
+
+def pair_of(seed: int) -> Pair:
+    return Pair.draw(Random(f"pair {seed // HISTORIES_PER_PAIR}"))
 
 
 class Violation(AssertionError):
@@ -47,6 +72,8 @@ class Model:
         self.timers: dict[int, str] = {}
         self.visits: dict[int, str] = {}
         """The results of the timers that are due between the deploy and the activation."""
+        self.kept_fees: dict[int, int] = {}
+        """The results of the jobs whose handler has failed."""
 
     def bad_keys(self) -> list[int]:
         """Return the keys of the rows that the new version cannot convert, or whose unique code it would repeat."""
@@ -70,44 +97,74 @@ class Deployment:
 
     def __init__(self, seed: int) -> None:
         self._random = random = Random(seed)
-        self.pair = Pair.draw(random)
-        self._classes, self._model = Classes(self.pair), Model(self.pair)
-        self._sandbox = Sandbox(self._classes.old())
+        self.pair = pair_of(seed)
+        self._classes, self._model = classes_of(self.pair), Model(self.pair)
+        self._cluster = Cluster(self._classes.old)
         self._awkward_rate = random.choice((0.0, 0.1, 0.4))
-        self._is_deployed = self._is_active = False
+        self._is_deployed = self._is_active = self._is_corrected = False
         self._client = self._classes.old
         self._next_code = 100
+        self._backup = self._cluster.back_up()
+        """The oldest backup that must restore with the archive."""
+        self._abandoned_at_ms = 0
+        self._has_had_cause = False
+        """Whether the activation has had a reason to fail at some time during the operator's present command."""
 
     def run(self) -> str:
-        random, classes, pair = self._random, self._classes, self.pair
-        self._put({key: self._row(is_awkward=key > 16) for key in range(ROWS)})
+        random, pair = self._random, self.pair
+        if "merge_owners" in pair.changes:
+            self._cluster.call(self._client.set_owners)
+        is_awkward = random.random() < 0.6  # otherwise the trial passes, and only a later write can stop the version
+        self._put({key: self._row(is_awkward=is_awkward and key > 16) for key in range(ROWS)})
         self._calls(6)
         try:
-            self._sandbox.restart(classes.new(has_spare_table=pair.style != "undeclared")())
+            self._deploy(self._new)
         except replog.SchemaChanged as error:
-            is_undeclared = pair.style != "previous" and not pair.changes.isdisjoint({"index_function", "timer"})
-            require(is_undeclared, "a declared change was refused", error)
+            require(self._is_undeclared, "a declared change was refused", error)
             return self._roll_back("refused at the deploy")
         self._is_deployed = True
         if pair.style != "previous" and "index_function" in pair.changes:
             # Every stored row has kept its value. The old code could not read the entries of other rows.
-            self._check(classes.new() if pair.style == "undeclared" else classes.old, "after the deploy", is_new=True)
+            self._check(self._new if pair.style == "undeclared" else self._classes.old, "after the deploy", is_new=True)
             return "deployed"
         self._visit_awkward_rows()
         self._calls(6)
         if pair.style == "undeclared" and random.random() < 0.5:
-            self._check(classes.new(), "after the deploy", is_new=True)
+            self._check(self._new, "after the deploy", is_new=True)
             return "deployed"
-        if pair.style == "undeclared" or random.random() < 0.3:
+        if pair.style != "undeclared" and random.random() < 0.5:
+            self._dry_run()
+        if pair.style == "undeclared" or random.random() < 0.15:
             return self._roll_back("rolled back")
-        if not self._activate(has_calls=True):
-            if random.random() < 0.5 or "timer" in pair.changes:
+        if not any(self._activate(is_disturbed=True) for _ in range(2)):
+            if random.random() < 0.3 or "timer" in pair.changes:
                 return self._roll_back("aborted")
+            self._correct()
             self._repair()
-            require(self._activate(has_calls=False), "the activation failed after the repair")
-        self._sandbox.restart(classes.cleaned_up()())
-        self._check(classes.cleaned_up(), "after the activation", is_new=True)
+            require(self._activate(is_disturbed=False), "the activation failed after the repair")
+        return self._finish()
+
+    def _finish(self) -> str:
+        self._check_restore()
+        if self.pair.has_third and self._is_corrected and self._random.random() < 0.5:
+            require(self._command(UpgradeAction.ACTIVATE, 3).machine_version == 3, "the third version was refused")
+            self._model.rows = {key: row | {"kind": "PLAIN"} for key, row in self._model.rows.items()}
+        else:
+            self._cluster.restart(self._classes.cleaned_up(is_corrected=self._is_corrected)())
+        self._check(self._cluster.code, "after the activation", is_new=True)
         return "activated"
+
+    @property
+    def _new(self) -> Any:
+        return self._classes.new(is_corrected=self._is_corrected)
+
+    @property
+    def _is_undeclared(self) -> bool:
+        return self.pair.style != "previous" and not self.pair.changes.isdisjoint({"index_function", "timer"})
+
+    @property
+    def _fault(self) -> str:
+        return "" if self._is_corrected else self.pair.fault
 
     # --- calls ---
 
@@ -121,12 +178,12 @@ class Deployment:
         return row
 
     def _call(self, method: Any, *arguments: Any) -> bool:
-        """Return whether a command succeeded. Only one that goes through ``down``, or makes a duplicate, may fail."""
+        """Return whether a command succeeded. Only one that goes through ``down`` may fail."""
         try:
-            self._sandbox.call(method, *arguments)
+            self._cluster.call(method, *arguments)
         except replog.CommandFailed as error:
-            may_fail = self._is_deployed and not self._is_active and self.pair.style == "down" and self._awkward_rate
-            require(may_fail, "a command failed", error)
+            has_down = self.pair.has_third if self._is_active else self._is_deployed and self.pair.style == "down"
+            require(has_down and self._awkward_rate, "a command failed", error)
             return False
         return True
 
@@ -139,7 +196,12 @@ class Deployment:
         random, model = self._random, self._model
         for _ in range(count):
             client, key, other = self._client, random.choice(list(model.rows)[-12:]), random.randrange(17, 2 * ROWS)
-            match random.choice(("put", "add", "add", "move", "remove", "setting", "remind")):
+            before = dict(model.rows)
+            match random.choice(("put", "put", "add", "move", "remove", "setting", "remind", "hold", "job")):
+                case "hold" if "add_held" in self.pair.changes and self._is_deployed:
+                    self._hold(key)
+                case "job" if self.pair.has_queue:
+                    self._run_job(key if random.random() < 0.8 else -1)
                 case "put":
                     self._put({other: self.pair.up(self._row(is_awkward=False)) if self._is_active else self._row()})
                 case "add" if self._call(client.add, key, 1):
@@ -154,6 +216,36 @@ class Deployment:
                         model.settings[str(key)] = text
                 case "remind" if not self._is_active and (not self._is_deployed or self.pair.style == "previous"):
                     self._remind()
+            for written in (one for one, row in model.rows.items() if row is not before.get(one)):
+                stored = fields_of(self._cluster.rows(client.rows.only(written))[written])
+                require(stored == model.rows[written], "an acknowledged write does not read back", stored)
+            self._has_had_cause |= self._has_cause()
+
+    def _hold(self, key: int) -> None:
+        """Call a new command that sets a new field. Before the activation, it may fail."""
+        try:
+            self._cluster.call(self._classes.cleaned_up().hold, key)
+        except replog.CommandFailed as error:
+            require(not self._is_active or self.pair.has_third, "a command failed", error)
+        else:
+            row = self._model.rows[key]
+            self._model.rows[key] = row | {"amount": row["amount"] - 1, "held": row.get("held", 0) + 1}
+
+    def _run_job(self, key: int) -> None:
+        """Finish a job whose handler adds its fee to a row. The handler fails if there is no such row."""
+        call, queue, model = self._cluster.call, self._client.charges, self._model
+        receipt = RenamedReceipt if self._is_active and "rename_fee" in self.pair.changes else Receipt
+        call(queue.push, key)
+        job = call(queue.take, has_result=True)
+        try:
+            call(queue.complete, job.id, job.attempt, receipt(2))
+        except replog.CommandFailed as error:
+            raise Violation("a finished job was not acknowledged", error) from error
+        if (left := call(queue.get, job.id)) is None:
+            model.rows[key] = model.rows[key] | {"amount": model.rows[key]["amount"] + 2}
+        else:
+            require(left.failed_handler == "on_done" and (key < 0 or self._awkward_rate), "a handler failed", left)
+            model.kept_fees[job.id] = 2
 
     def _remind(self) -> None:
         change, key = TIMER_CHANGES[self.pair.timer], len(self._model.timers)
@@ -163,94 +255,188 @@ class Deployment:
     def _visit_awkward_rows(self) -> None:
         """Let timers read and write the rows that the new code may be unable to convert or restore."""
         for key in range(17, ROWS):
-            self._sandbox.call(self._client.visit_later, key)
+            self._cluster.call(self._client.visit_later, key)
             self._model.visits[-key] = "visited"
-        self._sandbox.advance(timedelta(minutes=1))
+        self._cluster.advance(timedelta(minutes=1))
 
     def _repair(self) -> None:
         """Delete the bad rows and correct the bad settings. With ``down``, only the old code can read them."""
-        sandbox, model, has_down = self._sandbox, self._model, self.pair.style == "down"
+        cluster, model, has_down = self._cluster, self._model, self.pair.style == "down"
         if has_down:
             self._abort()
-            sandbox.restart(self._classes.old())
+            self._deploy(self._classes.old)
         for key in model.bad_keys():
-            sandbox.call(self._client.remove, key)
+            cluster.call(self._client.remove, key)
             del model.rows[key]
         for name in model.bad_settings():
-            sandbox.call(self._client.settings.put, name, "7")
+            cluster.call(self._client.settings.put, name, "7")
             model.settings[name] = "7"
+        while "rename_fee" in self.pair.changes and model.kept_fees:
+            cluster.call(self._client.charges.discard, model.kept_fees.popitem()[0])
         if has_down:
-            sandbox.restart(self._classes.new()())
+            self._deploy(self._new)
 
     # --- the operator ---
 
-    @property
-    def _versions(self) -> Any:
-        return self._sandbox._applier.versions
+    def _deploy(self, code: Any) -> None:
+        """Restart with other code. If that changes what a call does, the manual asks for a new backup."""
+        self._cluster.restart(code())
+        if self._is_undeclared or (self.pair.style == "down" and self._awkward_rate):
+            self._backup = self._cluster.back_up()
 
-    def _activate(self, *, has_calls: bool) -> bool:
-        """Run the activation with calls and restarts between its steps. Return whether the version took effect."""
-        sandbox, model, random = self._sandbox, self._model, self._random
-        sandbox._apply(ActivateMachine(2, 1))
+    def _turn(self) -> None:
+        """Let the cluster do one step, and follow it with the model."""
+        cluster, model, before = self._cluster, self._model, self._cluster.versions
+        cluster.turn()
+        old, new = before.migration, cluster.versions.migration
+        if cluster.versions.machine == 2 and not self._is_active:
+            require(self._fault not in IMPURITIES, "an impure conversion took effect")
+            require(not (bad := [*model.bad_keys(), *model.bad_settings()]), "a version took effect over bad rows", bad)
+            model.activate()
+            self._is_active, self._client = True, self._classes.cleaned_up()
+        if before.is_preparing and not old.is_dry_run:
+            has_other_code = new and old.cursor and new.codes != old.codes
+            if cluster.versions.aborts > before.aborts or has_other_code or (new and new.failures > old.failures):
+                # Release 0.4 lacks the field. The same seeds run against it, to show that they find its faults.
+                said_ms = getattr(cluster.versions, "abandoned_at_ms", self._abandoned_at_ms + 1)
+                require(said_ms > self._abandoned_at_ms, "the cluster does not ask for a new backup")
+                self._backup, self._abandoned_at_ms = cluster.back_up(), said_ms
+
+    def _command(self, action: UpgradeAction, version: int = 0, *, is_disturbed: bool = False) -> Any:
+        """Run a command of the operator. Return its last answer, or None if it was interrupted."""
+        request, self._has_had_cause = Request(self._cluster, action, version), self._has_cause()
         for _ in range(STEPS_MAX):
-            if self._versions.machine == 2 and not self._is_active:
-                bad = [*model.bad_keys(), *model.bad_settings()]
-                is_convertible = not model.bad_settings() and all(row["code"].isdigit() for row in model.rows.values())
-                require(not bad, f"a version took effect over {'duplicates' if is_convertible else 'bad rows'}", bad)
-                model.activate()
-                self._is_active, self._client = True, self._classes.cleaned_up()
-            if (progress := self._versions.migration) is None or progress.error:
-                break
-            self._calls(has_calls and random.random() < 0.4)
-            if random.random() < 0.05:
-                sandbox.restart(self._classes.new()())
-            sandbox._apply(MigrateStep(2, progress.steps))
+            if (answer := request.ask()) is not None:
+                return answer
+            if is_disturbed and self._disturb(may_abort=action is UpgradeAction.ACTIVATE):
+                self._cluster.leader.now_s += 60
+                return None
+            self._turn()
+        raise Violation("a command never ends", action, self._cluster.versions)
+
+    def _disturb(self, *, may_abort: bool) -> bool:
+        """Do what may happen between two steps. Return whether the operator's command is interrupted."""
+        cluster = self._cluster
+        self._calls(self._random.random() < 0.5)
+        match self._random.choice(("interrupt", "abort", "correct", "restart", "back up", "erase", *[""] * 34)):
+            case "interrupt":
+                return True
+            case "abort" if may_abort:
+                self._abort()
+                self._has_had_cause = True
+            case "correct" if not self._is_active:
+                self._correct()
+            case "restart":
+                try:
+                    cluster.restart()
+                except replog.ReplogError as error:
+                    raise Violation("the code that last ran does not start", error) from error
+            case "back up":
+                restored = version_after_restore(backup := cluster.back_up())
+                require(restored == cluster.versions.machine, "a restored cluster activated a version by itself")
+                self._backup = self._random.choice((backup, self._backup))
+            case "erase":
+                cluster._apply(Erase())
+        return False
+
+    def _settle(self) -> None:
+        """Let the cluster finish what it does without an operator."""
+        for _ in range(STEPS_MAX):
+            self._turn()
+            if not self._cluster.is_working:
+                return
+        raise Violation("the steps never end", self._cluster.versions)
+
+    def _dry_run(self) -> None:
+        answer: UpgradeAnswer | None = self._command(UpgradeAction.DRY_RUN, 2, is_disturbed=True)
+        if answer is not None:
+            require(answer.state is UpgradeState.PASSED or self._has_had_cause, "a dry run failed without a cause")
+            self._command(UpgradeAction.ABORT_DRY_RUN)
+        self._settle()
+        require(self._cluster.versions.migration is None, "a dry run stays open")
+
+    def _activate(self, *, is_disturbed: bool) -> bool:
+        """Return whether the version has taken effect."""
+        answer = self._command(UpgradeAction.ACTIVATE, 2, is_disturbed=is_disturbed)
+        self._settle()
         if self._is_active:
-            require(self._versions.migration is None, "the migration is stranded", self._versions)
+            require(self._cluster.versions.migration is None, "the migration is stranded", self._cluster.versions)
         else:
-            has_cause = model.bad_keys() or model.bad_settings() or (model.timers and "timer" in self.pair.changes)
-            require(has_cause, "an activation was refused without a cause", self._versions)
-            self._calls(2 * has_calls)
+            require(answer is None or self._has_had_cause, "an activation was refused without a cause", answer)
+            self._calls(2 * is_disturbed)
         return self._is_active
 
+    def _correct(self) -> None:
+        """Deploy the corrected build. Unless steps are running, a node with the first build must agree with it."""
+        if self._is_corrected:
+            return
+        cluster, self._is_corrected = self._cluster, True
+        other_node = cluster.back_up()
+        self._deploy(self._new)
+        if not cluster.is_working:
+            self._calls(3)
+            require(cluster.replay(other_node, other_node.code) == cluster.digest, "the corrected code differs")
+
     def _abort(self) -> None:
-        if self._versions.migration is not None:
-            require(hasattr(submission_format, "AbortActivation"), "a preparation cannot be given up")
-            self._sandbox._apply(submission_format.AbortActivation(2, self._versions.aborts))
-        while (progress := self._versions.migration) is not None:
-            require(progress.steps < STEPS_MAX and not progress.error, "the abort is stranded", progress)
-            self._sandbox._apply(MigrateStep(2, progress.steps))
+        answer = self._command(UpgradeAction.ABORT)
+        if answer.state is UpgradeState.DONE:
+            self._settle()
+            require(self._cluster.versions.newest_machine == answer.machine_version, "an abort missed the activation")
+        else:
+            require(self._is_active, "an abort was refused", answer)
 
     def _roll_back(self, outcome: str) -> str:
         self._abort()
         try:
-            self._sandbox.restart(self._classes.old())
+            self._deploy(self._classes.old)
         except replog.ReplogError as error:
             raise Violation("the old code was refused", error) from error
         self._check(self._classes.old, "after the rollback", is_new=False)
+        self._check_restore()
         return outcome
 
     # --- the oracle ---
 
+    def _has_cause(self) -> bool:
+        """Return whether the new version may be refused now."""
+        model, changes = self._model, self.pair.changes
+        return not self._is_active and bool(
+            self._fault in IMPURITIES
+            or (self._fault and any(row["amount"] == 700 for row in model.rows.values()))
+            or model.bad_keys()
+            or model.bad_settings()
+            or (model.timers and "timer" in changes)
+            or (model.kept_fees and "rename_fee" in changes)
+        )
+
+    def _check_restore(self) -> None:
+        cluster, kind = self._cluster, "a backup with its archive does not restore"
+        try:
+            require(cluster.replay(self._backup, cluster.code) == cluster.digest, kind)
+        except replog.ReplogError as error:
+            raise Violation(kind, error) from error
+
     def _check(self, cls: Any, when: str, *, is_new: bool) -> None:
         """Compare all rows, indexes and timers with the model. ``is_new`` selects the index function."""
-        sandbox, model = self._sandbox, self._model
+        cluster, model = self._cluster, self._model
         try:
-            rows = {key: fields_of(row) for key, row in sandbox.rows(cls.rows).items()}
-            settings = sandbox.rows(cls.settings)
+            rows = {key: fields_of(row) for key, row in cluster.rows(cls.rows).items()}
+            settings = cluster.rows(cls.settings)
         except TypeError as error:
             raise Violation(f"a row has the wrong type {when}", error) from error
         require((rows, settings) == (model.rows, model.settings), f"a row is wrong {when}", rows, model.rows)
         orders = {"by_size": sorted(rows, key=lambda key: (self.pair.is_large(rows[key], is_new=is_new), key))}
         if self._is_active and "unique_code" in self.pair.changes:
             orders["by_code"] = sorted(rows, key=lambda key: rows[key]["code"])
-        entries = [key for key in sandbox.rows(b"") if b"#" in key.partition(b"/")[0] or key[:1] in b"+!"]
+        entries = [key for key in cluster.rows(b"") if key.startswith((b"rows#", b"+", b"!"))]
         require(len(entries) == len(orders) * len(rows), f"an index has stray or missing entries {when}", entries)
         for name, order in orders.items() if self.pair.style != "down" or self._is_active or not is_new else ():
-            require(sandbox.call(cls.indexed, name) == order, f"an index is wrong {when}", name)
-        sandbox.advance(timedelta(days=2))
-        results = sandbox.rows(results_of(cls))
-        require(results == model.timers | model.visits, f"a timer is lost or wrong {when}", sandbox.timer_failures)
+            require(cluster.call(cls.indexed, name) == order, f"an index is wrong {when}", name)
+        for job, fee in model.kept_fees.items():
+            require([*vars(cluster.call(cls.charges.result_of, job)).values()] == [fee], f"a result is wrong {when}")
+        cluster.advance(timedelta(days=2))
+        results = cluster.rows(results_of(cls))
+        require(results == model.timers | model.visits, f"a timer is lost or wrong {when}", cluster.timer_failures)
 
 
 @contextmanager

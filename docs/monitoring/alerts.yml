@@ -222,14 +222,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the cluster answers nothing after a deploy"
-          next: "Run replog status, which names the member or the code to start. See docs/operate/deploy-problems.md."
+          next: "Run replog status, which names the member or the code to start. See docs/operate/upgrade.md."
 
       - alert: ReplogSlotsUnverified
         expr: time() - (replog_slots_unverified_timestamp_seconds > 0) < 3600
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the last replies before a deploy may have been taken back"
-          next: "Check the commands in the slots that the log event slots_unverified names. See docs/operate/deploy-problems.md."
+          next: "Check the commands in the slots that the log event slots_unverified names. See docs/operate/upgrade.md."
 
       - alert: ReplogTimerFailed
         expr: max by (job) (increase(replog_timers_failed_total[1h])) > 0
@@ -265,7 +265,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: its code computes other results than the cluster"
-          next: "Stop the deploy, and run the previous code on this node. See docs/operate/deploy-problems.md."
+          next: "Stop the deploy, and run the previous code on this node. See docs/operate/upgrade.md."
 
       - alert: ReplogClockAstray
         expr: abs(replog_clock_offset_seconds) > 5

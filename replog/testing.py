@@ -20,6 +20,7 @@ import msgspec
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_12, NEWEST_CLUSTER_VERSION
 from replog.apply.execution.command_loop import Outcome
+from replog.apply.execution.interrupts import repeat_interrupts
 from replog.apply.execution.state_access import Reader, scan_range
 from replog.apply.execution.time_slice import never
 from replog.apply.machine_wrapper import MachineWrapper
@@ -466,6 +467,7 @@ class Sandbox(blocking.Client):
         if problem := self._applier.activation_problem(version):
             raise SchemaChanged(f"{problem}.")
 
+    @repeat_interrupts()
     def _apply(self, *submissions: msgspec.Struct) -> list[Outcome]:
         """Apply one slot, which first runs the timers that are due. Check the invariants after each of them."""
         self._observed.failures.clear()

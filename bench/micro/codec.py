@@ -14,6 +14,7 @@ import msgspec
 
 from bench.load.put_machine import PutMachine, encode_put
 from replog.apply.applier import Applier
+from replog.apply.execution.interrupts import repeat_interrupts
 from replog.apply.outcomes import Replies
 from replog.apply.submission_format import Commands, OpenSession, decode_submission
 from replog.paxos.ballot import Ballot, NodeId, Slot
@@ -117,6 +118,7 @@ def apply_cases(commands: int) -> Iterator[Case]:
     yield _apply_case("apply: shop orders", Shop(), first, lambda number: encode_command(_order(number)), commands)
 
 
+@repeat_interrupts()
 def _apply_case(
     what: str, machine: StateMachine, first: list[bytes], payload: Callable[[int], bytes], commands: int
 ) -> Case:
@@ -150,8 +152,10 @@ class _Log:
     def _apply(self, submission: bytes) -> None:
         self._slot += 1
         self._applier.apply(Slot(self._slot), encode_value(Batch(1_700_000_000_000 + self._slot, [submission])))
+        assert not self._applier.commands_failed
 
 
+@repeat_interrupts()
 def measure(case: Case, seconds: float) -> dict[str, Any]:
     """Repeat a case for ``seconds``, and return its CPU microseconds per call and per command."""
     case.work()

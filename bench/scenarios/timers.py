@@ -18,6 +18,7 @@ from bench.replog_system import Replog
 from bench.systems import LOOPBACK
 from replog.apply.applier import Applier
 from replog.apply.deploys.versions import founding_entry
+from replog.apply.execution.interrupts import repeat_interrupts
 from replog.apply.outcomes import SessionOpened
 from replog.apply.submission_format import NULL_KEY, Commands, OpenSession
 from replog.paxos.ballot import Slot
@@ -91,6 +92,7 @@ class _LocalState:
 
     def _apply(self, value: bytes) -> None:
         self._applier.apply(Slot(self._applier.applied_through + 1), value)
+        assert not self._applier.commands_failed
 
     def _flush(self) -> None:
         self._applier.begin_flush()
@@ -109,10 +111,10 @@ class _LocalState:
         for value in slots:
             self._apply(value)
         self._flush()
-        assert not self._applier.commands_failed
         return (time.perf_counter() - began_s) / (_SLOTS_PER_SLICE * _COMMANDS_PER_SLOT)
 
 
+@repeat_interrupts()
 def measure_operation_s(folder: Path, sizes: Sequence[int], slices: int) -> dict[int, list[float]]:
     """Return the time per operation in each of ``slices`` alternating slices, by the number of pending timers."""
     with ExitStack() as stack:

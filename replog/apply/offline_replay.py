@@ -4,19 +4,12 @@
 
 The operator names the state machine, and a wrong class or version produces a different state. The replicas' digests
 reveal that where they are known. Otherwise failing commands are the only sign.
-
-A ``KeyboardInterrupt`` inside ``apply`` would look like the command's own error. A node keeps signals away from
-commands (``node.server.Node.guarded``). The context managers here do so for code without a node, and never lose an
-interrupt.
 """
 
 from __future__ import annotations
 
-import signal
-import threading
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from types import FrameType, MappingProxyType
+from collections.abc import Iterable, Mapping
+from types import MappingProxyType
 from typing import Final
 
 import attrs
@@ -31,51 +24,8 @@ from .deploys.compatibility_parameters import CLUSTER_VERSION_LABEL, PYTHON_LABE
 from .deploys.verified_results import CodeState, Refutation
 from .deploys.versions import CLUSTER_VERSION_10
 from .execution.command_loop import Outcome
+from .execution.interrupts import defer_interrupts
 from .outcomes import Replies
-
-
-@contextmanager
-def defer_interrupts() -> Iterator[None]:
-    """Defer Ctrl-C until the end of the block, so that no command is interrupted."""
-    received: list[int] = []
-    try:
-        with _sigint_handler(lambda number, _frame: received.append(number)):
-            yield
-    finally:
-        if received:
-            signal.raise_signal(signal.SIGINT)
-
-
-@contextmanager
-def repeat_interrupts() -> Iterator[None]:
-    """Raise Ctrl-C immediately and again at the end of the block, in case a command swallowed it as its own error."""
-    received: list[int] = []
-
-    def interrupt(number: int, _frame: FrameType | None) -> None:
-        received.append(number)
-        raise KeyboardInterrupt
-
-    try:
-        with _sigint_handler(interrupt):
-            yield
-    finally:
-        if received:
-            signal.raise_signal(signal.SIGINT)
-
-
-@contextmanager
-def _sigint_handler(handler: object) -> Iterator[None]:
-    """Install a SIGINT handler for the block. Do nothing outside the main thread, or if Python has no handler."""
-    before = signal.getsignal(signal.SIGINT)
-    if not callable(before) or threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    signal.signal(signal.SIGINT, handler)  # type: ignore[arg-type]
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGINT, before)
-
 
 UNFLUSHED_KEYS_MAX: Final = 250_000
 

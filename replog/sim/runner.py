@@ -21,7 +21,7 @@ from itertools import takewhile
 import msgspec
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_10, waiting_commands
-from replog.apply.offline_replay import repeat_interrupts
+from replog.apply.execution.interrupts import repeat_interrupts
 from replog.apply.timers.timer_table import scan_timers
 from replog.errors import ConfigError, Lacking
 from replog.node.driver.wiped_disk_detector import UNRESPONSIVE_WAIT_S

@@ -2,6 +2,7 @@
 
 Any exception from ``apply`` becomes the command's reply, and the command's writes are discarded. Only a local memory
 shortage, or an import of code that a deploy has replaced, propagates, because other replicas may not have it.
+The loop cannot tell Ctrl-C from a command's own ``KeyboardInterrupt``, so its callers must (see ``interrupts``).
 
 A command may leave interpreter state that the next one would see: a decimal precision, another context variable, a
 recursion limit, or a reference to the state object. The loop stops after such a command, and the Applier continues in a

@@ -11,9 +11,10 @@ import pytest
 
 from replog.apply.applier import Applier
 from replog.apply.deploys.compatibility_parameters import python_tag
+from replog.apply.execution.interrupts import defer_interrupts, repeat_interrupts
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.metadata import Meta, begin_new_timeline, write_meta
-from replog.apply.offline_replay import defer_interrupts, refuse_other_python, repeat_interrupts, replay
+from replog.apply.offline_replay import refuse_other_python, replay
 from replog.apply.outcomes import SessionGone
 from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import Commands, OpenSession, Submission

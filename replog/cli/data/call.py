@@ -8,10 +8,10 @@ from cyclopts import Parameter
 
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.errors import CommandFailed, ConfigError, Refused, ReplogError
+from replog.errors import CommandFailed, Refused, ReplogError
 
 if TYPE_CHECKING:
-    from replog.client import Client, Consistency
+    from replog.client import Consistency
 
 
 def call(
@@ -43,14 +43,9 @@ def call(
     """
     import trio
 
-    given: dict[str, str] = {}
-    for argument in arguments:
-        name, equals, value = argument.partition("=")
-        is_repeated = name.removesuffix(":") in (one.removesuffix(":") for one in given)
-        if not (name and equals) or is_repeated:
-            problem = "is given twice" if is_repeated else "must have the form NAME=VALUE"
-            raise ConfigError(f"the argument {argument!r:.100} {problem}; `replog call` lists the methods.")
-        given[name] = value
+    from replog.cli.support.service_calls import parse_arguments
+
+    given = parse_arguments(arguments)
     return trio.run(_call, endpoints, method, given, "stale" if stale else "linearizable", timeout, json, exact)
 
 
@@ -63,42 +58,27 @@ async def _call(
     is_json: bool,
     is_exact: bool,
 ) -> int:
-    import msgspec
-
+    from replog.cli.support.service_calls import ServiceCalls
     from replog.client import connect
-
-    async def ask(client: Client, name: str, **fields: object) -> bytes:
-        try:
-            request = msgspec.msgpack.encode((name, fields))
-        except UnicodeEncodeError:
-            raise ConfigError("the arguments must be valid UTF-8; write bytes as 0x and hex digits.") from None
-        return await client.query(request, consistency=consistency, timeout=timeout_s)
 
     form = "?exact." if is_exact else "?"
     async with connect(endpoints, name="replog call") as client:
-        try:
-            methods = msgspec.json.decode(await ask(client, "?methods"), type=list[dict[str, Any]])
-        except (CommandFailed, msgspec.DecodeError):
-            raise Refused(
-                "the cluster's state machine is not a replog.Service; use `replog submit` and `replog query`."
-            ) from None
+        service = ServiceCalls(client, consistency, timeout_s)
+        methods = await service.methods(advice="use `replog submit` and `replog query`")
         if method is None:
             _print_methods(methods, is_json=is_json)
             return ExitCode.OK
         if is_exact:
             try:
-                await ask(client, "?exact.methods")
+                await service.ask("?exact.methods")
             except CommandFailed:
                 raise Refused("--exact needs nodes of release 0.4 or later; nothing was called.") from None
-        encoded = msgspec.msgpack.decode(await ask(client, "?encode", method=method, arguments=given))
-        if isinstance(encoded, str):
-            raise ConfigError(encoded if encoded.endswith("?") else f"{encoded}.")
-        is_command, request = encoded
+        is_command, request = await service.encode(method, given)
         if not is_command:
-            return _print_outcome(await ask(client, f"{form}query", method=method, request=request), is_json=is_json)
+            return _print_outcome(await service.ask(f"{form}query", method=method, request=request), is_json=is_json)
         receipt = await client.submit(request, timeout=timeout_s)
         try:
-            outcome = await ask(client, f"{form}render", method=method, request=request, reply=receipt.reply)
+            outcome = await service.ask(f"{form}render", method=method, request=request, reply=receipt.reply)
         except ReplogError as error:
             error.add_note(f"the command ran in slot {receipt.slot:,}; only its result could not be shown.")
             error.exit_code = ExitCode.OUTCOME_UNKNOWN

@@ -58,6 +58,11 @@ def encode_call(context: QueryContext, given: dict[str, Any]) -> bytes:
         return pack(str(error))
 
 
+def has_validator(context: QueryContext, given: dict[str, Any]) -> bytes:
+    """Return whether pydantic validates the arguments of ``method``. That happens only while a call is encoded."""
+    return pack(find_method(context.layout, given["method"], context.frame.version).validator is not None)
+
+
 def render_reply(context: QueryContext, given: dict[str, Any], *, is_exact: bool = False) -> bytes:
     """Return the ``reply`` to a ``request`` for ``method``, as JSON. ``is_exact`` selects the form of ``json_form``."""
     return _rendered(_called_method(context, given), given["reply"], is_exact)

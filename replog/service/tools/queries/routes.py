@@ -20,6 +20,7 @@ _Handler = Callable[[QueryContext, dict[str, Any]], bytes]
 ROUTES: Final[Mapping[str, _Handler]] = {
     # ``replog call``, ``replog watch`` and ``replog log``
     "?methods": cli_queries.list_methods,
+    "?has_validator": cli_queries.has_validator,
     "?encode": cli_queries.encode_call,
     "?render": cli_queries.render_reply,
     "?query": cli_queries.run_query,

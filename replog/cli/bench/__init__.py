@@ -1,0 +1,1 @@
+"""``replog bench``, and the closed-loop load that it shares with ``python -m bench quick``."""

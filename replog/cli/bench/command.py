@@ -1,0 +1,162 @@
+"""``replog bench``: repeat one call on a running cluster, and report its rate and latency."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated
+
+from cyclopts import Parameter
+
+from replog.cli.support.payloads import Hex
+from replog.cli.support.progress import text_progress
+from replog.cli_kit.exit_codes import ExitCode
+from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, Timeout, WholeNumber
+from replog.cli_kit.printing import done, note, print_json, print_line
+from replog.cli_kit.signals import stopped_by_signals
+from replog.errors import ConfigError, NotAllowed
+
+from .template import Template
+
+if TYPE_CHECKING:
+    from .closed_loop import ClosedLoop
+
+_CALLERS_MAX = 16_384
+"""The number of commands that a client keeps in flight. Further callers would only wait in its queue."""
+_CLIENT_BOUND_SHARE = 0.9
+
+
+def bench(
+    method: Annotated[str | None, Parameter(metavar="METHOD")] = None,
+    /,
+    *arguments: Annotated[str, Parameter(metavar="NAME=VALUE")],
+    submit: Annotated[str | None, Parameter(metavar="PAYLOAD")] = None,
+    query: Annotated[str | None, Parameter(metavar="PAYLOAD")] = None,
+    codec: Annotated[str | None, Parameter(metavar="MODULE")] = None,
+    callers: WholeNumber = 16,
+    seconds: Seconds = 10.0,
+    hex: Hex = False,
+    stale: bool = False,
+    endpoints: Endpoints = DEV_ENDPOINTS,
+    timeout: Timeout = 10.0,
+    json: AsJson = False,
+) -> int:
+    """Repeat one call on a running cluster, and report the rate, p50, p99, rejections and errors.
+
+    Name a method as for `replog call`, or a raw payload. The commands are real, and their writes stay. No other command
+    is submitted.
+
+    In a value or payload, `{n}` counts the calls from 1, `{random:1:100}` is a random number from 1 to 100, `{uuid}` is
+    a random UUID, and `{run}` is the time at which the run began, in milliseconds.
+
+    The exit code is 0 if some calls succeeded and none had an error. Ctrl-C ends the run early, with a report.
+
+    Example: `replog bench kv.put key=user-{n} value=x --callers 64 --seconds 10`
+
+    Args:
+        method: The command or query to call.
+        arguments: The method's arguments.
+        submit: Submit this payload instead of calling a method.
+        query: Send this payload as a query instead of calling a method.
+        codec: The module that encodes METHOD, if the state machine is not a typed service. The shop's is shop_sm.calls.
+        callers: The number of calls in flight. They share one connection.
+        seconds: The duration of the run.
+        hex: Treat the payload as hexadecimal. A placeholder's number becomes 8 big-endian bytes.
+        stale: Let any node answer a query from its own state, without a leader.
+        timeout: Count a call as an error after this many seconds.
+    """
+    import trio
+
+    from replog.cli.support.service_calls import parse_arguments
+    from replog.client import connect
+
+    from .callers import Sender, codec_caller, payload_caller, typed_caller
+    from .closed_loop import ClosedLoop
+
+    if sum(one is not None for one in (method, submit, query)) != 1:
+        raise ConfigError(
+            "name one call to measure: METHOD NAME=VALUE..., --submit PAYLOAD or --query PAYLOAD; "
+            "`replog call` lists the methods."
+        )
+    if hex and method is not None:
+        raise ConfigError("--hex applies only to --submit and --query; in an argument, write 0x and hex digits.")
+    if codec is not None and method is None:
+        raise ConfigError("--codec encodes a METHOD, so it cannot be combined with --submit or --query.")
+    if not 1 <= callers <= _CALLERS_MAX:
+        raise ConfigError(f"--callers must be from 1 to {_CALLERS_MAX:,}, not {callers}.")
+    run = time.time_ns() // 1_000_000
+    templates = {name: Template(text, run=run) for name, text in parse_arguments(arguments).items()}
+    payload = Template(submit or query or "", run=run, is_hex=hex)
+
+    async def measure() -> int:
+        async with connect(endpoints, name="replog bench") as client:
+            sender = Sender(client, "stale" if stale else "linearizable", timeout)
+            if method is None:
+                caller = payload_caller(sender, payload, is_command=submit is not None, is_hex=hex)
+            elif codec is not None:
+                caller = codec_caller(sender, codec, method, templates)
+            else:
+                caller = await typed_caller(sender, method, templates)
+            with suppress(NotAllowed):
+                await client.status(timeout=timeout)  # connect before the clock starts
+            loop = ClosedLoop([caller] * callers)
+            is_complete = await _run(loop, seconds)
+            with done("the calls were made"):
+                _report(loop, is_json=json)
+        return _exit_code(loop) if is_complete else ExitCode.INTERRUPTED
+
+    return trio.run(measure)
+
+
+async def _run(loop: ClosedLoop, seconds: float) -> bool:
+    """Run the load and show its progress. Return False if a signal ended it early."""
+    import trio
+
+    signals: list[str] = []
+
+    async def wait() -> None:
+        show, began_s = text_progress(), trio.current_time()
+        with stopped_by_signals(on_stop=signals.append), trio.move_on_after(seconds):
+            while True:
+                await trio.sleep(1)
+                show(
+                    f"{trio.current_time() - began_s:.0f} of {seconds:g} s: {loop.successes:,} successes, "
+                    f"{loop.rejections.total():,} rejections, {loop.errors.total():,} errors"
+                )
+
+    cpu_before_s = time.process_time()
+    await loop.run(wait)
+    if time.process_time() - cpu_before_s > _CLIENT_BOUND_SHARE * loop.seconds:
+        note("this process used a whole core, so the cluster may be faster; run several at once to find out")
+    return not signals
+
+
+def _report(loop: ClosedLoop, *, is_json: bool) -> None:
+    for name, error in loop.first_errors.items():
+        note(f"the first {name}: {error}")
+    figures = loop.summary()
+    if is_json:
+        print_json(figures)
+        return
+    lines = {
+        "callers": f"{figures['callers']:,}",
+        "successes": f"{loop.successes:,} in {loop.seconds:.1f} s",
+        "rate": f"{figures['rate_per_s']:,.1f} a second",
+    }
+    if loop.successes:
+        lines["latency"] = f"p50 {figures['p50_ms']:,.2f} ms, p99 {figures['p99_ms']:,.2f} ms"
+    lines["longest pause"] = f"{figures['longest_pause_ms']:,.1f} ms"
+    if figures["commands_per_slot"] is not None:
+        lines["commands per slot"] = f"{figures['commands_per_slot']:,.1f}"
+    for label, counts in (("rejections", loop.rejections), ("errors", loop.errors)):
+        lines[label] = ", ".join(f"{count:,} {name}" for name, count in counts.most_common()) or "0"
+    for label, text in lines.items():
+        print_line(f"{label:19}{text}")
+
+
+def _exit_code(loop: ClosedLoop) -> int:
+    if not loop.errors:
+        return ExitCode.OK if loop.successes else ExitCode.REFUSED
+    if loop.successes:  # the other codes would claim that nothing was applied
+        return ExitCode.OUTCOME_UNKNOWN
+    return max(error.exit_code for error in loop.first_errors.values())

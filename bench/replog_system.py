@@ -24,6 +24,7 @@ NO_TLS = replog.TlsOptions()
 _START_S_MAX = 60.0
 _CLUSTER_ID = "be" * 16
 _CLIENT = "admin"
+_APP_GENERATORS = dict.fromkeys(APP_WORKS, "bench.apps.replog_load") | {"shop_order": "bench.apps.shop_load"}
 
 
 class ReplogCluster(Cluster):
@@ -84,7 +85,7 @@ class ReplogCluster(Cluster):
             )
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
-        module = "bench.apps.replog_load" if plan.work in APP_WORKS else "bench.load.generator"
+        module = _APP_GENERATORS.get(plan.work, "bench.load.generator")
         return GeneratorCommand(
             words=python_command(module, *generator_args(plan, self.endpoints)),
             log_path=self.folder / "load.log",

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, Protocol
 
+from .order_ledger import Basket, ShopTotals
 from .service import User
 
 Transfer = Callable[[int, int, int], object]
@@ -17,6 +18,17 @@ ConnectBlocking = Callable[[Sequence[str]], AbstractContextManager[Transfer]]
 class LockBackend(Protocol):
     def hold(self, name: str) -> AbstractAsyncContextManager[int]:
         """Hold a lock during an ``async with`` block, which gets the fencing token."""
+
+
+class OrderBackend(Protocol):
+    async def open_shop(self) -> None:
+        """Store the products, their stock and the customers."""
+
+    async def place(self, order: str, basket: Basket) -> int:
+        """Place an order, reserve its stock, and return its total price."""
+
+    async def shop_totals(self) -> ShopTotals:
+        """Read the number of orders and the reserved stock."""
 
 
 class DataBackend(Protocol):

@@ -1,4 +1,4 @@
-"""The main program of the three load generators. ``bench.load.burst_runner`` describes its protocol."""
+"""The main program of the load generators. ``bench.load.burst_runner`` describes its protocol."""
 
 from __future__ import annotations
 
@@ -17,13 +17,14 @@ from bench.load.plan import LoadPlan
 from bench.load.reply_log import emit
 from bench.load.slices import read_command_line
 
-from .backends import ConnectBlocking, DataBackend, LockBackend
+from .backends import ConnectBlocking, DataBackend, LockBackend, OrderBackend
 from .blocking_transfers import BlockingTransfers
-from .workloads import Counts, Handovers, Jobs, PageReads, RowReads, Saves, Transfers, Workload
+from .workloads import Counts, Handovers, Jobs, Orders, PageReads, RowReads, Saves, Transfers, Workload
 
-Connect = Callable[[Sequence[str]], AbstractAsyncContextManager[DataBackend | LockBackend]]
+Connect = Callable[[Sequence[str]], AbstractAsyncContextManager[DataBackend | LockBackend | OrderBackend]]
 
 _WORKLOADS: dict[str, Callable[[LoadPlan], Workload[Any]]] = {
+    "shop_order": Orders,
     "save": Saves,
     "row": RowReads,
     "scan": PageReads,

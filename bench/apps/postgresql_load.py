@@ -8,16 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
+from pathlib import Path
 from typing import Any
 
 import asyncpg
 import attrs
 import psycopg
 
+from bench.load.workloads import CUSTOMERS, ENDLESS_STOCK, PRODUCTS, customer_id, price_minor, sku
+
 from .backends import Transfer
 from .generator import run_generator
+from .order_ledger import Basket, ShopTotals
 from .service import OPENING_BALANCE, PAGE_ROWS, User, make_user
 
 _SCHEMA = f"load_{secrets.token_hex(4)}"
@@ -38,6 +43,7 @@ CREATE TABLE jobs (
 );
 CREATE INDEX ready_jobs ON jobs (id) WHERE leased_until IS NULL;
 """
+_SHOP = Path(__file__).with_name("postgresql_shop.sql").read_text()
 _FIELDS = "name, email, city, age, score, joined, is_active, note"
 _SAVE = f"""
 INSERT INTO users VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
@@ -63,7 +69,7 @@ _ACKNOWLEDGE = "DELETE FROM jobs WHERE id = $1 AND attempt = $2"
 
 
 class PostgresqlBackend:
-    """A ``DataBackend`` on one connection. Callers that share the connection take turns.
+    """A ``DataBackend`` and ``OrderBackend`` on one connection. Callers that share the connection take turns.
 
     Args:
         pushed: Counts the jobs that no worker has claimed. It wakes one idle worker for each job, without the cost of
@@ -79,6 +85,25 @@ class PostgresqlBackend:
         async with self._turn:
             rows: list[Any] = await self._connection.fetch(statement, *arguments)  # asyncpg prepares it once
         return rows
+
+    async def open_shop(self) -> None:
+        await self._connection.execute(_SHOP)
+        products = [
+            (sku(id), f"Product {id}", price_minor(id), "USD", False, ENDLESS_STOCK, 0) for id in range(PRODUCTS)
+        ]
+        customers = [(customer_id(id), f"Customer {id}") for id in range(CUSTOMERS)]
+        await self._connection.copy_records_to_table("products", records=products)
+        await self._connection.copy_records_to_table("customers", records=customers)
+        await self._connection.execute("VACUUM ANALYZE products, customers")
+
+    async def place(self, order: str, basket: Basket) -> int:
+        quantities = [1] * len(basket.skus)
+        rows = await self._run("SELECT place_order($1, $2, $3, $4)", order, basket.customer, basket.skus, quantities)
+        return int(rows[0][0])
+
+    async def shop_totals(self) -> ShopTotals:
+        ((orders,),) = await self._run("SELECT count(*) FROM orders")
+        return ShopTotals(orders, Counter(dict(await self._run("SELECT sku, reserved FROM products"))))
 
     async def add_users(self, count: int) -> None:
         rows = [(id, *attrs.astuple(make_user(id, 0))) for id in range(count)]

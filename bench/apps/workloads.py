@@ -18,7 +18,8 @@ from bench.errors import WrongResult
 from bench.load.plan import LoadPlan
 from bench.load.slices import Slice
 
-from .backends import DataBackend, LockBackend
+from .backends import DataBackend, LockBackend, OrderBackend
+from .order_ledger import OrderLedger, check_total
 from .service import OPENING_BALANCE, PAGE_ROWS, make_user
 
 _Backend = TypeVar("_Backend")
@@ -53,6 +54,22 @@ class Workload(abc.ABC, Generic[_Backend]):
     @abc.abstractmethod
     async def verify(self) -> None:
         """Raise ``WrongResult`` unless the system did what all the operations asked for."""
+
+
+class Orders(Workload[OrderBackend]):
+    """Places shop orders of three random products."""
+
+    async def start(self, connect: Callable[[], Awaitable[OrderBackend]]) -> None:
+        await super().start(connect)
+        await self._backends[0].open_shop()
+        self._ledger = OrderLedger(await self._backends[0].shop_totals())
+
+    async def _operate(self, backend: OrderBackend, caller: int) -> None:
+        order, basket = self._ledger.next_order()
+        check_total(order, basket, await backend.place(order, basket))
+
+    async def verify(self) -> None:
+        self._ledger.verify(await self._backends[0].shop_totals())
 
 
 class _OnUsers(Workload[DataBackend]):

@@ -62,6 +62,8 @@ class _Row:
 
 
 _ROWS = {
+    "orders-1": _Row("Shop order of 3 lines, 1 caller", "shop_order", 1),
+    "orders-256": _Row("Shop order of 3 lines, 256 callers", "shop_order", 256),
     "save-1": _Row("Save a row with 2 indexes, 1 caller", "save", 1),
     "save-64": _Row("Save a row with 2 indexes, 64 callers", "save", 64),
     "transfer": _Row("Transfer, 64 callers", "transfer", 64),
@@ -89,7 +91,7 @@ def apps(
     pools: Numbers = (16, 64),
     options: RunOptions = RunOptions(rounds=10, seconds=0.5, warmup=0.3),  # noqa: B008 - frozen
 ) -> int:
-    """Compare a typed service, a job queue and a lock with PostgreSQL and etcd. Takes about ten minutes.
+    """Compare the shop, a typed service, a job queue and a lock with PostgreSQL and etcd. Takes about ten minutes.
 
     Every system has three servers and Python clients, and acknowledges a write when two servers have fsynced it. All
     clusters keep running and take turns under load: --rounds slices of --seconds for each row. Each workload verifies
@@ -111,11 +113,16 @@ def apps(
             raise BenchError(f"{', '.join(unknown)}: no such {kind}; choose from {', '.join(known)}.")
     timed = {name: _ROWS[name] for name in rows if name in _ROWS}
     with options.data_folder() as folder, ExitStack() as stack:
-        ours = Setup(Replog(_SERVICE))
+        ours, shop = Setup(Replog(_SERVICE)), Setup(Replog("shop_sm:Shop"))
         needed = {row.peer for row in timed.values()}
         theirs = {name: Setup(_open_peer(name, options.data, stack)) for name in peers if name in needed}
         groups = [
-            [cell for setup in (ours, theirs.get(row.peer)) if setup for cell in _cells(setup, name, row, pools)]
+            [
+                cell
+                for setup in (shop if row.work == "shop_order" else ours, theirs.get(row.peer))
+                if setup
+                for cell in _cells(setup, name, row, pools)
+            ]
             for name, row in timed.items()
         ]
         series: Sequence[Series] = []

@@ -10,6 +10,7 @@ from attrs.validators import ge, gt, in_
 WORKS = ("put", "submit_many", "order", "linearizable", "stale", "mixed", "typed_put", "typed_rows")
 """The operation types of replog's load generator. ``System.works`` lists those of other systems."""
 APP_WORKS = (
+    "shop_order",
     "save",
     "row",
     "scan",

@@ -26,7 +26,7 @@ PRODUCTS = 1000
 CUSTOMERS = 1000
 _CHUNK = 256
 _DRAWN = 2**16
-_ENDLESS_STOCK = 10**9
+ENDLESS_STOCK = 10**9
 _YEAR_MS = 365 * 86_400_000
 _ONE_WRITE_IN = 10
 """The ``mixed`` workload makes one write per nine reads, a common ratio in web applications."""
@@ -67,10 +67,10 @@ def _keys(plan: LoadPlan) -> list[bytes]:
 
 def _shop() -> Iterator[bytes]:
     for number in range(PRODUCTS):
-        yield encode_command(PutProduct(_sku(number), f"Product {number}", 100 + number, "USD"))
-        yield encode_command(AdjustStock(_sku(number), _ENDLESS_STOCK, f"delivery-{number}"))
+        yield encode_command(PutProduct(sku(number), f"Product {number}", price_minor(number), "USD"))
+        yield encode_command(AdjustStock(sku(number), ENDLESS_STOCK, f"delivery-{number}"))
     for number in range(CUSTOMERS):
-        yield encode_command(RegisterCustomer(f"c-{number:04d}", f"Customer {number}"))
+        yield encode_command(RegisterCustomer(customer_id(number), f"Customer {number}"))
 
 
 def key_name(number: int) -> bytes:
@@ -78,8 +78,16 @@ def key_name(number: int) -> bytes:
     return b"key-%06d" % number
 
 
-def _sku(number: int) -> str:
+def sku(number: int) -> str:
     return f"sku-{number:06d}"
+
+
+def price_minor(product: int) -> int:
+    return 100 + product
+
+
+def customer_id(number: int) -> str:
+    return f"c-{number:04d}"
 
 
 def caller(client: replog.Client, plan: LoadPlan, number: int) -> Call:
@@ -175,6 +183,6 @@ def orders(count: int) -> Iterator[bytes]:
 def _orders(rng: random.Random, name: str, *, pay_within_ms: int = PAY_WITHIN_MS_DEFAULT) -> Iterator[bytes]:
     run = f"{time.time_ns() // 1_000_000:013d}-{os.getpid()}"
     for number in itertools.count():
-        lines = [Wanted(_sku(product), 1) for product in rng.sample(range(PRODUCTS), ORDER_LINES)]
-        customer = f"c-{rng.randrange(CUSTOMERS):04d}"
+        lines = [Wanted(sku(product), 1) for product in rng.sample(range(PRODUCTS), ORDER_LINES)]
+        customer = customer_id(rng.randrange(CUSTOMERS))
         yield encode_command(PlaceOrder(f"{run}-{number:07d}-{name}", customer, lines, pay_within_ms=pay_within_ms))

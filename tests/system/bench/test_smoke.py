@@ -100,10 +100,10 @@ def test_a_load_reports_latencies_and_the_cpu_of_every_process(command: str, tmp
 @pytest.mark.parametrize(
     ("peer", "rows"),
     [
-        ("none", "hot-transfer"),
+        ("none", "orders-256,hot-transfer"),
         pytest.param(
             "postgresql",
-            "save-1,save-64,transfer,hot-transfer,read,page,page-objects,scan,count,blocking,jobs",
+            "orders-1,orders-256,save-1,save-64,transfer,hot-transfer,read,page,page-objects,scan,count,blocking,jobs",
             marks=whole_only,
         ),
         pytest.param("etcd", "lock-4,lock-16", marks=whole_only),

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext
 from typing import Any
 
 import pytest
 
+from bench.apps.order_ledger import Basket, ShopTotals
 from bench.apps.service import OPENING_BALANCE, PAGE_ROWS, User, make_user
-from bench.apps.workloads import Counts, Handovers, Jobs, PageReads, RowReads, Saves, Transfers, Workload
+from bench.apps.workloads import Counts, Handovers, Jobs, Orders, PageReads, RowReads, Saves, Transfers, Workload
 from bench.commands.apps import _Result
 from bench.confidence_intervals import Ratio
 from bench.errors import WrongResult
@@ -30,9 +32,25 @@ class MemoryBackend:
         self._jobs: asyncio.Queue[bytes] = asyncio.Queue()
         self._lock = asyncio.Lock()
         self._token = 0
+        self._orders: set[str] = set()
+        self._reserved: Counter[str] = Counter()
 
     async def connect(self) -> MemoryBackend:
         return self
+
+    async def open_shop(self) -> None:
+        self._orders.add("of an earlier load")
+        self._reserved["sku-000001"] += 1
+
+    async def place(self, order: str, basket: Basket) -> int:
+        await asyncio.sleep(0)
+        if self._fault != "lost write":
+            self._orders.add(order)
+        self._reserved.update(basket.skus[:1] * 3 if self._fault == "other row" else basket.skus)
+        return sum(100 + int(sku[4:]) for sku in basket.skus) + (self._fault == "wrong price")
+
+    async def shop_totals(self) -> ShopTotals:
+        return ShopTotals(len(self._orders), self._reserved.copy())
 
     async def add_users(self, count: int) -> None:
         self._users = {id: make_user(id, 0) for id in range(count)}
@@ -106,6 +124,8 @@ def run(kind: type[Workload[Any]], fault: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "fault"),
     [
+        (Orders, "lost write"),
+        (Orders, "other row"),
         (Saves, "lost write"),
         (RowReads, "other row"),
         (PageReads, "short page"),
@@ -130,6 +150,12 @@ def test_a_ratio_whose_interval_includes_1_is_reported_as_level(
     result = _Result("page", {"replog": 7.0}, Ratio(1.4, interval, 5), {"replog": ([1200.0, 30.0], 50.0)})
     _, rate, ratio, *cpu = result.cells(["replog"])
     assert (rate, ratio.split()[0], cpu) == ("7", text, ["1,200 + 30; 50", ""])
+
+
+def test_a_wrong_price_ends_the_load() -> None:
+    with pytest.raises(ExceptionGroup) as raised:
+        run(Orders, "wrong price")
+    assert raised.group_contains(WrongResult)
 
 
 def test_a_failing_worker_ends_the_load_instead_of_blocking_it() -> None:

@@ -19,6 +19,7 @@ _REPORT = cyclopts.Group("Comparisons and charts", sort_key=4)
 _ABOUT = cyclopts.Group("About", sort_key=5)
 
 COMMANDS = (
+    (_LOAD, "quick", "quick:quick", "Measure orders, batching and a leader kill in a minute."),
     (_LOAD, "throughput", "throughput:throughput", "Measure commands per second at a fixed concurrency."),
     (_LOAD, "latency", "latency:latency", "Measure command latency at fixed arrival rates."),
     (_LOAD, "reads", "reads:reads", "Measure linearizable, stale and mixed reads."),
@@ -43,7 +44,7 @@ COMMANDS = (
     (_MICRO, "storage", "storage:storage", "Measure log commits and state flushes on this disk."),
     (_MICRO, "history", "history:history", "Compare the replay rates of history and restore."),
     (_MICRO, "codec", "codec:codec", "Time the encoding, decoding and applying of commands."),
-    (_REPORT, "apps", "apps:apps", "Compare services, jobs and locks with PostgreSQL and etcd."),
+    (_REPORT, "apps", "apps:apps", "Compare application workloads with PostgreSQL and etcd."),
     (_REPORT, "compare", "compare_systems:compare", "Compare replog with etcd, ZooKeeper and other systems."),
     (_REPORT, "gateway", "http_gateway:gateway", "Compare the HTTP gateway with etcd's JSON gateway."),
     (_REPORT, "against", "compare_versions:against", "Compare this version with another checkout of replog."),

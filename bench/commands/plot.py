@@ -28,11 +28,12 @@ def plot(
         figures: Directory for the charts; defaults to `figures` in --results.
         json: Print the charts' paths as one JSON object.
     """
-    from bench.report.charts import comparison, failover, scale_recovery_latency, soak
+    from bench.report.charts import comparison, failover, quick, scale_recovery_latency, soak
     from bench.report.charts.style import save
 
     contents = [read_result(path) for path in files] or list(latest_results(results).values())
     makers = {
+        "quick": quick.charts,
         "compare": comparison.charts,
         "failover": failover.charts,
         "scale": scale_recovery_latency.scale_charts,

@@ -41,8 +41,10 @@ def result_file(
     facts: Sequence[dict[str, Any]] = (),
     systems: dict[str, dict[str, Any]] | None = None,
     ratios: Sequence[dict[str, Any]] = (),
-) -> Iterator[None]:
+) -> Iterator[Path]:
     """Write a result file, run the ``with`` block that prints the tables, then print the file's path.
+
+    The block gets the path.
 
     The two outputs are independent: the tables are printed even if the disk is full, and the file is written even if
     stdout is closed (``| head``).
@@ -78,7 +80,7 @@ def result_file(
         }
         _write_atomically(path, json.dumps(finite(content), indent=1, default=str) + "\n")
     finally:
-        yield
+        yield path
     note(f"result file: {path}")
 
 

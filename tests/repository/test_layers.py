@@ -57,7 +57,7 @@ INNER_LAYERS = {
     ),
     "replog.service.tools": (("json",), ("queries", "replay", "schema_report")),
     "replog.recipes": (("job", "leases", "record", "retries"), ("clients",), ("parts",)),
-    "replog.cli": (("support",), ("node",), ("cluster", "data")),
+    "replog.cli": (("support",), ("node",), ("bench", "cluster", "data")),
     "shop_sm": (
         ("commands",), ("results", "answers"), ("model",), ("handlers", "client"), ("shop", "tools"), ("web",),
         ("cli",),
@@ -77,6 +77,7 @@ EXCEPTIONS = {
     "bench/micro/codec.py": "measures each step of encoding and decoding a command",
     "bench/micro/large_state.py": "measures the state store without the rest of a node",
     "bench/micro/storage.py": "measures the stores without the rest of a node",
+    "bench/scenarios/quick.py": "runs the closed loop of `replog bench`",
     "bench/scenarios/timers.py": "measures timers in the applier without the rest of a node",
 }
 """Files outside the library that import its internal modules, with the reason."""

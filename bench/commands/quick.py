@@ -1,0 +1,83 @@
+"""``bench quick``, which ``make bench`` runs: the main figures of this machine in about a minute."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated, Any
+
+import attrs
+import trio
+from cyclopts import Parameter
+
+from bench.replog_system import Replog
+from bench.report.result_file import read_result, result_file
+from bench.report.tables import milliseconds, number
+from bench.run_options import RunOptions, with_own_defaults
+from bench.scenarios.quick import measure_quick
+from replog.cli_kit import ExitCode, new_table, note, print_json, print_line, print_table
+
+_TITLES = {
+    "orders": "shop orders",
+    "unbatched": "orders, no batching",
+    "puts": "raw puts",
+    "kill": "orders, leader killed",
+}
+_FIGURES = ("CALLERS", "COMMANDS/S", "P50 MS", "P99 MS", "COMMANDS/SLOT")
+
+
+@with_own_defaults
+def quick(
+    *,
+    smoke: Annotated[bool, Parameter(negative=())] = False,
+    options: RunOptions = RunOptions(rounds=3, seconds=1.0, warmup=0.5),  # noqa: B008 - frozen
+) -> int:
+    """Measure shop orders with and without batching, raw puts and a leader kill. Takes about a minute.
+
+    Each cluster has three node processes, and acknowledges a command when two have fsynced it. The command verifies
+    the totals, prints one table, and writes a chart to `figures` in --results. The table pools all rounds.
+
+    Example: `python -m bench quick`
+
+    Args:
+        smoke: Run every step, but too briefly for the figures to mean anything.
+    """
+    if smoke:
+        options = attrs.evolve(options, rounds=1, seconds=0.2, warmup=0.0)
+    with options.data_folder() as folder:
+        facts = trio.run(measure_quick, options, folder)
+        with result_file(
+            "quick",
+            results=options.results,
+            data=folder,
+            settings=options.settings(),
+            facts=facts,
+            systems={Replog.name: Replog().about()},
+            failures=(),
+        ) as path:
+            if options.as_json:
+                for fact in facts:
+                    print_json(fact, is_line=True)
+            else:
+                _show(facts)
+    from bench.report.charts.quick import charts
+    from bench.report.charts.style import save
+
+    for chart in charts(read_result(path)):
+        note(f"chart: {save(chart, options.results / 'figures')[0]}")
+    return ExitCode.OK
+
+
+def _show(facts: Sequence[dict[str, Any]]) -> None:
+    table = new_table("LOAD", *_FIGURES, right=_FIGURES, whole=["LOAD"])
+    for fact in facts:
+        table.add_row(
+            _TITLES[fact["load"]],
+            number(fact["callers"]),
+            number(fact["rate_per_s"]),
+            milliseconds(fact["p50_ms"]),
+            milliseconds(fact["p99_ms"]),
+            number(fact["commands_per_slot"], 1),
+        )
+    print_table(table)
+    print_line(f"Leader kill: the longest pause was {facts[-1]['longest_pause_ms']:,.0f} ms, and no call failed.")
+    print_line("Verified: the number of orders, their prices, all stock, and each key's value.")

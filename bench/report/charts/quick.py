@@ -1,0 +1,65 @@
+"""The chart of ``bench quick``: what batching gains, and what a leader kill costs."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from .captions import Result, machine_line
+from .style import Chart, Theme, new_figure
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
+
+_BAR_WIDTH = 0.38
+
+
+def charts(result: Result) -> list[Chart]:
+    """Return the chart of a result file."""
+    return [Chart("quick", partial(_draw, result))]
+
+
+def _draw(result: Result, theme: Theme) -> Figure:
+    caption = (
+        "An order is acknowledged when two nodes have fsynced it. The nodes and the callers share one machine.\n"
+        f"{result['machine']['cpu']}, {machine_line(result)}"
+    )
+    figure, ((left, right),) = new_figure(theme, "Shop orders on three nodes", caption, size=(9.0, 4.0), columns=2)
+    _draw_rates(left, result["facts"], theme)
+    _draw_kill(right, result["facts"][-1], theme)
+    for axes in (left, right):
+        axes.grid(axis="x", visible=False)
+        axes.yaxis.set_major_formatter("{x:,.0f}")
+    return figure
+
+
+def _draw_rates(axes: Axes, facts: list[dict[str, Any]], theme: Theme) -> None:
+    for load, label, colour, side in (
+        ("orders", "batched slots (default)", theme.shades[0], -0.5),
+        ("unbatched", "one order in each slot", theme.quiet, 0.5),
+    ):
+        rows = [fact for fact in facts if fact["load"] == load]
+        places = [place + side * _BAR_WIDTH for place in range(len(rows))]
+        bars = axes.bar(places, [row["rate_per_s"] for row in rows], _BAR_WIDTH, color=colour, label=label)
+        axes.bar_label(bars, fmt="{:,.0f}", padding=2, fontsize=9)
+        axes.set_xticks(range(len(rows)), [str(row["callers"]) for row in rows])
+    axes.margins(y=0.12)
+    axes.set(xlabel="concurrent callers", ylabel="orders a second")
+    axes.legend(facecolor=theme.page, edgecolor="none", framealpha=1, loc="upper left", fontsize=9)
+
+
+def _draw_kill(axes: Axes, fact: dict[str, Any], theme: Theme) -> None:
+    times_s, counts = zip(*fact["timeline"], strict=True)
+    axes.plot(times_s, counts, color=theme.shades[0])
+    axes.axvline(0, color=theme.shades[1], linewidth=1, linestyle="--")
+    axes.annotate(
+        f"kill -9 of the leader\nlongest pause: {fact['longest_pause_ms']:,.0f} ms",
+        (0, 0.06),
+        xycoords=("data", "axes fraction"),
+        xytext=(6, 0),
+        textcoords="offset points",
+        color=theme.shades[1],
+        fontsize=9,
+    )
+    axes.set(xlabel="seconds since the kill", ylabel=f"orders placed by {fact['callers']} callers", ylim=(0, None))

@@ -8,7 +8,6 @@ from __future__ import annotations
 import importlib
 import itertools
 import os
-import random
 from collections.abc import Mapping
 
 import attrs
@@ -17,16 +16,23 @@ import msgspec
 from replog.cli.support import payloads
 from replog.cli.support.machine_loader import find_modules_here
 from replog.cli.support.service_calls import ServiceCalls
+from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.printing import note
 from replog.client import Client, Consistency
-from replog.errors import ConfigError, OutcomeUnknown
+from replog.errors import ConfigError, ReplogError
 from replog.service.calls.methods import is_rejection
 
 from .closed_loop import Caller
 from .request_encoder import request_encoder
-from .template import Draw, Template
+from .template import Draw, Template, draw_random
 
-_EXAMPLE_DRAWS: tuple[Draw, ...] = (min, max, *[random.randint] * 14)
+_EXAMPLE_DRAWS: tuple[Draw, ...] = (min, max, *[draw_random] * 14)
+
+
+class UndecodableReply(ReplogError):
+    """A command ran, but the codec cannot tell whether it succeeded."""
+
+    exit_code = ExitCode.OUTCOME_UNKNOWN
 
 
 @attrs.frozen
@@ -102,7 +108,7 @@ def codec_caller(sender: Sender, module: str, method: str, arguments: Mapping[st
         try:
             return slot, rejection_name(reply) if slot else ""
         except Exception as error:
-            raise OutcomeUnknown(f"{module} cannot decode the reply {reply!r:.100}: {error}") from error
+            raise UndecodableReply(f"{module} cannot decode the reply {reply!r:.100}: {error}") from error
 
     return call
 
@@ -120,7 +126,7 @@ def payload_caller(sender: Sender, payload: Template, *, is_command: bool, is_he
     return call
 
 
-def _filled(arguments: Mapping[str, Template], number: int, draw: Draw = random.randint) -> dict[str, str]:
+def _filled(arguments: Mapping[str, Template], number: int, draw: Draw = draw_random) -> dict[str, str]:
     return {name: template.fill(number, draw) for name, template in arguments.items()}
 
 

@@ -11,6 +11,7 @@ from replog.errors import ConfigError
 
 Draw = Callable[[int, int], int]
 """Chooses a number between two bounds, both included."""
+draw_random: Draw = random.Random().randint
 
 _PLACEHOLDER = re.compile(r'(\{\{[A-Za-z][^{}"\s]*\}\}|\{[A-Za-z][^{}"\s]*\})')
 """A word in single or double braces. No JSON object looks like that."""
@@ -34,7 +35,7 @@ class Template:
         self._start, *rest = _PLACEHOLDER.split(text)
         self._parts = [(self._filler(word), after) for word, after in zip(rest[::2], rest[1::2], strict=True)]
 
-    def fill(self, number: int, draw: Draw = random.randint) -> str:
+    def fill(self, number: int, draw: Draw = draw_random) -> str:
         """Return the text for the call with this number."""
         text = self._start
         for filler, after in self._parts:

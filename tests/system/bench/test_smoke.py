@@ -235,6 +235,15 @@ def test_writes_are_measured_beside_each_way_to_read_a_table(tmp_path: Path) -> 
 
 
 @whole_only
+def test_a_log_is_measured_with_two_checkpoints(tmp_path: Path) -> None:
+    sizes = "--clients", "4", "--checkpoint-mb", "2", "--rounds", "1", "--seconds", "0.2", "--warmup", "0"
+    (rates, *checkpoints), result = measured(tmp_path, "log", *sizes)
+    assert_reproducible(result, "log")
+    assert rates["wrong_reads"] == 0 < rates["reads_per_s"]
+    assert [(line["mb"], line["wrong_restores"]) for line in checkpoints] == [(1, 0), (2, 0)]
+
+
+@whole_only
 def test_an_export_is_measured_at_two_sizes(tmp_path: Path) -> None:
     lines, result = measured(tmp_path, "export", "--rows", "10000", "--clients", "2")
     assert_reproducible(result, "export")

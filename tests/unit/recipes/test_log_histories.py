@@ -234,5 +234,4 @@ def test_histories_agree_with_a_list(first: int, monkeypatch: pytest.MonkeyPatch
         except Exception as error:
             error.add_note(f"seed {seed}")
             raise
-    print(seen)
     assert set(+seen) == {"crash", "cancellation", "reader trimmed", "result lost", "download restarted", "upload left"}

@@ -153,7 +153,7 @@ def default_factory_source(model: object, caller: FrameType) -> Source | None:
         given = object.__getattribute__(model, "__pydantic_fields_set__")
     except AttributeError:  # the validation has failed
         return None
-    for name, field in getattr(type(model), "__pydantic_fields__", {}).items():
+    for name, field in getattr(type(model), "model_fields", {}).items():
         factory = field.default_factory
         function = factory.func if isinstance(factory, partial) else factory
         if name in given or not isinstance(function, BuiltinFunctionType):

@@ -60,7 +60,7 @@ def test_the_metadata_has_keywords_and_classifiers(metadata: email.message.Messa
 
 def test_the_wheel_declares_exactly_the_expected_extras(metadata: email.message.Message) -> None:
     """The extras are tracing, pytest fixtures, TLS and the web shop. The benchmarks are not in the wheel."""
-    assert metadata.get_all("Provides-Extra", []) == ["otel", "pytest", "tls", "web"]
+    assert metadata.get_all("Provides-Extra", []) == ["otel", "pydantic", "pytest", "tls", "web"]
 
 
 def test_both_commands_and_the_pytest_plugin_are_installed(wheel: zipfile.ZipFile) -> None:

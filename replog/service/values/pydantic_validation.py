@@ -19,7 +19,7 @@ import dataclasses
 import sys
 import traceback
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from functools import cached_property, partial
+from functools import cached_property
 from importlib import import_module
 from typing import Annotated, Any, Final, NamedTuple, NotRequired, Required, get_args
 
@@ -29,6 +29,7 @@ from . import constraints
 from .codec_rules import NEEDS_VERSION_12, Mode, in_mode, mode
 from .ordered_sets import OrderedSet
 from .pydantic_models import DataclassRecord, origin_of
+from .pydantic_schemas import SKIPPABLE, Validate, validator_by_name, validator_of_copies
 from .record_codecs import Keyed, Record
 from .record_kinds import ABSENT, is_field_info, is_model, is_pydantic_dataclass, model_aliases, nested_values
 from .value_codecs import ANY, Choice, Fixed, Invalid, Items, Mismatch, Nullable, Pairs, Shape, Union, pack, unpack
@@ -126,9 +127,12 @@ class Validator:
         pydantic, hints = import_module("pydantic"), {}
         for name, one in self._declarations.items():
             hint = one.hint if one.default is ABSENT else Annotated[one.hint, pydantic.Field(default=one.default)]
+            if any(is_field_info(item) and item.validation_alias for item in getattr(hint, "__metadata__", ())):
+                hint = Annotated[hint, pydantic.Field(validation_alias=name)]  # ``validate_by_alias`` needs 2.11
             hints[name] = (Required if name in self.required else NotRequired)[hint]
         values: Any = TypedDict("Values", hints)  # type: ignore[misc]
-        return pydantic.TypeAdapter(pydantic.with_config(_CONFIG)(values))
+        values.__pydantic_config__ = dict(_CONFIG)
+        return pydantic.TypeAdapter(values)
 
     def validate(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Return the validated values, with the defaults that come from a ``pydantic.Field``."""
@@ -296,7 +300,7 @@ class RecordValidator:
             constraints.check(record, record.unstructure(value))
             return value
         if self.is_native and is_input:
-            return self._validate_natively(self._adapter.validate_python, value)
+            return _ask(self._validate_natively, value, record)
         if self.is_native:
             self._check_nested(value)
             return handler(value)
@@ -336,7 +340,7 @@ class RecordValidator:
     def build(self, fields: Mapping[str, Any]) -> Any:
         """Return the record that results from validating ``fields``, which are given by name."""
         if self.is_native:
-            return self._validate_natively(self._adapter.validate_python, self.as_input(fields))
+            return _ask(self._validate_natively, self.as_input(fields), self._record)
         values, record = self._by_field.validate(fields), self._record
         if isinstance(record, Keyed):
             return values
@@ -358,78 +362,33 @@ class RecordValidator:
         """Whether the class needs instances for the records inside it, and must itself be passed as one."""
         return bool(self._config.get("strict")) or self.aliases is None
 
-    def _validate_natively(self, validate: Callable[..., Any], value: Any) -> Any:
-        options: dict[str, Any] = {"by_name": True, "by_alias": False if self.aliases is None else None}
-        if self._config.get("strict") and hasattr(
-            self.cls, "__dataclass_fields__"
-        ):  # only its constructor takes fields
-            options["self_instance"], validate = object.__new__(self.cls), self._adapter.validator.validate_python
-        return _ask(lambda value: validate(value, **options), value, self._record)
+    @cached_property
+    def _validate_natively(self) -> Validate:
+        validate = validator_by_name(self._adapter, takes_aliases=self.aliases is not None)
+        if self._config.get("strict") and hasattr(self.cls, "__dataclass_fields__"):
+            return lambda value: validate(value, self_instance=object.__new__(self.cls))  # as its constructor does
+        return validate
+
+    @cached_property
+    def _validate_copy(self) -> Validate:
+        return validator_of_copies(self._adapter, takes_aliases=self.aliases is not None)
 
     def check(self, plain: Mapping[str, Any]) -> None:
         """Raise ``Invalid`` unless pydantic accepts the fields of an encoded instance. It gets decoded copies."""
 
-        def validate(validate_python: Callable[..., Any]) -> None:
+        def validate(may_skip: bool) -> None:
             fields = {name: shape.structure(plain[name]) for name, shape in self._shapes.items() if name in plain}
             if self.is_native:
-                self._validate_natively(validate_python, self.as_input(fields))
+                _ask(self._validate_copy if may_skip else self._validate_natively, self.as_input(fields), self._record)
             else:
-                _ask(validate_python, fields, self._shapes)
+                _ask(self._validate_copy if may_skip else self._adapter.validate_python, fields, self._shapes)
 
         try:
-            refusing_on_error(lambda _: validate(self._adapter.validate_python), None)
+            refusing_on_error(validate, False)
         except _Refused as error:
-            if not isinstance(error.__cause__, (TypeError, AttributeError)) or self._without_parsers is None:
+            if not isinstance(error.__cause__, SKIPPABLE):
                 raise
-            refusing_on_error(validate, self._without_parsers.validate_python)
-
-    @cached_property
-    def _without_parsers(self) -> Any:
-        """pydantic's validator for the class, changed to skip a validator of raw input that cannot take its own output.
-
-        Such a validator parses raw input, as ``text.split()`` does, and the instance already has the parsed value. All
-        other validators and constraints still apply. This is None for a pydantic that cannot build the validator.
-        """
-        schema_validator = import_module("pydantic_core").SchemaValidator
-        try:
-            return schema_validator(_skipping_parsers(self._adapter.core_schema), _use_prebuilt=False)
-        except TypeError:
-            return None
-
-
-def _skipping_parsers(schema: Any) -> Any:
-    """Copy a core schema. In the copy, a validator of raw input passes on a value of a type that it cannot handle."""
-    if type(schema) is not dict:
-        return list(map(_skipping_parsers, schema)) if type(schema) is list else schema
-    copy = {key: value if key == "serialization" else _skipping_parsers(value) for key, value in schema.items()}
-    if (kind := schema.get("type")) in ("function-before", "function-plain", "function-wrap"):
-        skipping = _skipping_wrap if kind == "function-wrap" else _skipping
-        copy["function"]["function"] = partial(skipping, schema["function"]["function"])
-    return copy
-
-
-def _skipping(parse: Callable[..., Any], value: Any, *info: Any) -> Any:
-    try:
-        return parse(value, *info)
-    except (TypeError, AttributeError):
-        return value
-
-
-def _skipping_wrap(wrap: Callable[..., Any], value: Any, handler: Callable[..., Any], *info: Any) -> Any:
-    """Skip a ``wrap`` validator only if it fails before it calls its handler. What follows that call is a check."""
-    has_parsed = False
-
-    def handle(*arguments: Any) -> Any:
-        nonlocal has_parsed
-        has_parsed = True
-        return handler(*arguments)
-
-    try:
-        return wrap(value, handle, *info)
-    except (TypeError, AttributeError):
-        if has_parsed:
-            raise
-        return handler(value)
+            refusing_on_error(validate, True)
 
 
 # --- errors ---

@@ -109,7 +109,8 @@ def is_model(cls: type) -> bool:
 
 def is_pydantic_dataclass(cls: Any) -> bool:
     """Return whether a class is a dataclass with pydantic's validating constructor."""
-    return getattr(cls.__init__, "__module__", "") == "pydantic._internal._dataclasses"
+    is_known = hasattr(cls, "__dataclass_fields__") and hasattr(cls, "__pydantic_config__")
+    return is_known and str(getattr(cls.__init__, "__module__", "")).startswith("pydantic.")
 
 
 def is_field_info(value: object) -> bool:
@@ -125,7 +126,7 @@ def has_constant_default(info: Any) -> bool:
 def model_aliases(cls: Any) -> dict[str, str] | None:
     """Return the keyword that pydantic takes for each field, or None if some field has none of its own."""
     aliases, config = {}, cls.model_config if is_model(cls) else cls.__pydantic_config__
-    for name, info in cls.__pydantic_fields__.items():
+    for name, info in (cls.model_fields if is_model(cls) else cls.__pydantic_fields__).items():
         alias = info.validation_alias if config.get("validate_by_alias", True) else None
         choices = getattr(alias, "choices", [alias or name])
         aliases[name] = next((one for one in choices if isinstance(one, str)), "")

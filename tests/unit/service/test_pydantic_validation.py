@@ -419,3 +419,98 @@ def test_skipping_a_parser_skips_no_other_before_validator() -> None:
     assert echoed(Priced, valid) == valid
     with pytest.raises(ValueError, match="KeyError"):
         echoed(Priced, valid.model_copy(update={"currency": "XXX"}))
+
+
+def _allowed(value: Any, info: pydantic.ValidationInfo) -> Any:
+    assert info.context["is_allowed"]
+    return value
+
+
+@pytest.mark.parametrize(
+    "validator",
+    [
+        AfterValidator(_allowed),
+        AfterValidator(lambda value, info: info.context.get("is_allowed") and value),
+        AfterValidator(lambda value, info: (info.context or {})["is_allowed"] and value),
+        pydantic.BeforeValidator(_allowed),
+        pydantic.PlainValidator(_allowed),
+        pydantic.WrapValidator(lambda value, handler, info: handler(_allowed(value, info))),
+        pydantic.WrapValidator(lambda value, handler, info: _allowed(handler(value), info)),
+    ],
+)
+def test_only_the_validators_that_need_the_context_are_skipped_for_an_instance(validator: Any) -> None:
+    @pydantic.dataclasses.dataclass(frozen=True, slots=True)
+    class Note:
+        text: Annotated[str, validator]
+
+        def __post_init__(self) -> None:
+            assert self.text
+
+    class Transfer(Payment, alias_generator=to_camel, revalidate_instances="always"):
+        type: Annotated[str, validator]
+        metadata: Annotated[Note, AfterValidator(_allowed)]
+        sub_transfers: "tuple[Transfer, ...]" = ()
+
+        def model_post_init(self, context: Any) -> None:
+            assert context["is_allowed"]
+
+        @model_validator(mode="after")
+        def allowed(self, info: pydantic.ValidationInfo) -> Any:
+            assert isinstance(self, Payment)
+            assert self.cents != 13
+            return _allowed(self, info)
+
+    raw = {"currency": "EUR", "cents": 5, "type": "a", "metadata": {"text": "b"}}
+    valid = Transfer.model_validate({**raw, "subTransfers": [raw]}, context={"is_allowed": True})
+    assert echoed(Transfer, valid) == valid
+    invalid = [valid.model_copy(update=update) for update in ({"cents": -1}, {"cents": 13}, {"currency": "XXX"})]
+    for value in (raw, *invalid, valid.model_copy(update={"sub_transfers": (invalid[0],)})):
+        with pytest.raises(ValueError, match="is invalid"):
+            echoed(Transfer, value)
+
+
+def test_an_instance_need_not_have_the_keys_of_its_raw_input() -> None:
+    class Parsed(Payment):
+        @model_validator(mode="before")
+        @classmethod
+        def parse(cls, data: Any) -> Any:
+            return dict(zip(("cents", "currency"), data.pop("price").split(), strict=True))
+
+    valid = Parsed(price="5 EUR")
+    assert echoed(Parsed, valid) == valid
+    with pytest.raises(ValueError, match="greater than 0"):
+        echoed(Parsed, valid.model_copy(update={"cents": 0}))
+
+
+Split = Annotated[list[str], pydantic.BeforeValidator(lambda text: text.split())]
+
+
+def test_a_parser_is_skipped_in_every_kind_of_class() -> None:
+    @pydantic.dataclasses.dataclass(config=ConfigDict(strict=True))
+    class Exact:
+        words: Split
+
+    class Deferred(BaseModel, defer_build=True, strict=True):
+        words: Split = Field(validation_alias=pydantic.AliasPath("texts", 0))
+        item: Counted | Other = Field(discriminator="kind")
+
+    class Positional(Tags):
+        def __init__(self, text: str) -> None:
+            super().__init__(words=text)
+
+    class Root(pydantic.RootModel[Split]):
+        pass
+
+    for value in (Exact("a b"), Deferred(texts=["a b"], item=Other()), Positional("a b"), Root("a b")):
+        assert echoed(type(value), value) == value
+
+
+def test_names_replace_aliases_in_parameters_and_behind_a_wrap_validator() -> None:
+    class Wrapped(Camel, defer_build=True):
+        @model_validator(mode="wrap")
+        @classmethod
+        def unchanged(cls, data: Any, handler: Any) -> Any:
+            return handler(data)
+
+    assert echoed(Annotated[int, Field(alias="other", gt=0)], 5) == 5
+    assert from_json(Wrapped, {"line_amount": {"unit_count": 7}}).line_amount == Amount(7)

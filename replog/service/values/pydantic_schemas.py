@@ -1,0 +1,146 @@
+"""Builds validators from changed copies of pydantic's core schemas, for two things that pydantic does not offer.
+
+- Validating by field name, for which pydantic has no option before version 2.11.
+- Validating the fields of an instance again. Its raw input and its validation context are gone by then, so a validator
+  that fails for lack of either is skipped. All other validators and constraints still apply.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from importlib import import_module
+from typing import Any, Final, NoReturn
+
+from .lazy_annotations import signature_of
+
+Schema = dict[str, Any]
+Validate = Callable[..., Any]
+
+_WRONG_TYPE: Final = (TypeError, AttributeError)
+SKIPPABLE: Final = (*_WRONG_TYPE, LookupError)
+"""What a validator may raise for lack of its raw input or its context."""
+_FUNCTIONS: Final = ("function-before", "function-plain", "function-wrap", "function-after")
+_NOT_SCHEMAS: Final = ("serialization", "metadata", "default", "expected", "custom_error_context")
+
+
+def validator_by_name(adapter: Any, *, takes_aliases: bool) -> Validate:
+    """Return a ``TypeAdapter``'s function that validates input whose keys are field names, at any depth."""
+    if "by_name" in signature_of(adapter.validate_python).parameters:
+        return partial(adapter.validator.validate_python, by_name=True, by_alias=None if takes_aliases else False)
+    return _validator(adapter, lambda schema: _with_names(schema, takes_aliases))
+
+
+def validator_of_copies(adapter: Any, *, takes_aliases: bool) -> Validate:
+    """Return a function like that of ``validator_by_name``, which skips what cannot run on an instance's fields."""
+    return _validator(adapter, lambda schema: _with_skipping(_with_names(schema, takes_aliases)))
+
+
+def _validator(adapter: Any, change: Callable[[Schema], Schema]) -> Validate:
+    def copy(item: Any) -> Any:
+        if type(item) in (list, tuple):
+            return type(item)(map(copy, item))
+        if type(item) is not dict:
+            return item
+        if not isinstance(item.get("type"), str):  # fields by name, or the members of a union by tag
+            return {key: copy(value) for key, value in item.items()}
+        return change({key: value if key in _NOT_SCHEMAS else copy(value) for key, value in item.items()})
+
+    validate: Validate = import_module("pydantic_core").SchemaValidator(copy(dict(adapter.core_schema))).validate_python
+    return validate
+
+
+def _with_names(schema: Schema, takes_aliases: bool) -> Schema:
+    """Make each field's name its last alias, or its only key."""
+    if schema["type"] in ("model-fields", "typed-dict", "dataclass-args"):
+        fields = schema["fields"]
+        for name, field in fields.items() if isinstance(fields, dict) else ((one["name"], one) for one in fields):
+            if (alias := field.pop("validation_alias", None)) and takes_aliases:
+                paths = [[alias]] if isinstance(alias, str) else alias if isinstance(alias[0], list) else [alias]
+                field["validation_alias"] = [*paths, [name]]
+    return schema
+
+
+def _with_skipping(schema: Schema) -> Schema:
+    if schema["type"] in _FUNCTIONS:
+        schema["function"]["function"] = partial(_run_or_skip, schema["type"], schema["function"]["function"])
+    return _with_stand_in(schema) if schema["type"] in ("model", "dataclass") else schema
+
+
+def _with_stand_in(schema: Schema) -> Schema:
+    """Let pydantic fill a plain class. For its own classes, it would ignore the copy and reuse their validators."""
+    cls, post_init, is_model = schema["cls"], schema.get("post_init"), schema["type"] == "model"
+
+    class StandIn:
+        __slots__ = ("__dict__", "_post_init_arguments")
+
+        def __post_init__(self, *arguments: Any) -> None:
+            self._post_init_arguments = arguments
+
+    def build(value: Any, handler: Validate) -> Any:
+        if isinstance(value, cls):  # a nested record has its own check
+            return value
+        filled, record = handler(value), object.__new__(cls)
+        for name, item in vars(filled).items():
+            object.__setattr__(record, name, item)
+        if post_init and is_model:
+            with suppress(*_WRONG_TYPE):  # its argument is the context
+                record.model_post_init(None)
+        elif post_init:
+            record.__post_init__(*filled._post_init_arguments)
+        return record
+
+    inner = {**schema, "cls": StandIn, "strict": False}
+    for key in ("ref", "generic_origin", *(("custom_init", "post_init") if is_model else ())):
+        inner.pop(key, None)
+    core_schema = import_module("pydantic_core").core_schema
+    return dict(core_schema.no_info_wrap_validator_function(build, inner, ref=schema.get("ref")))
+
+
+class _WatchedInfo:
+    """Stands for pydantic's ``ValidationInfo``, and records whether the validator has read the context."""
+
+    def __init__(self, info: Any) -> None:
+        self._info, self.is_context_read = info, False
+
+    def __getattr__(self, name: str) -> Any:
+        self.is_context_read |= name == "context"
+        return getattr(self._info, name)
+
+
+class _NotInInput(KeyError):
+    """A validator expects a key of the raw input."""
+
+
+class _WatchedInput(dict[Any, Any]):
+    """A validator's input, whose missing keys can be told from those of any other dict."""
+
+    def __missing__(self, key: Any) -> NoReturn:
+        raise _NotInInput(key)
+
+    def pop(self, key: Any, /, *default: Any) -> Any:
+        return super().pop(key, *default) if default or key in self else self.__missing__(key)
+
+
+def _run_or_skip(kind: str, function: Validate, value: Any, *further: Any) -> Any:
+    """Run a validator. Pass the value on if it fails while it parses, or after it has read the context.
+
+    A ``wrap`` validator parses only until it calls its handler. What follows that call is a check.
+    """
+    is_wrap, is_parsing, handled = kind == "function-wrap", kind != "function-after", value
+    infos = [_WatchedInfo(info) for info in further[is_wrap:]]
+
+    def handle(parsed: Any, *location: Any, **options: Any) -> Any:
+        nonlocal is_parsing, handled
+        is_parsing, handled = False, parsed
+        return further[0](parsed, *location, **options)
+
+    given = _WatchedInput(value) if is_parsing and type(value) is dict else value
+    try:
+        return function(given, handle, *infos) if is_wrap else function(given, *infos)
+    except SKIPPABLE as error:
+        lacks_input = is_parsing and isinstance(error, (*_WRONG_TYPE, _NotInInput))
+        if not (lacks_input or any(info.is_context_read for info in infos)):
+            raise
+    return further[0](handled) if is_wrap else value

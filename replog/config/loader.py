@@ -15,11 +15,13 @@ from typing import Any, Final
 
 import cattrs
 
-from replog.errors import ConfigError
+from replog.errors import ConfigError, Refused
 from replog.net.tls.credentials import FOLDER_FILES
 from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId
 from replog.storage.datadir.create import path_of
+from replog.storage.datadir.layout import refuse_unformatted
+from replog.storage.datadir.members_file import MEMBERS_FILE
 from replog.text_file_decoding import read_text
 
 from .keys import TABLES, environment_variables, settings
@@ -79,9 +81,11 @@ def load_with_origins(
     _merge(file, _from_overrides(overrides, origins))
     if path is None and "data_dir" not in file:
         raise ConfigError(
-            "there is no configuration; name a file, like --config replica.toml, or set REPLOG_DATA_DIR and the "
-            "other settings as environment variables (see docs/operate/containers.md)."
+            "there is no configuration; pass --data-dir to `replog serve`, name a file, like --config replica.toml, or "
+            "set REPLOG_DATA_DIR and the other settings as environment variables (see docs/operate/containers.md)."
         )
+    if "members" not in file and not file.get("bootstrap") and isinstance(file.get("data_dir"), str | Path):
+        _merge(file, _from_directory(Path(file["data_dir"]), origins, is_required=path is None))
     try:
         return converter().structure(file, ReplicaConfig), origins
     except cattrs.BaseValidationError as error:
@@ -112,6 +116,28 @@ def _read_file(path: Path) -> dict[str, Any]:
     if isinstance(values.get("tls"), dict):
         _resolve_paths(values["tls"], FOLDER_FILES, path.parent)
     return values
+
+
+def _from_directory(directory: Path, origins: dict[str, str], *, is_required: bool) -> dict[str, Any]:
+    """Read the default of ``members`` from a data directory. If it is required and absent, say why it is."""
+    path = directory / MEMBERS_FILE
+    if os.path.lexists(path):
+        if (values := _read_file(path)).keys() != {"members"}:
+            raise ConfigError(f"{path} must have a [members] table and nothing else; other settings need --config.")
+        origins["members"] = str(path)
+        return values
+    if not is_required:
+        return {}
+    try:
+        refuse_unformatted(directory, is_starting=True)
+    except Refused as error:
+        raise ConfigError(str(error)) from None
+    except OSError as error:
+        raise ConfigError(f"{directory} can't be read: {error.strerror}; check its owner and permissions.") from error
+    raise ConfigError(
+        f"members is missing, and {directory} has no {MEMBERS_FILE}; name every node in --config FILE, or like "
+        "REPLOG_MEMBERS=n1=10.0.0.1:7101,n2=10.0.0.2:7101."
+    )
 
 
 def _resolve_paths(values: dict[str, Any], names: Iterable[str], directory: Path) -> None:

@@ -91,7 +91,7 @@ class HandshakeDecision:
             )
         if hello.cluster != cluster:
             advice = (
-                "; one of the two has a wrong address"
+                "; the two were not formatted with the same --cluster, or one has a wrong address"
                 if hello.node
                 else ", which it may have replaced: check the current state, then create a new client"
             )

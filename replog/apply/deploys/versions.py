@@ -266,20 +266,23 @@ def founding_entry(machine: StateMachine) -> bytes:
 def unsupported_machine(local: LocalVersions, versions: Versions, slot: int) -> UnsupportedVersion:
     """Return the error that stops a node whose state machine lacks a version that ``slot`` needs."""
     has = f"the state machine {local.machine} has {describe_range(local.machine_min, local.machine_max)}"
-    stop = "The node stops before that slot and loses nothing."
+    stop = (
+        "The node stops before that slot and loses nothing. Check that the cluster runs this class (`replog status`)."
+    )
+    wrong = "this node runs the wrong state machine, or its code is"
     if (newest := versions.newest_machine) > local.machine_max:
         phase = "being activated" if versions.is_preparing else "in force"
         after_abort = " To go back to this code, first run `replog upgrade abort` while the members have the new code."
         return UnsupportedVersion(
-            f"this node's code is too old: {has}, but version {newest} is {phase} at slot {slot:,}. {stop} "
-            f"Start it with code that has version {newest}.{after_abort if versions.is_preparing else ''}"
+            f"{wrong} too old: {has}, but version {newest} is {phase} at slot {slot:,}. {stop} "
+            f"If so, start it with code that has version {newest}.{after_abort if versions.is_preparing else ''}"
         )
     needed = versions.oldest_machine
     fact = f"version {needed} is in force"
     if versions.migration is not None:
         fact = f"the migration from version {needed} to {newest} is unfinished"
     return UnsupportedVersion(
-        f"this node's code is too new: {has}, but {fact} at slot {slot:,}. {stop} Start it with code whose min_version "
+        f"{wrong} too new: {has}, but {fact} at slot {slot:,}. {stop} If so, start it with code whose min_version "
         f"is at most {needed}, or while a member that has finished `replog upgrade activate {local.machine_min}` can "
         "send it a snapshot."
     )

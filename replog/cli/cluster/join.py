@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 import attrs
 from cyclopts import Parameter
 
+from replog.cli.node.init import keep_addresses
 from replog.cli.support.catch_up_wait import ASK_S, CATCH_UP_S, Deadline, ask_members, wait_until_near
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import done, note, print_json, print_text
@@ -203,6 +204,7 @@ async def _join(wanted: _JoinRequest, is_learner: bool) -> _Joined:
         joined = _Joined(*found)
         there = await submit_change(client, moving({joined.name: wanted.address}), timeout_s=deadline.left_s)
         joined = attrs.evolve(joined, members=there.after)  # a rerun may have changed the address
+        keep_addresses(wanted.directory, _seeds(joined))
         if not await _is_running(joined, deadline):
             _print_start_instructions(joined, wanted.directory, await _state_machine_of(wanted.endpoints, deadline))
         return joined if is_learner else await _promote(client, joined, wanted, deadline)
@@ -351,6 +353,16 @@ async def _state_machine_of(endpoints: tuple[str, ...], deadline: Deadline) -> s
     return "" if name.startswith("__main__:") or "<locals>" in name else name
 
 
+def _seeds(joined: _Joined) -> dict[NodeId, str]:
+    """Return the ``members`` setting for the new node. It omits a replaced node whose address the new one has taken."""
+    addresses = {name: joined.members.addresses.get(name, "") for name in (*joined.members.voters, joined.name)}
+    return {
+        parse_node(name): address
+        for name, address in addresses.items()
+        if address and (name == joined.name or address != addresses[joined.name])
+    }
+
+
 def _print_start_instructions(joined: _Joined, directory: Path, state_machine: str) -> None:
     """Print a configuration file for the new node, with a placeholder if ``state_machine`` is empty."""
     from json import dumps
@@ -359,9 +371,7 @@ def _print_start_instructions(joined: _Joined, directory: Path, state_machine: s
 
     from .member import role_of
 
-    members = joined.members
-    role = role_of(joined.name, members)
-    addresses = {name: members.addresses.get(name, "") for name in (*members.voters, joined.name)}
+    role = role_of(joined.name, joined.members)
     note(f"{joined.name} belongs to the cluster now, as a {role}. Start it here, in another terminal or as a service:")
     note(("  replog serve --config replica.toml", "bold"))
     note("with this in replica.toml, in addition to the settings that the other nodes have:")
@@ -371,9 +381,8 @@ def _print_start_instructions(joined: _Joined, directory: Path, state_machine: s
     else:
         note('  state_machine = "module:Class"   # copy this line from another node')
     note("  [members]")
-    for name, address in addresses.items():
-        if address and (name == joined.name or address != addresses[joined.name]):  # skip the node being replaced
-            note(f"  {name} = {dumps(address)}")
+    for node, address in _seeds(joined).items():
+        note(f"  {node_name(node)} = {dumps(address)}")
     if _is_encrypted():
         note("  [tls]")
         for key, file in FOLDER_FILES.items():

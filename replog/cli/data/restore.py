@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
-from replog.cli.node.init import node_option, parse_members
+from replog.cli.node.init import keep_addresses, node_option, parse_members
 from replog.cli.support.backup_streams import PathOrDash, readable_backup
 from replog.cli.support.machine_loader import machine_maker, print_replayed
 from replog.cli.support.progress import bytes_progress
@@ -76,6 +76,7 @@ def restore(
             progress=progress,
         )
     with done("the directory was created"):
+        keep_addresses(directory, members)
         _print(directory, restored, members, is_json=json)
         _warn_if_archive_ends_early(restored, point)
         asked = {"--archive": archive, "--slot": slot, "--time": time, "--state-machine": state_machine}

@@ -37,6 +37,8 @@ def init(
     Run this once for each node, with the same members and the same cluster. To add a node to an existing cluster, or to
     replace a lost disk, use `replog join` instead.
 
+    The directory keeps the addresses in members.toml, so `replog serve` needs no configuration file.
+
     Example: `replog init data --node n1 --member n1=10.0.0.1:7101 --cluster prod`
 
     Args:
@@ -59,7 +61,12 @@ def init(
     cluster_id = cluster_bytes(cluster) if cluster is not None else secrets.token_bytes(CLUSTER_BYTES)
     membership = Membership(version=1, voters=tuple(members))
     identity = format_directory(
-        directory, node=number, cluster=cluster_id, membership=membership, founding_version=FOUNDING_VERSION
+        directory,
+        node=number,
+        cluster=cluster_id,
+        membership=membership,
+        founding_version=FOUNDING_VERSION,
+        addresses=members,
     )
     with done():
         if json:
@@ -100,6 +107,16 @@ def parse_members(texts: list[str]) -> dict[NodeId, str]:
     return dict(sorted(members.items()))
 
 
+def keep_addresses(directory: Path, members: dict[NodeId, str]) -> None:
+    """Store the default of ``members`` in a formatted directory. The node can run without it, so a failure is a note."""
+    from replog.storage.datadir.members_file import MEMBERS_FILE, write_members_file
+
+    try:
+        write_members_file(directory, members)
+    except OSError as error:
+        note(f"{directory / MEMBERS_FILE} can't be written: {error.strerror}; set members in the node's configuration.")
+
+
 def _names(members: dict[NodeId, str]) -> str:
     return ", ".join(map(node_name, members))
 
@@ -122,6 +139,8 @@ def _print_identity(directory: Path, identity: Identity, members: dict[NodeId, s
     others = [node for node in members if node != identity.node]
     if others:
         note(("next:", "bold"), f"  on the other machines: {_command_for(others[0], identity, members)}")
+    serve = shlex.join(["replog", "serve", "--data-dir", str(directory), "--state-machine", "MODULE:CLASS"])
+    note(("then:" if others else "next:", "bold"), f"  {serve}")
 
 
 def _command_for(node: NodeId, identity: Identity, members: dict[NodeId, str]) -> str:

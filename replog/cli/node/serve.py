@@ -56,11 +56,12 @@ def serve(
     its startup and status with sd_notify and feeds the watchdog.
 
     Flags override REPLOG_... environment variables, which override the configuration file. The file is optional.
+    If none of them names the members, the node uses the addresses that were given to `replog init`.
 
     With REPLOG_BOOTSTRAP_CLUSTER and REPLOG_BOOTSTRAP_FOUNDERS (bootstrap mode), the data directory may be empty. The
     node then founds the cluster, joins it, or waits and logs why. The same command is safe at every start.
 
-    Example: `replog serve --config replica.toml`
+    Example: `replog serve --data-dir data --state-machine shop_sm:Shop`
 
     Args:
         config: The TOML configuration file. Validate it with `replog config check`.

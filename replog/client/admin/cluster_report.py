@@ -66,6 +66,7 @@ def _difference(slot: int, groups: list[list[str]]) -> str:
 Verdict = Literal["healthy", "degraded", "contradicted", "halted", "no_quorum", "hidden", "refused"]
 
 _UNREACHABLE = "no endpoint is reachable"
+MIXED_ENDPOINTS = "specify the endpoints of one cluster only; if you did, a member's address is wrong."
 
 LAG_SLOTS_MAX = 10_000
 """A voter that lags by more slots than this is named in the summary. It is catching up or too slow for the load."""
@@ -533,7 +534,7 @@ def _endpoint_steps(analysis: QuorumAnalysis) -> Iterator[str]:
             "REPLOG_ENDPOINTS), or let nodes join there (`replog join`)."
         )
     if analysis.foreign_nodes:
-        yield "specify the endpoints of one cluster only; if you did, a member's address is wrong."
+        yield MIXED_ENDPOINTS
 
 
 def _space_steps(members: Sequence[MemberReport]) -> Iterator[str]:

@@ -25,7 +25,17 @@ from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import FrameError
 from replog.wire.status import NodeStatus, decode_status
 
-from .cluster_report import UNNAMED, ClusterReport, MemberReport, MembersReport, SavedReport, judge, lag_of, own_cluster
+from .cluster_report import (
+    MIXED_ENDPOINTS,
+    UNNAMED,
+    ClusterReport,
+    MemberReport,
+    MembersReport,
+    SavedReport,
+    judge,
+    lag_of,
+    own_cluster,
+)
 from .deploy_advice import backup_advice
 from .quorum_analysis import connected_peers_of
 
@@ -221,8 +231,22 @@ def assemble(views: Sequence[_PollResult], *, asked: int, earlier: ClusterReport
         cluster_id=known.cluster_id,
         membership=known.membership,
     )
-    steps = (*_address_steps(views, known), *backup_advice(judged.members, known.saved.backup_time_ms))
-    return attrs.evolve(judged, saved=known.saved, next_steps=(*judged.next_steps, *steps))
+    strays = [view for view in views if known.has_other_cluster_id(view)]
+    steps = [_cluster_id_step(view, known) for view in strays]
+    steps += [step for step in judged.next_steps if not (strays and step == MIXED_ENDPOINTS)]
+    steps += [*_address_steps(views, known), *backup_advice(judged.members, known.saved.backup_time_ms)]
+    return attrs.evolve(judged, saved=known.saved, next_steps=tuple(steps))
+
+
+def _cluster_id_step(view: _PollResult, known: _ClusterFacts) -> str:
+    """Return advice for a member with another cluster id. Only one that has no data may be formatted again."""
+    cause = f"{view.node} was formatted for cluster {view.cluster_id}, but every member needs the same --cluster."
+    if view.status is None or view.status.chosen_through or known.saved.restored_from:
+        return f"{cause} Its cluster may have data: check `replog status --endpoints {view.address}`."
+    return (
+        f"{cause} If it has never run in this cluster, stop it and repeat its `replog init` in an empty directory, with "
+        f"--cluster {known.cluster_id}. Otherwise start it on its original directory, or run `replog join --replace`."
+    )
 
 
 def _address_steps(views: Sequence[_PollResult], known: _ClusterFacts) -> Iterator[str]:
@@ -282,6 +306,12 @@ class _ClusterFacts:
         answered = {view.node: view.status.incarnation for view in self.own if view.status}
         return tuple(name for name, found in sorted(answered.items()) if known.get(name, found) != found)
 
+    def has_other_cluster_id(self, view: _PollResult) -> bool:
+        """Return whether a node has a member's name and address and knows another member, but not the cluster's id."""
+        shared = {node for node, address in view.members.items() if self.names.get(address) == node}
+        is_expected = self.names.get(view.address) == view.node and not self.has_answered(view.node)
+        return is_expected and view.cluster_id != _NAMESAKE and bool(shared - {view.node})
+
     def has_answered(self, name: str) -> bool:
         return any(view.node == name for view in self.own)
 
@@ -328,7 +358,7 @@ def _saved(statuses: Sequence[NodeStatus]) -> SavedReport:
 def _absent(view: _PollResult, known: _ClusterFacts) -> Iterator[MemberReport]:
     """Yield a "down" status row for each member that was not found because a different node answers at its address."""
     name = known.names.get(view.address, "")
-    if not view.node or not name or known.has_answered(name):
+    if not view.node or not name or known.has_answered(name) or known.has_other_cluster_id(view):
         return
     who = view.node if view in known.own else f"{view.node} of another cluster"
     yield MemberReport(

@@ -22,6 +22,7 @@ from replog.storage.log.read_only import open_pinned_log
 from . import layout
 from .cluster_fingerprint_file import GENESIS_FILE
 from .layout import IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE
+from .members_file import MEMBERS_FILE
 
 CLUSTER_BYTES: Final = 16
 FOUNDING_VERSION: Final = 13
@@ -96,7 +97,7 @@ def _node(name: NodeId | str) -> NodeId:
         raise ConfigError(str(error)) from None
 
 
-_FORMATTED_ENTRIES = {IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE, GENESIS_FILE}
+_FORMATTED_ENTRIES = {IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE, GENESIS_FILE, MEMBERS_FILE}
 
 
 def is_unused(path: Path) -> bool:
@@ -118,7 +119,7 @@ def undo_format(path: Path) -> None:
 
     If this is interrupted, ``is_unused`` still returns True for the directory.
     """
-    for name in (IDENTITY_FILE, ORIGIN_FILE, GENESIS_FILE):
+    for name in (IDENTITY_FILE, ORIGIN_FILE, GENESIS_FILE, MEMBERS_FILE):
         (path / name).unlink(missing_ok=True)
     fsync_directory(path)
     shutil.rmtree(path / LOG_FOLDER)

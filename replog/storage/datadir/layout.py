@@ -4,6 +4,7 @@
 DIR/            mode 0700
   identity      the cluster and node that own the directory; written last, so it marks the directory as formatted
   origin        the inode of the log file, to detect a copied directory
+  members.toml  the default of the ``members`` setting (``members_file``)
   lock          locked (flock) by the process that uses the directory; contains its process id
   rejoin        exists only during a rejoin (``rejoin``); blocks startup
   genesis       identifies the first batch of the cluster's log, once that is known (``cluster_fingerprint_file``)
@@ -27,7 +28,7 @@ import os
 import secrets
 import shlex
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -65,6 +66,7 @@ from .first_release_migration import SESSIONS_NOTE, is_first_release, migrate
 from .lock import LOCK_FILE as LOCK_FILE
 from .lock import DirectoryLock as DirectoryLock
 from .lock import holder_of as holder_of
+from .members_file import MEMBERS_FILE, write_members_file
 
 log = Logger(__name__)
 
@@ -91,7 +93,13 @@ _REPLACE = (
 
 
 def format_directory(
-    path: Path, *, node: NodeId, cluster: bytes, membership: Membership, founding_version: int = 0
+    path: Path,
+    *,
+    node: NodeId,
+    cluster: bytes,
+    membership: Membership,
+    founding_version: int = 0,
+    addresses: Mapping[NodeId, str] = {},
 ) -> Identity:
     """Format ``path`` for ``node`` of ``cluster``, and return its identity, with a new random directory id.
 
@@ -100,6 +108,7 @@ def format_directory(
         cluster: The 16-byte cluster id, equal on all members.
         membership: The cluster's initial members.
         founding_version: For a new cluster, the cluster version that it starts at.
+        addresses: The members' addresses, if the node should start without a ``members`` setting.
 
     Raises:
         Refused: The directory is not empty, or the disk is full. No partial files are left.
@@ -108,13 +117,16 @@ def format_directory(
     with formatting(path):
         make_empty_folder(path)
         try:
+            if addresses:
+                write_members_file(path, addresses)
             return create_log_and_identity(
                 path, node=node, cluster=cluster, membership=membership, founding_version=founding_version
             )
         except (OSError, ReplogError):  # clean up, so that the command can be retried
             shutil.rmtree(path / LOG_FOLDER, ignore_errors=True)
-            for file in (*path.glob(f"{ORIGIN_FILE}*"), *path.glob(f"{IDENTITY_FILE}*")):
-                file.unlink(missing_ok=True)
+            for name in (ORIGIN_FILE, IDENTITY_FILE, MEMBERS_FILE):
+                for file in path.glob(f"{name}*"):
+                    file.unlink(missing_ok=True)
             raise
 
 

@@ -27,6 +27,7 @@ from .cluster_fingerprint_file import GENESIS_FILE
 from .first_release_migration import MIGRATED_FILE
 from .known_peers import PEERS_FILE
 from .layout import IDENTITY_FILE, LOCK_FILE, LOG_FOLDER, ORIGIN_FILE, REJOIN_FILE, STATE_FOLDER
+from .members_file import MEMBERS_FILE
 from .revealed_file import REVEALED_FILE
 
 _SMALL_FILES: Final = (
@@ -39,7 +40,7 @@ _OWN_ENTRIES: Final = {
     LOG_FOLDER: {DATA_FILE, READERS_FILE, JOURNAL_FILE, file_defragmentation.COMPACTING_FOLDER},
     STATE_FOLDER: {DATA_FILE, READERS_FILE, INCOMING_FOLDER, FRESH_FOLDER, compaction.COMPACTING_FOLDER},
 }
-_PARTIAL_FILES: Final = {f"{name}.partial" for name in (*_SMALL_FILES, JOURNAL_FILE)}
+_PARTIAL_FILES: Final = {f"{name}.partial" for name in (*_SMALL_FILES, JOURNAL_FILE, MEMBERS_FILE)}
 _SALVAGE_FOLDERS: Final = ("lost+found", ".Trashes")
 """The entries of a volume in which deleted files can reappear."""
 _PEM_SUFFIXES: Final = (".crt", ".cer", ".key", ".pem")

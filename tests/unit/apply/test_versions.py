@@ -238,7 +238,7 @@ def test_a_version_never_decreases() -> None:
 def test_code_that_is_too_old_stops_before_the_slot_and_newer_code_continues() -> None:
     replica = with_rows(Accounts())
     replica.flush()
-    with pytest.raises(UnsupportedVersion, match=r"too old.*version 2 is in force at slot 3"):
+    with pytest.raises(UnsupportedVersion, match=r"wrong state machine.*too old.*version 2 is in force at slot 3"):
         replica.slot(ACTIVATE)
     replica.restart(AccountsV2())
     assert replica.applier.applied_through == 2

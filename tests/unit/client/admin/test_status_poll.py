@@ -302,3 +302,14 @@ async def test_the_verdict_includes_each_nodes_view_of_its_peer_links() -> None:
         nodes[0].status = {"links": {"n2": "", "n3": "timed out"}}
         report = await survey([nodes[0].address], timeout_s=5.0)
     assert report.summary.endswith("one more failure stops writes, n1 does not hear n3")
+
+
+@pytest.mark.parametrize("chosen_through", [0, 5])
+async def test_a_member_with_another_cluster_id_is_listed_once_with_the_cause(chosen_through: int) -> None:
+    with fake_cluster(3) as nodes:
+        nodes[2].cluster, nodes[2].status = "ab" * 16, {"chosen_through": chosen_through}
+        report = await survey([nodes[0].address], timeout_s=5.0)
+    assert ([member.node for member in report.members], report.verdict) == (["n1", "n2", "n3"], "degraded")
+    (step,) = report.next_steps
+    assert "n3 was formatted for" in step
+    assert (f"--cluster {report.cluster_id}" in step) == (not chosen_through), "a node with data is never formatted"

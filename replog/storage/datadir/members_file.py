@@ -1,0 +1,24 @@
+"""The ``members.toml`` file, which keeps the addresses that were given when a data directory was formatted.
+
+It is the default of the ``members`` setting. It has the syntax of a configuration file and no checksum, because an
+operator edits it when a node moves. The handshake refuses a node at a wrong address.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from replog.paxos.ballot import NodeId, node_name
+from replog.storage.files.atomic import write_durably
+
+MEMBERS_FILE: Final = "members.toml"
+_HEADING: Final = "# The node uses these addresses if its configuration has no members.\n[members]\n"
+
+
+def write_members_file(path: Path, addresses: Mapping[NodeId, str]) -> None:
+    """Durably write the file in the data directory ``path``. Raises ``OSError``."""
+    lines = (f"{node_name(node)} = {json.dumps(address, ensure_ascii=False)}\n" for node, address in addresses.items())
+    write_durably(path / MEMBERS_FILE, (_HEADING + "".join(lines)).encode())

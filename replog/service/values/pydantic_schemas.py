@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from importlib import import_module
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, cast
 
 from .lazy_annotations import signature_of
 
@@ -27,9 +27,32 @@ _NOT_SCHEMAS: Final = ("serialization", "metadata", "default", "expected", "cust
 
 def validator_by_name(adapter: Any, *, takes_aliases: bool) -> Validate:
     """Return a ``TypeAdapter``'s function that validates input whose keys are field names, at any depth."""
-    if "by_name" in signature_of(adapter.validate_python).parameters:
-        return partial(adapter.validator.validate_python, by_name=True, by_alias=None if takes_aliases else False)
-    return _validator(adapter, lambda schema: _with_names(schema, takes_aliases))
+    with_names = partial(_with_names, takes_aliases=takes_aliases)
+    if "by_name" not in signature_of(adapter.validate_python).parameters:
+        return _validator(adapter, with_names)
+    if not _passes_options_on() and _may_need_names_behind_wrap(adapter, takes_aliases):
+        validate = _validator(adapter, lambda schema: _with_stand_in(with_names(schema), is_copy=False))
+        return lambda value, self_instance=None: validate(value)
+    return partial(adapter.validator.validate_python, by_name=True, by_alias=None if takes_aliases else False)
+
+
+@cache
+def _passes_options_on() -> bool:
+    """Return whether ``by_name`` applies behind a ``wrap`` validator. Its first releases ignore the names there."""
+    core = import_module("pydantic_core")
+    field = core.core_schema.typed_dict_field(core.core_schema.any_schema(), required=False, validation_alias="alias")
+    fields = core.core_schema.typed_dict_schema({"name": field})
+    wrapped = core.core_schema.no_info_wrap_validator_function(lambda value, handler: handler(value), fields)
+    return bool(core.SchemaValidator(wrapped).validate_python({"name": 1}, by_name=True))
+
+
+def _may_need_names_behind_wrap(adapter: Any, takes_aliases: bool) -> bool:
+    """Return whether a schema has a ``wrap`` validator, and an alias that the input does not use."""
+    found: list[Schema] = []
+    _copy(dict(adapter.core_schema), found.append)
+    aliased = {one["type"] for one in found if one.get("validation_alias")}
+    needs_names = not takes_aliases or bool(aliased - {"model-field"})
+    return needs_names and any(one["type"] == "function-wrap" for one in found)
 
 
 def validator_of_copies(adapter: Any, *, takes_aliases: bool) -> Validate:
@@ -38,17 +61,19 @@ def validator_of_copies(adapter: Any, *, takes_aliases: bool) -> Validate:
 
 
 def _validator(adapter: Any, change: Callable[[Schema], Schema]) -> Validate:
-    def copy(item: Any) -> Any:
-        if type(item) in (list, tuple):
-            return type(item)(map(copy, item))
-        if type(item) is not dict:
-            return item
-        if not isinstance(item.get("type"), str):  # fields by name, or the members of a union by tag
-            return {key: copy(value) for key, value in item.items()}
-        return change({key: value if key in _NOT_SCHEMAS else copy(value) for key, value in item.items()})
+    validator = import_module("pydantic_core").SchemaValidator(_copy(dict(adapter.core_schema), change))
+    return cast(Validate, validator.validate_python)
 
-    validate: Validate = import_module("pydantic_core").SchemaValidator(copy(dict(adapter.core_schema))).validate_python
-    return validate
+
+def _copy(item: Any, change: Callable[[Schema], object]) -> Any:
+    """Copy a part of a core schema, and pass each schema in it through ``change``, the innermost first."""
+    if type(item) in (list, tuple):
+        return type(item)(_copy(one, change) for one in item)
+    if type(item) is not dict:
+        return item
+    if not isinstance(item.get("type"), str):  # fields by name, or the members of a union by tag
+        return {key: _copy(value, change) for key, value in item.items()}
+    return change({key: value if key in _NOT_SCHEMAS else _copy(value, change) for key, value in item.items()})
 
 
 def _with_names(schema: Schema, takes_aliases: bool) -> Schema:
@@ -65,11 +90,13 @@ def _with_names(schema: Schema, takes_aliases: bool) -> Schema:
 def _with_skipping(schema: Schema) -> Schema:
     if schema["type"] in _FUNCTIONS:
         schema["function"]["function"] = partial(_run_or_skip, schema["type"], schema["function"]["function"])
-    return _with_stand_in(schema) if schema["type"] in ("model", "dataclass") else schema
+    return _with_stand_in(schema, is_copy=True)
 
 
-def _with_stand_in(schema: Schema) -> Schema:
+def _with_stand_in(schema: Schema, *, is_copy: bool) -> Schema:
     """Let pydantic fill a plain class. For its own classes, it would ignore the copy and reuse their validators."""
+    if schema["type"] not in ("model", "dataclass") or (schema.get("custom_init") and not is_copy):
+        return schema
     cls, post_init, is_model = schema["cls"], schema.get("post_init"), schema["type"] == "model"
 
     class StandIn:
@@ -85,7 +112,7 @@ def _with_stand_in(schema: Schema) -> Schema:
         for name, item in vars(filled).items():
             object.__setattr__(record, name, item)
         if post_init and is_model:
-            with suppress(*_WRONG_TYPE):  # its argument is the context
+            with suppress(*(_WRONG_TYPE if is_copy else ())):  # its argument is the context
                 record.model_post_init(None)
         elif post_init:
             record.__post_init__(*filled._post_init_arguments)

@@ -236,8 +236,14 @@ class Signature(NamedTuple):
         }
 
 
+def _has_default(kind: Kind) -> bool:
+    if kind.default is inspect.Parameter.empty:
+        return not pydantic.fields.FieldInfo.from_annotation(kind.hint).is_required()
+    return not pydantic.fields.FieldInfo.from_annotated_attribute(kind.hint, kind.default).is_required()
+
+
 def signature_of(name: str, kinds: Sequence[Kind]) -> Signature:
-    named = dict(zip("ab", kinds, strict=False))
+    named = dict(zip("ab", sorted(kinds, key=_has_default), strict=False))  # pydantic 2.7 demands this order
     parameters = ", ".join(
         key if one.default is inspect.Parameter.empty else f"{key}=kinds[{key!r}].default" for key, one in named.items()
     )

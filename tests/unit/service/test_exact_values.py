@@ -77,7 +77,7 @@ def _record(kind: int, hint: Any) -> Any:
         lambda: msgspec.defstruct(name, [("a", hint)], frozen=True),
         lambda: NamedTuple(name, [("a", hint)]),
         lambda: TypedDict(name, {"a": hint}),
-        lambda: pydantic.create_model(name, a=pydantic.SkipValidation[hint]),
+        lambda: pydantic.create_model(name, a=(pydantic.SkipValidation[hint], ...)),
     ][kind]()
 
 

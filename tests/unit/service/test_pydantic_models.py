@@ -415,9 +415,12 @@ class Private(Frozen):
     [
         (Private, "private attribute _secret"),
         (create_model("Open", __config__=ConfigDict(frozen=True, extra="allow")), "Open has extra='allow'"),
-        (create_model("Raw", __config__=ConfigDict(frozen=True, use_enum_values=True), c=list[Color]), r"Raw\.c has"),
-        (create_model("Link", __base__=Frozen, url=HttpUrl), r"Link\.url has the unsupported type"),
-        (create_model("Loose", __base__=Frozen, other="Undefined"), "Undefined"),
+        (
+            create_model("Raw", __config__=ConfigDict(frozen=True, use_enum_values=True), c=(list[Color], ...)),
+            r"Raw\.c has",
+        ),
+        (create_model("Link", __base__=Frozen, url=(HttpUrl, ...)), r"Link\.url has the unsupported type"),
+        (create_model("Loose", __base__=Frozen, other=("Undefined", ...)), "Undefined"),
         (Mutable, "Mutable, which must be frozen"),
         (BaseModel, "unsupported type"),
     ],
@@ -429,7 +432,7 @@ def test_a_model_that_cannot_be_stored_is_refused_by_name(row: Any, named: str) 
 
 @pytest.mark.parametrize("hint", [Json[list[int]], Base64Bytes, list[Base64Str] | None])
 def test_a_field_that_decodes_its_input_is_refused_only_in_an_argument(hint: Any) -> None:
-    model = create_model("Upload", __base__=Frozen, data=hint)
+    model = create_model("Upload", __base__=Frozen, data=(hint, ...))
     Resolver({}).shape(model, "the row")
     with pytest.raises(TypeError, match=r"Upload\.data has pydantic's"):
         Resolver({}).strict().shape(model, "the parameter")

@@ -266,9 +266,7 @@ def founding_entry(machine: StateMachine) -> bytes:
 def unsupported_machine(local: LocalVersions, versions: Versions, slot: int) -> UnsupportedVersion:
     """Return the error that stops a node whose state machine lacks a version that ``slot`` needs."""
     has = f"the state machine {local.machine} has {describe_range(local.machine_min, local.machine_max)}"
-    stop = (
-        "The node stops before that slot and loses nothing. Check that the cluster runs this class (`replog status`)."
-    )
+    stop = "The node stops before that slot and loses nothing. Check that `replog status` shows this class."
     wrong = "this node runs the wrong state machine, or its code is"
     if (newest := versions.newest_machine) > local.machine_max:
         phase = "being activated" if versions.is_preparing else "in force"

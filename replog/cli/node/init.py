@@ -108,7 +108,7 @@ def parse_members(texts: list[str]) -> dict[NodeId, str]:
 
 
 def keep_addresses(directory: Path, members: dict[NodeId, str]) -> None:
-    """Store the default of ``members`` in a formatted directory. The node can run without it, so a failure is a note."""
+    """Store the default of ``members`` in a formatted directory. It is optional, so a failure is a note."""
     from replog.storage.datadir.members_file import MEMBERS_FILE, write_members_file
 
     try:

@@ -244,8 +244,9 @@ def _cluster_id_step(view: _PollResult, known: _ClusterFacts) -> str:
     if view.status is None or view.status.chosen_through or known.saved.restored_from:
         return f"{cause} Its cluster may have data: check `replog status --endpoints {view.address}`."
     return (
-        f"{cause} If it has never run in this cluster, stop it and repeat its `replog init` in an empty directory, with "
-        f"--cluster {known.cluster_id}. Otherwise start it on its original directory, or run `replog join --replace`."
+        f"{cause} If it has never run in this cluster, stop it and repeat its `replog init` in an empty directory, "
+        f"with --cluster {known.cluster_id}. Otherwise start it on its original directory, or run "
+        "`replog join --replace`."
     )
 
 

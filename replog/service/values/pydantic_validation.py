@@ -131,7 +131,7 @@ class Validator:
                 hint = Annotated[hint, pydantic.Field(validation_alias=name)]  # ``validate_by_alias`` needs 2.11
             hints[name] = (Required if name in self.required else NotRequired)[hint]
         values: Any = TypedDict("Values", hints)  # type: ignore[misc]
-        values.__pydantic_config__ = dict(_CONFIG)
+        values.__pydantic_config__ = dict(_CONFIG)  # type: ignore[attr-defined]
         return pydantic.TypeAdapter(values)
 
     def validate(self, given: Mapping[str, Any]) -> dict[str, Any]:

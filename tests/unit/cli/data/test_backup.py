@@ -98,7 +98,7 @@ def test_an_interrupted_restore_can_be_repeated(replog: Replog, backup: Path, qu
     assert (done.code, "run the same restore command again" in done.err) == (4, True)
     words = ["restore", backup, directory, "--member", "n1=127.0.0.1:7101", "--json"]
     assert replog(*words).fields["slot"] == 4
-    assert sorted(path.name for path in directory.iterdir()) == ["identity", "log", "origin", "state"]
+    assert sorted(path.name for path in directory.iterdir()) == ["identity", "log", "members.toml", "origin", "state"]
 
 
 @pytest.mark.parametrize(

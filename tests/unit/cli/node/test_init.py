@@ -40,7 +40,7 @@ def test_configured_members_replace_all_of_them(data: Path, monkeypatch: pytest.
 
 
 def test_bootstrap_mode_ignores_them(data: Path) -> None:
-    bootstrap = {"cluster": "shop", "founders": "a:7101", "advertise": "a:7101"}
+    bootstrap = {"cluster": "shop", "founders": "a:7101", "label": "a"}
     assert config_from_environment({"data_dir": data, "bootstrap": bootstrap}).members == {}
 
 

@@ -29,12 +29,13 @@ _FIGURES = ("CALLERS", "COMMANDS/S", "P50 MS", "P99 MS", "COMMANDS/SLOT")
 def quick(
     *,
     smoke: Annotated[bool, Parameter(negative=())] = False,
-    options: RunOptions = RunOptions(rounds=3, seconds=1.0, warmup=0.5),  # noqa: B008 - frozen
+    options: RunOptions = RunOptions(rounds=3, seconds=1.0, warmup=0.2),  # noqa: B008 - frozen
 ) -> int:
     """Measure shop orders with and without batching, raw puts and a leader kill. Takes about a minute.
 
     Each cluster has three node processes, and acknowledges a command when two have fsynced it. The command verifies
-    the totals, prints one table, and writes a chart to `figures` in --results. The table pools all rounds.
+    the totals, prints one table, and writes a chart to `figures` in --results. Each load runs once, for --rounds
+    times --seconds.
 
     Example: `python -m bench quick`
 

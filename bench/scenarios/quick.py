@@ -1,15 +1,14 @@
 """The measurements of ``bench quick``: shop orders with and without batching, raw puts, and a leader kill.
 
-The callers run in this process, in the closed loop of ``replog bench``. Three clusters take turns under load.
+The callers run in this process, in the closed loop of ``replog bench``. Only one cluster runs at a time, because idle
+nodes and clients would take CPU time from it.
 """
 
 from __future__ import annotations
 
 import gc
 import itertools
-import random
 from collections import Counter
-from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -21,10 +20,10 @@ import replog
 from bench.apps.order_ledger import OrderLedger, ShopTotals, check_total
 from bench.apps.shop_load import ShopBackend
 from bench.errors import WrongResult
-from bench.interleaving import round_orders
+from bench.load.plan import LoadPlan
 from bench.load.put_machine import encode_put
-from bench.load.workloads import key_name, state_machine_for
-from bench.progress import progress
+from bench.load.workloads import key_name, prepare, state_machine_for
+from bench.progress import Step, progress
 from bench.run_options import RunOptions
 from replog.cli.bench.closed_loop import Caller, ClosedLoop
 
@@ -36,17 +35,23 @@ _TIMEOUT_S = 60.0
 _TIMELINE_STEP_S = 0.01
 _NO_BATCHING = {"paxos": {"batch_submissions_max": 1, "hold_s": 0.0}}
 """One submission in each slot. A client joins concurrent commands into one submission, so each caller needs its own."""
+_CLUSTERS: dict[str, tuple[str, dict[str, Any]]] = {
+    "orders": ("order", {}),
+    "unbatched": ("order", _NO_BATCHING),
+    "puts": ("put", {}),
+}
+"""The workload and the settings of each cluster."""
 
 
 class _Orders:
-    """Places orders in a new shop. The callers share the clients evenly."""
+    """Places orders in a new shop."""
 
-    def __init__(self, clients: Sequence[replog.Client]) -> None:
-        self._backends = [ShopBackend(client) for client in clients]
+    def __init__(self, client: replog.Client) -> None:
+        self._backend = ShopBackend(client)
         self._ledger = OrderLedger(ShopTotals(0, Counter()))
 
-    def caller(self, number: int) -> Caller:
-        return partial(self._place, self._backends[number % len(self._backends)])
+    def caller(self, client: replog.Client) -> Caller:
+        return partial(self._place, ShopBackend(client))
 
     async def _place(self, backend: ShopBackend) -> tuple[int, str]:
         order, basket = self._ledger.next_order()
@@ -54,7 +59,7 @@ class _Orders:
         return backend.last_slot, ""
 
     async def verify(self) -> None:
-        self._ledger.verify(await self._backends[0].shop_totals())
+        self._ledger.verify(await self._backend.shop_totals())
 
 
 class _Puts:
@@ -65,13 +70,13 @@ class _Puts:
         self._numbers = itertools.count()
         self._stored: dict[bytes, bytes] = {}
 
-    def caller(self, number: int) -> Caller:
-        keys = itertools.cycle([key_name(number * _KEYS_PER_CALLER + one) for one in range(_KEYS_PER_CALLER)])
+    def caller(self, client: replog.Client) -> Caller:
+        keys = itertools.cycle([key_name(next(self._numbers)) for _ in range(_KEYS_PER_CALLER)])
 
         async def put() -> tuple[int, str]:
             key = next(keys)
             value = self._stored[key] = next(self._numbers).to_bytes(_VALUE_BYTES)
-            return (await self._client.submit(encode_put(key, value), timeout=_TIMEOUT_S)).slot, ""
+            return (await client.submit(encode_put(key, value), timeout=_TIMEOUT_S)).slot, ""
 
         return put
 
@@ -87,50 +92,42 @@ async def measure_quick(options: RunOptions, folder: Path) -> list[dict[str, Any
     Raises:
         ReplogError: A call failed, or a cluster does not hold what it acknowledged.
     """
+    facts: list[dict[str, Any]] = []
+    with progress("bench", len(_CLUSTERS) * (len(_CALLERS) + 2) + 1) as step:
+        for name in _CLUSTERS:
+            facts += await _measure_cluster(name, options, folder / name, step)
+    return sorted(facts, key=lambda fact: fact["load"] == "kill")
+
+
+async def _measure_cluster(name: str, options: RunOptions, folder: Path, step: Step) -> list[dict[str, Any]]:
+    work, settings = _CLUSTERS[name]
     async with AsyncExitStack() as stack:
-        step = stack.enter_context(progress("bench", options.rounds + 6))
-        step("starting three nodes for shop orders")
-        shop, clients = await _start(stack, folder / "orders", "order", {}, 1)
-        step("starting three nodes without batching")
-        _, own_clients = await _start(stack, folder / "unbatched", "order", _NO_BATCHING, max(_CALLERS))
-        step("starting three nodes for raw puts")
-        _, (put_client,) = await _start(stack, folder / "puts", "put", {}, 1)
-        loads: dict[str, _Orders | _Puts] = {
-            "orders": _Orders(clients),
-            "unbatched": _Orders(own_clients),
-            "puts": _Puts(put_client),
-        }
-
-        def new_loop(name: str, callers: int) -> ClosedLoop:
-            return ClosedLoop([loads[name].caller(number) for number in range(callers)])
-
-        step("warming up")
-        for name in loads:
-            await _run(new_loop(name, max(_CALLERS)), options.warmup)
-        gc.freeze()  # A full collection in this process would look like a pause of the cluster.
-        loops = [(name, new_loop(name, callers)) for name in loads for callers in _CALLERS]
-        for number, order in enumerate(round_orders(loops, options.rounds, random.Random()), 1):
-            step(f"measuring {len(loops)} loads, round {number} of {options.rounds}")
-            for _, loop in order:
-                await _run(loop, options.seconds)
-        step("killing the shop's leader under load")
-        kill = await _kill_leader(shop, loads["orders"].caller(0), options.seconds)
-        step("verifying the totals")
-        for load in loads.values():
-            await load.verify()
-    return [*({"load": name} | loop.summary() for name, loop in loops), {"load": "kill"} | kill]
-
-
-async def _start(
-    stack: AsyncExitStack, folder: Path, work: str, settings: dict[str, Any], connections: int
-) -> tuple[replog.LocalCluster, list[replog.Client]]:
-    cluster = await stack.enter_async_context(
-        replog.local_cluster(state_machine=state_machine_for(work), data_dir=folder, settings=settings)
-    )
-    clients = [await stack.enter_async_context(cluster.client()) for _ in range(connections)]
-    if work == "order":
-        await ShopBackend(clients[0]).open_shop()
-    return cluster, clients
+        step(f"{name}: starting three nodes")
+        cluster = await stack.enter_async_context(
+            replog.local_cluster(state_machine=state_machine_for(work), data_dir=folder, settings=settings)
+        )
+        client = await stack.enter_async_context(cluster.client())
+        await prepare(client, LoadPlan(work=work))
+        load = _Orders(client) if work == "order" else _Puts(client)
+        callers: list[Caller] = []
+        facts = []
+        for count in _CALLERS:  # in ascending order, so that no client is idle
+            step(f"{name}: {count} in flight")
+            while len(callers) < count:
+                if callers and settings is _NO_BATCHING:
+                    client = await stack.enter_async_context(cluster.client())
+                callers.append(load.caller(client))
+            await _run(ClosedLoop(callers), options.warmup)
+            gc.freeze()  # A full collection in this process would look like a pause of the cluster.
+            loop = ClosedLoop(callers)
+            await _run(loop, options.rounds * options.seconds)
+            facts.append({"load": name} | loop.summary())
+        if name == "orders":
+            step(f"{name}: killing the leader under load")
+            facts.append({"load": "kill"} | await _kill_leader(cluster, callers[0], options.seconds))
+        step(f"{name}: verifying")
+        await load.verify()
+    return facts
 
 
 async def _run(loop: ClosedLoop, seconds: float) -> None:

@@ -34,7 +34,7 @@ def defer_interrupts() -> Iterator[None]:
 def repeat_interrupts() -> Iterator[None]:
     """Raise the exception of a SIGINT or SIGTERM handler again at the end of the block.
 
-    The handler runs at once, so Ctrl-C also ends a command that loops for ever. That command fails.
+    The handler runs at once, so Ctrl-C also ends a command that loops forever. That command fails.
     """
     raised: list[BaseException] = []
 

@@ -1,4 +1,4 @@
-"""``replog bench`` against a real replica, whose own state must agree with the report."""
+"""``replog bench`` against a real replica. Its state must agree with the report."""
 
 from __future__ import annotations
 

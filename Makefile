@@ -40,7 +40,7 @@ compat: env  ## check the programs and data of every release; needs the git hist
 
 exhaustive:  ## run every check that CI does not (hours)
 	$(MAKE) --keep-going long sim sim-migration sim-keys sim-leases sim-payments fuzz fuzz-decoders model edges drill \
-		bench-smoke etcd-example etcd-example-patroni mutants
+		openapi-long bench-smoke etcd-example etcd-example-patroni mutants
 
 docs: .venv/.docs  ## build the manual as a site in build/site, with warnings as errors
 	$(BIN)/python -m sphinx --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees . build/site
@@ -145,7 +145,10 @@ web: .venv/.web .venv/.nginx  # test the shop and the gateway in Chromium, behin
 	$(BIN)/python -m pytest -q tests/system/http_gateway/check_behind_nginx.py
 
 openapi: .venv/.web .venv/.typescript  # run generated TypeScript and Python clients and schemathesis against `replog gateway`; needs Node.js 20 and npm
-	$(BIN)/python -m pytest -q -s --tb=short tests/system/http_gateway/check_clients.py
+	$(BIN)/python -m pytest -q -s --tb=short tests/system/http_gateway/check_clients.py -m "not long"
+
+openapi-long: .venv/.web  # run schemathesis against the other queues of the typed shop
+	$(BIN)/python -m pytest -q -s --tb=short tests/system/http_gateway/check_clients.py -m long
 
 .venv/.typescript: $(wildcard tests/system/http_gateway/typescript/package*.json) | env
 	@command -v npm >/dev/null || { echo "make openapi needs Node.js and npm on PATH; on Debian, run: apt-get install npm" >&2; exit 1; }

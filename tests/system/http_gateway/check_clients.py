@@ -19,6 +19,8 @@ from .http_caller import gateway_process
 NODE_MODULES = Path(__file__).parents[3] / ".venv" / "typescript" / "node_modules"
 TOKEN = "0123456789abcdef"
 BANK, SHOP = "tests.unit.gateway.bank:Bank", "examples.typed_shop.shop:Shop"
+OTHER_QUEUES = r"^/call/(shipments|refunds|receipts|reports)\."
+"""The shop's queues other than ``charges``. They repeat its methods, and each takes schemathesis about a minute."""
 
 
 @pytest.fixture
@@ -63,10 +65,20 @@ def test_a_generated_python_client_runs(url: str, tmp_path: Path, monkeypatch: p
     assert run(tmp_path, sys.executable, "caller.py", url, TOKEN) == "passed\n"
 
 
-@pytest.mark.parametrize("machine", [BANK, SHOP])
-def test_schemathesis_finds_nothing(url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize(
+    ("machine", "selection"),
+    [
+        pytest.param(BANK, [], id="bank"),
+        pytest.param(SHOP, ["--exclude-path-regex", OTHER_QUEUES], id="shop"),
+        pytest.param(SHOP, ["--include-path-regex", OTHER_QUEUES], id="other queues", marks=pytest.mark.long),
+    ],
+)
+def test_schemathesis_finds_nothing(
+    url: str, selection: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """All checks run on every call. A watch never ends, so schemathesis would wait for it forever."""
     monkeypatch.setenv("SCHEMATHESIS_HOOKS", str(Path(__file__).with_name("schemathesis_hooks.py")))
     command = [sys.executable, "-m", "schemathesis.cli", "run", f"{url}/openapi.json", "--no-color", "--checks", "all"]
     command += ["-H", f"Authorization: Bearer {TOKEN}", "--exclude-tag", "watches", "--seed", "1"]
-    print(run(tmp_path, *command, "--max-examples", "50"))
+    print(run(tmp_path, *command, *selection, "--max-examples", "50"))

@@ -27,6 +27,7 @@ FORKED = tuple(
         "system/processes/test_blocking_client.py",
         "system/processes/test_faults.py",
         "system/processes/test_full_restarts.py",
+        "system/processes/test_log.py",
         "system/processes/test_member",
         "system/processes/test_recording.py",
         "system/processes/test_reformatted_majority.py",

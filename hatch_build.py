@@ -12,7 +12,7 @@ from typing import Any
 
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 
-PICTURE = re.compile(r"<picture>.*?</picture>\n*", re.DOTALL)
+PICTURE = re.compile(r"!\[[^\]]*\]\([^)]+\)\n*")
 RELATIVE_LINK = re.compile(r"\[([^\]]+)\]\((?!\w+:)([^)]+)\)")
 
 

@@ -73,7 +73,7 @@ def test_both_commands_and_the_pytest_plugin_are_installed(wheel: zipfile.ZipFil
 def test_the_package_description_has_no_pictures_or_relative_links(metadata: email.message.Message) -> None:
     """The package description keeps the README's text, without pictures or relative links that break on an index."""
     page = str(metadata.get_payload())
-    assert "<picture>" not in page
+    assert ".png" not in page
     assert not [target for target in re.findall(r"\]\(([^)]+)\)", page) if "://" not in target]
     assert "docs/operate/deploy.md" in page
     assert len(page) > 0.8 * len((ROOT / "README.md").read_text())

@@ -6,9 +6,10 @@ A block has one of these kinds:
 
 - ``python``, ``toml`` and ``nginx`` start with ``# NAME``, and are written to that file.
 - ``js`` is for a browser, in which ``make web`` runs it.
+- ``text`` is the demo's output in the README, which the test of the demo compares.
 - ``console`` has shell commands after ``$``, each followed by its output, including stderr. ``...`` matches anything,
   and so does an empty output. Each command must exit with 0.
-- ``terminal`` has a command that keeps running until the end of the page.
+- ``terminal`` has a command that keeps running until the end of the page, or until ``replog dev`` needs its ports.
 - ``pycon`` is run as a doctest.
 - ``sh`` has the commands for a checkout, ``pip install`` and ``make``. Only their extras and targets are checked.
 
@@ -126,16 +127,19 @@ class PageRunner:
             for block in blocks(self._page.read_text()):
                 self._do(block)
         finally:
-            for process in self._terminals:
-                os.killpg(process.pid, signal.SIGTERM)
-            for process in self._terminals:
-                process.wait()
+            self._close_terminals()
+
+    def _close_terminals(self) -> None:
+        for process in self._terminals:
+            os.killpg(process.pid, signal.SIGTERM)
+        while self._terminals:
+            self._terminals.pop().wait()
 
     def _do(self, block: Block) -> None:
         match block.kind:
             case "python" | "toml" | "nginx":
                 self._write(block)
-            case "js":
+            case "js" | "text":
                 pass
             case "console":
                 for command, expected in commands(block.text):
@@ -193,6 +197,8 @@ class PageRunner:
 
     def _open_terminal(self, command: str) -> None:
         """Start a command in the background. If it starts a cluster, wait until the cluster is up."""
+        if command.startswith("replog dev"):
+            self._close_terminals()
         with (self._folder / f"terminal-{len(self._terminals)}").open("wb") as screen:
             self._terminals.append(
                 subprocess.Popen(

@@ -52,8 +52,8 @@ def test_a_page_has_only_supported_kinds_of_code_block(page: str) -> None:
     """A block of another kind would never be tried."""
     found = list(blocks((ROOT / page).read_text()))
     assert len(found) * 2 == (ROOT / page).read_text().count("```")
-    in_browser = {"nginx", "js"} if page == "docs/guide/gateway.md" else set()  # ``make web`` runs these
-    assert {block.kind for block in found} - in_browser <= {"python", "toml", "console", "terminal", "pycon", "sh"}
+    elsewhere = {"docs/guide/gateway.md": {"nginx", "js"}, README: {"text"}}.get(page, set())  # see ``page_runner``
+    assert {block.kind for block in found} - elsewhere <= {"python", "toml", "console", "terminal", "pycon", "sh"}
 
 
 def test_expected_output_is_matched_with_wildcards() -> None:

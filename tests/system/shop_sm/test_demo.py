@@ -7,12 +7,31 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 
 import pytest
 
+from tests.repository.imports import ROOT
+from tests.repository.pages.page_runner import blocks
+
 DEADLINE_S = 480
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_the_readme_shows_the_output_of_the_demo() -> None:
+    """The lines are equal except for their numbers and digests, and the known totals are exactly equal."""
+    (shown,) = (block.text for block in blocks((ROOT / "README.md").read_text()) if block.kind == "text")
+    command = [sys.executable, "-m", "shop_sm", "demo"]
+    printed = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True, timeout=DEADLINE_S)
+
+    def shapes(text: str) -> set[str]:
+        return set(re.sub(r"\w{8}\.\.|[\d, ]+", " ", text).splitlines())
+
+    assert shapes(shown) <= shapes(printed)
+    assert re.search(r"^known .*", shown, re.MULTILINE)[0] in printed
 
 
 @pytest.mark.slow

@@ -182,9 +182,6 @@ gateway-patroni: etcd-example-patroni
 mutants: env  # insert known bugs and require that a check catches each
 	$(BIN)/python -m tests.verification.mutants --kept .mutants
 
-bench-short: env  # run `make bench` in a short form, which checks it and measures nothing
-	$(BIN)/python -m bench quick --smoke
-
 bench-smoke: env  # check that every benchmark runs
 	BENCH_SMOKE=1 $(BIN)/python -m pytest -q tests/system/bench/test_smoke.py
 

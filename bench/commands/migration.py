@@ -79,8 +79,19 @@ async def _measure(folder: Path, rows: int, rate: int, change: Change) -> dict[s
             await client.call(People.add, 0, 1)
         note(f"migrating; the index is {change}")
         calls, ballot, began_s = _Calls(client, rows), (await client.status()).ballot, trio.current_time()
+        trial_s = 0.0
+
+        async def note_end_of_trial() -> None:
+            nonlocal trial_s
+            while (
+                versions := (await client.status()).versions
+            ).machine_version == 1 and not versions.activating_version:
+                await trio.sleep(0.2)
+                trial_s = trio.current_time() - began_s
+
         async with trio.open_nursery() as running, trio.open_nursery() as sending:
             sending.start_soon(calls.send, running, rate)
+            sending.start_soon(note_end_of_trial)
             await client.activate_version(2, timeout=_MIGRATION_TIMEOUT_S)
             took_s = trio.current_time() - began_s
             sending.cancel_scope.cancel()
@@ -88,6 +99,7 @@ async def _measure(folder: Path, rows: int, rate: int, change: Change) -> dict[s
         return {
             "index": change,
             "migration_s": round(took_s, 1),
+            "of_which_trial_s": round(trial_s, 1),
             "calls": len(times_s),
             "p50_ms": round(1000 * times_s[len(times_s) // 2], 1),
             "p99_ms": round(1000 * times_s[len(times_s) * 99 // 100], 1),

@@ -37,6 +37,7 @@ COPY: Final = b"+"
 """Precedes the key of an entry in the second copy of an index."""
 CHANGED: Final = b"!"
 """Precedes an index's prefix in the key that exists while the index has a second copy."""
+_ENCODED_NONE: Final = keys.encode(None)
 _KEY: Final = itemgetter(1)
 """Returns the encoded key of the row from an entry."""
 _COMPARABLE: Final = frozenset({str, bytes, int, bool, type(None), UUID, date})
@@ -298,7 +299,7 @@ class Index(Generic[K, V, _I]):
     def _unique_position(self, entry: bytes, key: bytes) -> bytes:
         """Return the start of a row's entry that no other row may share, or b"" if its value may repeat."""
         position = entry[: -len(shortened(key))]
-        return position if self._is_unique and position != self._position(None) else b""
+        return position if self._is_unique and position != self._prefix + _ENCODED_NONE else b""
 
     def _changes(self, frame: Frame, key: bytes, old: list[V], new: list[V]) -> list[tuple[bytes, bytes | None]]:
         """Return the writes that update this index when a row changes. Raise ``Duplicate`` on a unique violation.

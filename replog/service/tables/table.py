@@ -206,11 +206,17 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     def _row_shape(self, version: int) -> Shape:
         """Return the codec of the row type that ``version`` of the service stores."""
-        return next((shape for to, shape in self._codec.old_rows.items() if to > version), self._codec.row)
+        for to, shape in self._codec.old_rows.items():
+            if to > version:
+                return shape
+        return self._codec.row
 
     def _row_version_at(self, version: int) -> int:
         """Return the format version with which rows are tagged when written while service ``version`` is active."""
-        return max([self._row_version, *(migration.to for migration in self._migrations if migration.to <= version)])
+        for migration in reversed(self._migrations):
+            if self._row_version < migration.to <= version:
+                return migration.to
+        return self._row_version
 
     def _awaits_activation(self, version: int) -> bool:
         """Return whether rows pass through ``up`` when they are read, and ``down`` when written, in ``version``."""

@@ -285,15 +285,18 @@ def _rewrite(
     entries then move in the indexes ``maintained``, as after any write.
     """
     key, row = stored_key[len(table._prefix) :], table._decode_row(data)
+    entries = {}
     if is_converted and (converted := table._migrated(data, row, frame.version)) != data:
         frame.state.put(stored_key, converted)
         returned, row = row, table._decode_row(converted)
         for index in maintained:
-            if (before := index._entry(key, returned)) != (after := index._entry(key, row)):
+            before = index._entry(key, returned)
+            after = entries[index] = index._entry(key, row)
+            if before != after:
                 for entry, value in index._in_each_copy(frame, [(before, None), (after, key)]):
                     if value is None:
                         frame.state.delete(entry)
                     else:
                         frame.state.put(entry, value)
     for index in built:
-        frame.state.put(index._entry(key, row), key)
+        frame.state.put(entries.get(index) or index._entry(key, row), key)

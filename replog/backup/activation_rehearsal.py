@@ -14,9 +14,10 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_10
+from replog.apply.deploys.versions import CLUSTER_VERSION_10, CLUSTER_VERSION_12
 from replog.apply.execution.command_loop import Writes
 from replog.apply.execution.state_access import Reader
+from replog.apply.machine_hooks import TrialReport
 from replog.apply.offline_replay import Replay
 from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.errors import error_text
@@ -95,9 +96,19 @@ class _Migration:
             return "the cluster version has no state machine versions; run `replog upgrade finalize` first"
         if problem := applier.activation_problem(version):
             return f"the cluster would refuse the activation: {problem}"
+        refusal = self._trial_refusal(version)  # the steps run anyway, because their changed rows are shown
         self._apply(ActivateMachine(version, applier.membership.version if applier.membership else 1))
-        failure = self.run_steps(version)
+        failure = self.run_steps(version) or refusal
         return failure or ("" if applier.versions.machine == version else f"version {version} did not take effect")
+
+    def _trial_refusal(self, version: int) -> str:
+        """Run the trial that a leader would run. Return why it refuses the version, or ""."""
+        applier, report = self._replay.applier, TrialReport()
+        if applier.is_service and applier.versions.machine < version and applier.versions.cluster >= CLUSTER_VERSION_12:
+            while not report.is_done:
+                report = applier.resume_trial(0, version)
+            applier.end_trial(0)
+        return report.problem and f"the cluster would refuse the activation: {report.problem}"
 
     def run_steps(self, version: int) -> str:
         """Run the unfinished migration to ``version``, or its abort, to the end. Return why it failed, or ""."""

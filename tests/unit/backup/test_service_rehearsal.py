@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import date
 from decimal import Decimal
 from typing import Any
 
@@ -75,11 +76,16 @@ def test_the_activation_runs_the_migration_and_shows_rows(replog: Replog, log: L
     assert "PASSED" in rehearse(replog, log, UniqueAmounts, "--activate").out
 
 
+class Dated(BillingV2):
+    by_day = BillingV2.invoices.index(lambda _: date.today(), since=2)
+
+
 @pytest.mark.parametrize(
     ("machine", "problem"),
     [
         (Unique, "invoices[1]: the unique index by_customer has the same value for invoices[3]"),
         (Crashing, 'version 2 cannot use invoices[2] = {"customer": "bob", "amount": "7"}: KeyError'),
+        (Dated, "calls date.today()"),
         (Negating, "the invariant positive is false"),
     ],
 )

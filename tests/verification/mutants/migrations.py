@@ -18,6 +18,10 @@ LEADER = ("tests/unit/node/deploys/test_upgrades.py",)
 COMMANDS = "node/deploys/command_list.py"
 LISTED = ("tests/unit/node/deploys/test_command_list.py",)
 DEPLOYED = ("tests/unit/node/deploys/test_deploys_during_preparation.py",)
+READ_ONLY = ("tests/unit/service/test_trial.py",)
+WRITTEN = ("tests/unit/service/test_down_check.py",)
+OPERATED = ("tests/unit/node/deploys/test_trials.py",)
+UPGRADES = "node/deploys/upgrades.py"
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = UNIT) -> Mutant:
@@ -179,6 +183,25 @@ MUTANTS = (
         "if False:",
         ("tests/unit/service/test_index_repair.py",),
     ),
+    _mutant(
+        "a table is dropped before up reads it", STEPS, "versions.cluster < EXACT_MIGRATIONS", "versions", READ_ONLY
+    ),
+    _mutant("a written row need not read back", "service/tables/down_check.py", "row is not ...", "False", WRITTEN),
+    _mutant(
+        "a handler can hide a refused write",
+        "recipes/parts/isolation.py",
+        "if frame.refused_write:",
+        "if False:",
+        WRITTEN,
+    ),
+    _mutant(
+        "an abort misses a proposed activation",
+        UPGRADES,
+        "term.begun or versions.machine",
+        "versions.machine",
+        OPERATED,
+    ),
+    _mutant("a writer outruns the steps", UPGRADES, "written // KEYS_PER_EXTRA_STEP", "0", OPERATED),
     _mutant("a late entry undoes an abort", GATE, " or entry.aborts != before.aborts", "", TRIED),
     _mutant("a dry run puts its version in force", GATE, "    if progress.is_dry_run:\n", "    if False:\n", TRIED),
     _mutant(

@@ -762,3 +762,20 @@ def test_a_plain_state_machine_has_no_schema(project: Project) -> None:
     project.cluster = Sandbox(AccountsV2())
     assert project.check().code == 4
     assert project.replog("schema", "dump", "--state-machine", "tests.unit.apply.accounts:AccountsV2").code == 2
+
+
+@pytest.mark.parametrize(
+    ("result", "code", "said"),
+    [
+        ("len(Shop.notes) + len(list(Shop.holds.scan(reverse=True)))", 0, "reads holds and notes"),
+        ("hash(text)", 1, "calls hash()"),
+    ],
+)
+@pytest.mark.slow
+def test_the_check_judges_what_a_conversion_depends_on(project: Project, result: str, code: int, said: str) -> None:
+    table = f"Table[int, int]()\n    notes.migrate(to=2, old=str, up=lambda text: {result})"
+    project.write(DEPLOYED, "store_v1")
+    project.write(f"import store_v1\n{DEPLOYED}")
+    project.edit({"Table[int, str]()": table, "Service)": "Service, version=2, previous=store_v1.Shop)"})
+    checked = project.check()
+    assert (checked.code, said in " ".join(checked.out.split())) == (code, True), checked.out

@@ -127,10 +127,10 @@ fuzz-decoders: env  # feed ten million inputs to every decoder of untrusted byte
 
 COVERING := tests/unit/paxos tests/unit/apply tests/unit/client tests/verification/scenarios tests/system/migration/test_replay.py \
 	tests/unit/backup/test_history.py tests/unit/cli/cluster/test_schema.py \
-	$(addprefix tests/unit/node/,driver/test_driver.py driver/test_repairs.py clients/test_watchers.py clients/test_long_reads.py monitoring/test_methods.py) \
+	$(addprefix tests/unit/node/,driver/test_driver.py driver/test_repairs.py driver/test_erasure.py clients/test_watchers.py clients/test_long_reads.py monitoring/test_methods.py) \
 	$(addprefix tests/unit/service/,test_rejections.py test_atomic.py test_idempotency.py test_failed_timers.py test_data_queries.py test_table_repair.py) \
 	$(addprefix tests/unit/service/,test_preparation.py test_trial.py test_index_repair.py test_postponed_timers.py test_versions.py test_pages.py test_list_screens.py) \
-	$(addprefix tests/unit/node/deploys/,test_upgrades.py test_trials.py test_command_list.py)
+	$(addprefix tests/unit/node/deploys/,test_upgrades.py test_trials.py test_command_list.py test_deploys_during_preparation.py)
 coverage: env  # require 95% statement and branch coverage of the core, applier, driver and client session
 	$(BIN)/python -m coverage run --source replog/paxos,replog/apply,replog/client,replog/node -m pytest -q $(COVERING) -m "not long"
 	$(BIN)/python -m tests.repository.covered

@@ -5,6 +5,7 @@ from __future__ import annotations
 import bisect
 import decimal
 import json
+import queue
 import signal
 import sys
 import threading
@@ -15,6 +16,7 @@ import pytest
 from replog.apply.execution import fixed_stack
 from replog.apply.execution.fixed_stack import FRAMES, call_with_moved_limit, depth, in_thread
 from replog.state_machine import Command, State
+from tests.polling import DEADLINE_S
 
 from .harness import Run
 
@@ -303,3 +305,30 @@ def test_cold_and_specialized_code_reach_the_same_stack_depth() -> None:
     assert seldom == often
     assert isinstance(seldom[0][0], bytes)
     assert isinstance(seldom[-1][0], str)
+
+
+@pytest.mark.parametrize("caller", ["no thread", "another thread", "this thread"])
+def test_a_forked_child_gets_the_hosts_limits_unless_it_runs_the_command(caller, monkeypatch) -> None:
+    """Only the forking thread survives, so no other thread's command would restore the limits or release the lock."""
+    lock, restored = threading.Lock(), []
+    lock.acquire()
+    thread = {"no thread": 0, "another thread": threading.get_ident() + 1, "this thread": threading.get_ident()}[caller]
+    state = {name: getattr(fixed_stack, name) for name in ("_thread", "_thread_lock", "_starting")}
+    state |= {"limits_lock": lock, "_caller": thread, "_host_limits": (1_234, 5_678)}
+    for name, value in (state | {"set_limit": restored.append, "set_digits": restored.append}).items():
+        monkeypatch.setattr(fixed_stack, name, value)
+    fixed_stack._forget_thread()
+    assert fixed_stack.limits_lock.locked() == (caller == "this thread")
+    assert restored == ([1_234, 5_678] if caller == "another thread" else [])
+
+
+def test_a_loop_thread_runs_its_commands_itself_also_inside_a_host_program() -> None:
+    threads = queue.SimpleQueue()
+
+    def main() -> None:
+        fixed_stack.share_process()
+        threads.put((threading.get_ident(), fixed_stack.in_place(threading.get_ident)))
+
+    fixed_stack.LoopThread("test loop", main)
+    loop, command = threads.get(timeout=DEADLINE_S)
+    assert loop == command != threading.get_ident()

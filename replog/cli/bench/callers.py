@@ -64,7 +64,8 @@ async def typed_caller(sender: Sender, method: str, arguments: Mapping[str, Temp
     encoded = [await service.encode(method, example) for example in examples]
     is_command, numbers = encoded[0][0], itertools.count(1)
     sender.check(is_command)
-    needs_node = examples[0] != examples[1] and await service.may_have_validator(method)
+    varying = [name.removesuffix(":") for name in arguments if len({example[name] for example in examples}) > 1]
+    needs_node = bool(varying) and await service.may_have_validator(method, varying)
     encode = None if needs_node else request_encoder(examples, [request for _, request in encoded])
     if encode is None:
         note("only a node can encode these arguments, so the figures include one more query for each call")

@@ -112,11 +112,11 @@ async def _run(loop: ClosedLoop, seconds: float) -> bool:
     """Run the load and show its progress. Return False if a signal ended it early."""
     import trio
 
-    signals: list[str] = []
+    until_signal = trio.CancelScope()
 
     async def wait() -> None:
         show, began_s = text_progress(), trio.current_time()
-        with stopped_by_signals(on_stop=signals.append), trio.move_on_after(seconds):
+        with until_signal, trio.move_on_after(seconds):
             while True:
                 await trio.sleep(1)
                 show(
@@ -125,10 +125,12 @@ async def _run(loop: ClosedLoop, seconds: float) -> bool:
                 )
 
     cpu_before_s = time.process_time()
-    await loop.run(wait)
+    # The shield lets the calls in flight end, so that the report counts them.
+    with stopped_by_signals(on_stop=lambda _name: until_signal.cancel()), trio.CancelScope(shield=True):
+        await loop.run(wait)
     if time.process_time() - cpu_before_s > _CLIENT_BOUND_SHARE * loop.seconds:
         note("this process used a whole core, so the cluster may be faster; run several at once to find out")
-    return not signals
+    return not until_signal.cancel_called
 
 
 def _report(loop: ClosedLoop, *, is_json: bool) -> None:

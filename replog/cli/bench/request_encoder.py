@@ -2,8 +2,8 @@
 
 Only a node can convert text to a request, but asking it before every call would double the load. So the node encodes a
 few calls in advance. The parts that are equal in all of them are reused. Each other part must be the caller's own
-value, unchanged except for its type. ``apply`` checks each value's type and constraints again. It does not run
-pydantic's validators, so a method that has them must not be encoded here.
+value, unchanged except for its type. ``apply`` checks each value's type again. It runs neither constraints nor
+pydantic's validators, so a value that has them must not be encoded here.
 """
 
 from __future__ import annotations
@@ -61,10 +61,13 @@ def _converter(given: Sequence[Any], encoded: Sequence[Any]) -> _Convert:
     if isinstance(given[0], str):
         parsed = _converter(list(map(json.loads, given)), encoded)
         return lambda text: parsed(json.loads(text))
-    if isinstance(first, dict) and all(one.keys() <= first.keys() for one in given):
-        fields = {key: _converter([one.get(key) for one in given], [one[key] for one in encoded]) for key in first}
-        return lambda value: {key: field(value.get(key)) for key, field in fields.items()}
+    # A record's constructor may compute an omitted field from one that varies.
+    if isinstance(first, dict) and all(one.keys() == first.keys() for one in given):
+        fields = {key: _converter([one[key] for one in given], [one[key] for one in encoded]) for key in first}
+        return lambda value: {key: field(value[key]) for key, field in fields.items()}
     if isinstance(first, list) and isinstance(given[0], dict):  # a request has a dict as a list of pairs
+        if len(first) > 1 and any(one.keys() != given[0].keys() for one in given):
+            raise ValueError("the node sorts the keys, and refuses equal ones")
         pairs = _converter([list(one.items()) for one in given], encoded)
         return lambda value: pairs(list(value.items()))
     if isinstance(first, list):

@@ -49,10 +49,10 @@ class ServiceCalls:
         except (CommandFailed, msgspec.DecodeError):
             raise Refused(f"the cluster's state machine is not a replog.Service; {advice}.") from None
 
-    async def may_have_validator(self, method: str) -> bool:
+    async def may_have_validator(self, method: str, parameters: list[str]) -> bool:
         """Return whether ``encode`` may check more than ``apply`` does. A node of an earlier release cannot say."""
         try:
-            return bool(msgspec.msgpack.decode(await self.ask("?has_validator", method=method)))
+            return bool(msgspec.msgpack.decode(await self.ask("?has_validator", method=method, parameters=parameters)))
         except CommandFailed:
             return True
 

@@ -16,6 +16,7 @@ from replog.service.calls.rejections import attributes_of
 from replog.service.class_members import Layout
 from replog.service.tools.json import json_form
 from replog.service.tools.json.cli_values import closest, render, request_from_texts
+from replog.service.values.constraints import needs_check
 from replog.service.values.value_codecs import pack
 
 from .query_context import QueryContext
@@ -59,8 +60,10 @@ def encode_call(context: QueryContext, given: dict[str, Any]) -> bytes:
 
 
 def has_validator(context: QueryContext, given: dict[str, Any]) -> bytes:
-    """Return whether pydantic validates the arguments of ``method``. That happens only while a call is encoded."""
-    return pack(find_method(context.layout, given["method"], context.frame.version).validator is not None)
+    """Return whether pydantic or a constraint checks these ``parameters`` of ``method``. ``apply`` runs neither."""
+    method = find_method(context.layout, given["method"], context.frame.version)
+    shapes = (method.parameters[name] for name in given["parameters"])
+    return pack(method.validator is not None or any(map(needs_check, shapes)))
 
 
 def render_reply(context: QueryContext, given: dict[str, Any], *, is_exact: bool = False) -> bytes:

@@ -29,6 +29,16 @@ class Line:
     day: date = date(2030, 1, 1)
 
 
+@dataclass
+class Ticket:
+    number: int
+    page: int | None = None
+
+    def __post_init__(self) -> None:
+        if self.page is None:
+            self.page = self.number // 18
+
+
 class Anything(replog.Service):
     @replog.command
     def take(
@@ -44,8 +54,14 @@ class Anything(replog.Service):
         members: set[int] | None = None,
         day: date | None = None,
         wait: timedelta | None = None,
+        small: Annotated[int, msgspec.Meta(le=18)] = 0,
+        ticket: Ticket | None = None,
     ) -> None:
         pass
+
+    @replog.command
+    def refuse(self) -> None:
+        raise replog.Rejected
 
     @replog.command
     def validated(self, number: Annotated[int, pydantic.AfterValidator(lambda number: min(number, 18))]) -> None:
@@ -87,9 +103,12 @@ def templates(words: str) -> dict[str, RecordingTemplate]:
         ("", True),
         ("text={n} number={random:-5:70000} share={n} wait=1h", True),
         ('text:="a{n}" data=k{n} id={uuid} price={n}.50', True),
-        ('lines=[{"sku":"s{n}","quantity":{random:1:3}},{"sku":"b","quantity":1,"day":"2031-02-03"}]', True),
+        ('lines=[{"sku":"s{n}","quantity":{random:1:3},"day":"2031-02-03"},{"sku":"b","quantity":1}]', True),
         ('counts={"a":{n}}', True),
         ('counts={"k{n}":1}', True),
+        ("small=3 text={n}", True),
+        ('counts={"{n}":1,"zz":2}', False),
+        ('ticket={"number":{n}}', False),
         ("members=[{n},8]", False),
         ("wait={n}h day=2030-01-{random:10:28}", False),
     ],
@@ -113,6 +132,22 @@ async def test_no_value_bypasses_a_pydantic_validator() -> None:
     for _ in range(20):
         await call()
     assert [msgspec.msgpack.decode(one)[1]["number"] for one in client.submitted[-4:]] == [17, 18, 18, 18]
+
+
+@pytest.mark.parametrize("words", ["small={n}", "small:={n}"])
+async def test_no_value_bypasses_a_constraint(words: str) -> None:
+    client = RecordingClient(Anything())
+    call = await typed_caller(sender(client), "take", templates(words))
+    for _ in range(18):
+        await call()
+    with pytest.raises(replog.ConfigError):
+        await call()
+    assert len(client.submitted) == 18
+
+
+async def test_a_typed_rejection_is_named() -> None:
+    call = await typed_caller(sender(RecordingClient(Anything())), "refuse", {})
+    assert (await call())[1] == "Rejected"
 
 
 async def test_a_bound_that_does_not_fit_is_refused_before_the_first_call() -> None:

@@ -1,0 +1,46 @@
+"""The whole ``replog bench`` command, on a client that records its calls."""
+
+from __future__ import annotations
+
+import signal
+from contextlib import nullcontext
+from unittest import mock
+
+import pytest
+import trio
+import trio.testing
+
+from tests.unit.cli.conftest import Replog
+
+
+@pytest.fixture
+def client(monkeypatch: pytest.MonkeyPatch) -> mock.AsyncMock:
+    client = mock.AsyncMock()
+
+    async def answer(_request: bytes, **_options: object) -> object:
+        await trio.lowlevel.checkpoint()
+        return mock.Mock(slot=1, reply=b"")
+
+    client.submit.side_effect = client.query.side_effect = answer
+    monkeypatch.setattr("replog.client.connect", lambda *_endpoints, **_options: nullcontext(client))
+    return client
+
+
+@pytest.mark.parametrize("kind", ["submit", "query"])
+def test_only_the_named_call_is_sent(replog: Replog, client: mock.AsyncMock, kind: str) -> None:
+    successes = replog("bench", f"--{kind}", "x", "--seconds", 0.01, "--json").fields["successes"]
+    assert [call[:2] for call in client.method_calls] == [("status", ()), *[(kind, (b"x",))] * successes]
+
+
+@pytest.mark.parametrize("seconds", [0.001, 60])
+def test_ctrl_c_waits_for_the_calls_in_flight(replog: Replog, client: mock.AsyncMock, seconds: float) -> None:
+    async def interrupt(_request: bytes, **_options: object) -> bytes:
+        await trio.sleep(0.02)
+        signal.raise_signal(signal.SIGINT)
+        await trio.sleep(0.02)
+        await trio.testing.wait_all_tasks_blocked()
+        return b""
+
+    client.query.side_effect = interrupt
+    done = replog("bench", "--query", "x", "--callers", 1, "--seconds", seconds, "--json")
+    assert (done.code, done.fields["successes"]) == (130, 1)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import Any, ClassVar, Generic, Literal
+from typing import Any, ClassVar, Final, Generic, Literal
 
 import attrs
 from typing_extensions import TypeVar
@@ -14,6 +14,12 @@ T = TypeVar("T", default=Any)
 R = TypeVar("R", default=None)
 
 JobState = Literal["delayed", "ready", "taken", "dead"]
+
+# Commands apply these limits, so changing one needs a cluster version.
+ERROR_LENGTH_MAX: Final = 1000
+"""The length to which ``Queue.fail`` truncates an error."""
+AHEAD_MAX: Final = 100
+"""The most jobs that one command takes ahead."""
 
 
 @attrs.frozen

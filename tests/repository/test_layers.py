@@ -155,6 +155,33 @@ def test_code_that_runs_in_apply_does_not_use_the_tools() -> None:
     assert users == {"query"}
 
 
+@pytest.mark.parametrize("path", files("replog/recipes/parts"), ids=lambda path: path.stem)
+def test_a_recipe_uses_client_code_only_in_methods_that_take_a_client(path: Path) -> None:
+    """No command can call such a method, so a change in ``recipes/clients`` cannot change the replicated state."""
+    of_clients = {"decode_reply", "encode_call"} | {
+        alias.asname or alias.name
+        for node, _ in import_statements(path)
+        if isinstance(node, ast.ImportFrom)
+        for alias in node.names
+        if f"{source_of(path, node)}.{alias.name}".startswith("replog.recipes.clients")
+    }
+    tree = ast.parse(path.read_text())
+    functions = (node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef) and node.name.startswith("_"))
+    # A private method that returns an object of the clients is client code too.
+    of_clients |= {
+        one.name for one in functions if one.returns and ast.unparse(one.returns).split("[")[0] in of_clients
+    }
+
+    def names_in(node: ast.AST) -> set[str]:
+        if isinstance(node, ast.FunctionDef) and (
+            node.name in of_clients or "client" in [a.arg for a in node.args.args]
+        ):
+            return set()
+        return {getattr(node, "id", ""), getattr(node, "attr", "")}.union(*map(names_in, ast.iter_child_nodes(node)))
+
+    assert not names_in(tree) & {*of_clients, "clients"}
+
+
 def test_there_is_no_import_cycle() -> None:
     """Imports for the type checker count too."""
     # ``from replog import blocking`` names the top package but uses none of its names, which another test checks.

@@ -13,7 +13,6 @@ from typing import Final
 from .lease_machine import LeaseMachine, Outcome
 from .lease_requests import JobRequests
 
-AHEAD_MAX: Final = 100
 HELD_FOR: Final = 0.1
 """The share of its lease after which a job that has not started is given back. Its time limit runs meanwhile."""
 

@@ -14,18 +14,19 @@ import attrs
 
 from replog.errors import CommandFailed, CommandTooLarge, Rejected, ReplogError, leaves
 from replog.process.logger import Logger
-from replog.recipes.job import Grant, LeasePeriod, ResultNeeded
+from replog.recipes.job import ERROR_LENGTH_MAX, Grant, LeasePeriod, ResultNeeded
 from replog.recipes.leases import DURATION_MAX
 from replog.recipes.retries import DoNotRetry, RetryAfter
 from replog.service.calls.method_lookup import method_of
-from replog.service.values.value_codecs import NONE, unpack
+from replog.service.calls.methods import is_rejection
+from replog.service.values.value_codecs import NONE, pack, unpack
+from replog.state_machine import VERSION_MAX
 
 from .error_summary import summarize
 from .lease_machine import Answer, Granted, Outcome, Queued
 
 WAITING_TTL_MAX: Final = timedelta(seconds=10)
 """The longest lease on a place in a lock's queue. A waiter that has crashed holds up the others for this long."""
-ERROR_LENGTH_MAX: Final = 1000
 
 
 def _encode(method: Any, *args: Any, **kwargs: Any) -> bytes:
@@ -198,7 +199,7 @@ class JobRequests:
             self._refusal = None
             return None
         try:
-            grant = queue._grant_of(reply) if self._is_old else _decode(queue._next, reply)
+            grant = grant_of(queue, reply) if self._is_old else _decode(queue._next, reply)
         except ResultNeeded:
             if self._worker.sends_results or queue._replog_result_shape() is NONE:
                 raise
@@ -220,7 +221,7 @@ class JobRequests:
             return None
         self.grant, self._has_fallen_back = grant, False
         try:
-            self.value = self._queue._value_of(grant)
+            self.value = value_of(self._queue, grant)
         except Exception as error:
             self._log.warning("job_not_decoded", job=grant.id, attempt=grant.attempt, exc_info=error)
             self._refusal = self._fail(f"the worker cannot decode the job: {summarize(error)}")
@@ -333,6 +334,19 @@ class JobRequests:
     def _fail(self, text: str, **options: object) -> bytes:
         text = text[:ERROR_LENGTH_MAX].encode(errors="replace").decode()
         return _encode(self._queue.fail, self.grant.id, self.grant.attempt, text, **options)
+
+
+def value_of(queue: Any, grant: Grant) -> Any:
+    """Decode a job's value. The value's class can raise any exception."""
+    return queue._jobs._decode_row(grant.row).value
+
+
+def grant_of(queue: Any, reply: bytes) -> Grant | None:
+    """Convert the encoded reply to ``take``, without decoding the job's value."""
+    if is_rejection(reply):
+        _decode(queue.take, reply)
+    job, version = unpack(reply)[1], queue._jobs._row_version_at(VERSION_MAX)
+    return None if job is None else Grant(job["id"], job["attempt"], LeasePeriod(queue._lease), pack((version, job)))
 
 
 def _granted(term: LeasePeriod) -> Granted:

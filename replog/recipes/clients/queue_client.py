@@ -13,10 +13,10 @@ from types import TracebackType
 from typing import Any, Generic, Self
 
 from replog.process.logger import Logger
-from replog.recipes.job import R, T
+from replog.recipes.job import AHEAD_MAX, R, T
 from replog.recipes.leases import LeaseLost
 
-from .jobs_ahead import AHEAD_MAX, HELD_FOR, JobLease, JobsAhead
+from .jobs_ahead import HELD_FOR, JobLease, JobsAhead
 from .lease_link import Link
 from .lease_machine import LeaseMachine, Outcome
 from .lease_requests import JobRequests, Worker

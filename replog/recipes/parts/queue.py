@@ -31,17 +31,14 @@ from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.apply.limits import REPLY_BYTES_MAX
 from replog.client import Client
 from replog.errors import Rejected
-from replog.recipes.clients.jobs_ahead import AHEAD_MAX
 from replog.recipes.clients.lease_link import Link
-from replog.recipes.clients.lease_requests import ERROR_LENGTH_MAX
 from replog.recipes.clients.queue_client import Deliveries
 from replog.recipes.clients.queue_client import Delivery as Delivery
-from replog.recipes.job import Grant, LeasePeriod, R, ResultNeeded, T
+from replog.recipes.job import AHEAD_MAX, ERROR_LENGTH_MAX, Grant, LeasePeriod, R, ResultNeeded, T
 from replog.recipes.job import Job as Job
 from replog.recipes.job import JobState as JobState
 from replog.recipes.leases import DURATION_MAX, seconds_of
-from replog.service.calls.method_lookup import method_of
-from replog.service.calls.methods import command, decode_request, is_rejection, query
+from replog.service.calls.methods import command, decode_request, query
 from replog.service.context import allow_on_full_disk, current_frame, has_cluster_version, next_id
 from replog.service.handlers import Handler, handler_at, mark_handler
 from replog.service.service import part_name_checked
@@ -53,7 +50,6 @@ from replog.service.values.value_codecs import NONE, Shape, pack, unpack
 from replog.service.versions.caller_version_check import compatible_since
 from replog.service.versions.converted_methods import ConvertedMethod
 from replog.service.versions.postponed_timers import POSTPONED_MS
-from replog.state_machine import VERSION_MAX
 
 from .cluster_version_gate import added_in, not_finalized
 from .idle_workers import IdleWorkers
@@ -514,17 +510,6 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             raise
         except Exception:  # ``down`` refuses this job. The worker reports a failure, so the job blocks no other.
             return pack((caller, None))
-
-    def _value_of(self, grant: Grant) -> T:
-        """Decode a job's value in a worker. The value's class can raise any exception."""
-        return self._jobs._decode_row(grant.row).value
-
-    def _grant_of(self, reply: bytes) -> Grant | None:
-        """Convert the encoded reply to ``take`` in a worker, without decoding the job's value."""
-        if is_rejection(reply):
-            method_of(self.take).decode_reply(reply)
-        job, version = unpack(reply)[1], self._jobs._row_version_at(VERSION_MAX)
-        return None if job is None else Grant(job["id"], job["attempt"], LeasePeriod(self._lease), pack((version, job)))
 
     # --- handlers and results ---
 

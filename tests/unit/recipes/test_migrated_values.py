@@ -11,6 +11,7 @@ import pytest
 
 import replog
 from replog.recipes import KV, Queue
+from replog.recipes.clients.lease_requests import value_of
 from replog.testing import Sandbox
 
 from .audited import queue_violations
@@ -83,7 +84,7 @@ class Finished(Methods, replog.Service, version=2, min_version=2):
 def work(sandbox: Sandbox, service: Any) -> Any:
     """Take a job as the workers of ``jobs`` do, and return its value."""
     grant = sandbox.call(service.mails._next, "", "worker")
-    value = service.mails._value_of(grant)
+    value = value_of(service.mails, grant)
     assert sandbox.call(service.mails.ack, grant.id, grant.attempt)
     return value
 

@@ -10,18 +10,20 @@ class DoNotRetry(Exception):
 
 
 class RetryAfter(Exception):
-    """Raise it in a job's block to choose the delay before the next attempt. The attempt counts as a failure.
+    """Raise it in a job's block to choose the delay before the next attempt.
 
     Args:
         delay: Replaces the queue's backoff, and may exceed ``backoff_max``. Zero or less means no delay.
         reason: Becomes part of ``Job.error``.
+        is_failure: With False, the attempt does not count towards ``attempts_max``, so the job can be postponed any
+            number of times. Use it to wait out a rate limit. It needs cluster version 13.
     """
 
-    def __init__(self, delay: timedelta, reason: str = "") -> None:
+    def __init__(self, delay: timedelta, reason: str = "", *, is_failure: bool = True) -> None:
         if not isinstance(delay, timedelta):
             raise TypeError(f"delay must be a datetime.timedelta, not {type(delay).__name__}")
         super().__init__(delay, reason)
-        self.delay, self._reason = delay, reason
+        self.delay, self._reason, self.is_failure = delay, reason, is_failure
 
     def __str__(self) -> str:
         return f"{self.delay.total_seconds():g} s" + (f", {self._reason}" if self._reason else "")

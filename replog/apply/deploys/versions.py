@@ -42,6 +42,8 @@ BOUNDED_STEP_RANGES: Final = CLUSTER_VERSION_13
 """The steps of a service stop at the key that was last when they began a range, and count their rows."""
 VERSIONED_JOB_RESULTS: Final = CLUSTER_VERSION_13
 """A queue keeps a job's result in the type of the active version. A version that would misread it does not start."""
+POSTPONED_JOBS: Final = CLUSTER_VERSION_13
+"""A worker can postpone a job without counting a failure."""
 
 VERSIONS_KEY: Final = b"versions"
 COUNTED_CURSOR: Final = b"\xc1replog"

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Final
 
@@ -249,7 +248,8 @@ class JobRequests:
             )
             return True
         if self._plain_closing is not None and isinstance(error, (CommandFailed, CommandTooLarge)):
-            self._closing, self._plain_closing = self._plain_closing(error), None
+            make, self._plain_closing = self._plain_closing, None
+            self._closing = make(error)
             return True
         if self._is_old or not isinstance(error, CommandFailed) or not error.text.startswith("LookupError"):
             return False
@@ -297,11 +297,7 @@ class JobRequests:
         if outcome is Outcome.UNUSED:
             return _encode(self._queue.withdraw, self._taker)
         if isinstance(outcome, Exception):
-            if options := _retry_options(outcome):  # below cluster version 12, it is an ordinary failure
-                self._plain_closing = lambda _: self._fail(summarize(outcome))
-                with suppress(TypeError):  # so it is if a subclass's ``fail`` lacks the option
-                    return self._fail(summarize(outcome), **options)
-            return self._fail(summarize(outcome))
+            return self._fail_with(summarize(outcome), _retry_options(outcome))
         if outcome is Outcome.FINISHED and self._completion is not None and self._worker.sends_results:
             self._plain_closing = lambda error: self._fail(f"the cluster has refused the result: {error}")
             self._is_completing = True
@@ -331,6 +327,17 @@ class JobRequests:
         self._taken_ahead = dict(zip(self._taken_ahead, grants, strict=False))
         return is_ended  # type: ignore[no-any-return]
 
+    def _fail_with(self, text: str, options: dict[str, object]) -> bytes:
+        """Return a ``fail`` command. Drop its last option whenever the cluster or a subclass's ``fail`` lacks one."""
+        fewer = dict(list(options.items())[:-1])
+        self._plain_closing = (lambda _: self._fail_with(text, fewer)) if options else None
+        try:
+            return self._fail(text, **options)
+        except TypeError:
+            if not options:
+                raise
+            return self._fail_with(text, fewer)
+
     def _fail(self, text: str, **options: object) -> bytes:
         text = text[:ERROR_LENGTH_MAX].encode(errors="replace").decode()
         return _encode(self._queue.fail, self.grant.id, self.grant.attempt, text, **options)
@@ -359,4 +366,6 @@ def _retry_options(error: Exception) -> dict[str, object]:
     if any(isinstance(one, DoNotRetry) for one in members):
         return {"retry": False}
     delays = [one.delay for one in members if isinstance(one, RetryAfter)]
+    if all(isinstance(one, RetryAfter) and not one.is_failure for one in members):
+        return {"delay": max(delays), "is_failure": False}
     return {"delay": max(delays)} if delays else {}

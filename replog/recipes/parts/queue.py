@@ -27,7 +27,7 @@ from typing import Any, ClassVar, Final, Generic, Literal, TypeVar, cast, overlo
 import attrs
 
 from replog import blocking
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12, VERSIONED_JOB_RESULTS
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12, POSTPONED_JOBS, VERSIONED_JOB_RESULTS
 from replog.apply.limits import REPLY_BYTES_MAX
 from replog.client import Client
 from replog.errors import Rejected
@@ -299,8 +299,16 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     @command
     @added_in(CLUSTER_VERSION_12, "retry")
     @added_in(CLUSTER_VERSION_12, "delay")
+    @added_in(POSTPONED_JOBS, "is_failure")
     def fail(
-        self, id: int, attempt: int, error: str = "", *, retry: bool = True, delay: timedelta | None = None
+        self,
+        id: int,
+        attempt: int,
+        error: str = "",
+        *,
+        retry: bool = True,
+        delay: timedelta | None = None,
+        is_failure: bool = True,
     ) -> bool:
         """Retry a job after its backoff, or move it to the dead-letter list. Return False if the attempt has ended.
 
@@ -310,11 +318,18 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             error: Why it has failed.
             retry: With False, the job is dead even if it has attempts left.
             delay: The time until the next attempt, in place of the backoff.
+            is_failure: With False, a job that is retried does not use up one of its ``attempts_max``.
         """
         allow_on_full_disk()
         if job := self._taken(id, attempt):
             delay = self._backoff_of(job) if delay is None else max(timedelta(0), min(delay, DURATION_MAX))
-            self._count_failure(job, error[:ERROR_LENGTH_MAX], delay, may_retry=retry, taker="")
+            error = error[:ERROR_LENGTH_MAX]
+            if is_failure or not retry:
+                self._count_failure(job, error, delay, may_retry=retry, taker="")
+            elif delay:
+                self._change(job, "delayed", self.now + delay, error=error, taker="")
+            else:  # at its old place, it would keep the jobs behind it from running
+                self._change(job, "ready", place=self._last_place(), error=error, taker="")
         return job is not None
 
     @command

@@ -67,7 +67,10 @@ class Job(Generic[T]):
     failed_handler: Literal["", "on_done", "on_dead"] = ""
     is_handled: bool = False
     _since_ms: int = attrs.field(default=0, eq=False, repr=False)
-    """The log time at which the job became ready or dead. It is 0 in other states, and below cluster version 12."""
+    """The log time at which the job became ready or dead, or was taken ahead. Renewing its lease resets it.
+
+    It is 0 otherwise, and below cluster version 12.
+    """
 
 
 class ResultNeeded(Rejected):

@@ -44,6 +44,10 @@ VERSIONED_JOB_RESULTS: Final = CLUSTER_VERSION_13
 """A queue keeps a job's result in the type of the active version. A version that would misread it does not start."""
 POSTPONED_JOBS: Final = CLUSTER_VERSION_13
 """A worker can postpone a job without counting a failure."""
+UNCOUNTED_JOBS_AHEAD: Final = CLUSTER_VERSION_13
+"""A job that was taken ahead loses no attempt if its lease expires before a renewal. It is then leased alone."""
+JOB_BATCHES: Final = CLUSTER_VERSION_13
+"""One command finishes and takes the jobs of several workers."""
 
 VERSIONS_KEY: Final = b"versions"
 COUNTED_CURSOR: Final = b"\xc1replog"

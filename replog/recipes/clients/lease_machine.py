@@ -10,7 +10,7 @@ A lease passes through three phases. Each is a generator that yields steps of I/
     renew()       in the background, from ``renew_at_s`` until the block ends or the lease is lost
     give_back()   after ``end``; in the caller for a short time, and then in the background while ``is_owed``
 
-The driver sends the result of a step into the generator, or throws its exception into it. It may drop a generator at
+The driver sends the result of a step into the generator, or throws its exception into it. It may close a generator at
 any step, for example when its task is cancelled. The drivers are ``lease_tasks`` for trio and asyncio,
 ``lease_threads`` for blocking clients, and ``replog.sim.leases`` for the simulator. ``Requests`` supplies what differs
 between locks and jobs.
@@ -28,6 +28,8 @@ import attrs
 
 from replog.errors import OutcomeUnknown, Overloaded, ReplogError, SessionExpired, StorageFull, Unavailable
 from replog.process.logger import Logger
+
+from .lease_stop import Stop
 
 RENEW_AFTER: Final = 1 / 3
 """The share of a lease after which the client renews it."""
@@ -73,9 +75,21 @@ class Pause(NamedTuple):
     until_s: float
 
 
-Step = Send | WatchRow | Pause
+class Wait(NamedTuple):
+    """A step: wait until another worker of the same client sets ``flag``, or until ``until_s``. It may end earlier.
+
+    Without a flag, only let the tasks run that are ready to.
+    """
+
+    flag: Stop | None
+    until_s: float
+
+
+Step = Send | WatchRow | Pause | Wait
 _T = TypeVar("_T")
 Steps = Generator[Step, Any, _T]
+Request = bytes | Callable[[float], Steps[Any]]
+"""A command, or a function that takes ``until_s`` and returns the steps that replace its ``Send``."""
 
 
 class Granted(NamedTuple):
@@ -120,7 +134,7 @@ class Requests(Protocol):
     length_name: str
     """The argument that sets the length of the lease, for errors."""
 
-    def ask(self) -> bytes:
+    def ask(self) -> Request:
         """Return the command that asks for the lease. It must be safe to repeat."""
 
     def read_answer(self, reply: bytes) -> Answer:
@@ -141,7 +155,7 @@ class Requests(Protocol):
         For example, a worker falls back to ``take`` if the cluster does not have ``_next`` yet.
         """
 
-    def give_back(self, outcome: Outcome | Exception) -> bytes:
+    def give_back(self, outcome: Outcome | Exception) -> Request:
         """Return the command that ends the lease or leaves the line. It must be safe to repeat."""
 
     def read_receipt(self, reply: bytes) -> bool | None:
@@ -369,17 +383,17 @@ class LeaseMachine:
     # --- retries ---
 
     def _call(
-        self, request: Callable[[], bytes], until_s: float, copies: _Copies, *, is_once: bool = False
-    ) -> Steps[tuple[float, bytes] | None]:
+        self, request: Callable[[], Request], until_s: float, copies: _Copies, *, is_once: bool = False
+    ) -> Steps[tuple[float, Any] | None]:
         """Retry a command until it is answered.
 
         Return the time of the last attempt and the reply, or None if ``until_s`` passes first.
         """
         while (sent_s := self._now_s()) < until_s:
-            step = Send(request(), until_s)
+            command = request()
             copies.count += 1
             try:
-                reply: bytes = yield step
+                reply = (yield Send(command, until_s)) if isinstance(command, bytes) else (yield from command(until_s))
             except ReplogError as error:
                 if not isinstance(error, _IN_DOUBT):
                     copies.count -= 1

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final
 
 import attrs
@@ -22,7 +23,8 @@ from replog.service.values.value_codecs import NONE, pack, unpack
 from replog.state_machine import VERSION_MAX
 
 from .error_summary import summarize
-from .lease_machine import Answer, Granted, Outcome, Queued
+from .job_batcher import BatchReply, JobBatcher, JobCall
+from .lease_machine import Answer, Granted, Outcome, Queued, Request
 
 WAITING_TTL_MAX: Final = timedelta(seconds=10)
 """The longest lease on a place in a lock's queue. A waiter that has crashed holds up the others for this long."""
@@ -126,6 +128,7 @@ class Worker:
     """The state that one worker keeps from one job to the next.
 
     Attributes:
+        batcher: Combines its commands with those of the client's other workers. A sandbox has none.
         is_cluster_old: Whether the cluster was last seen below version 11.
         sends_results: Whether the queue has asked for results. Until then the worker uses the commands without one,
             which every cluster version and every version of the service has.
@@ -133,6 +136,7 @@ class Worker:
     """
 
     name: str
+    batcher: JobBatcher | None = None
     is_cluster_old: bool = False
     sends_results: bool = False
     can_take_ahead: bool = True
@@ -164,6 +168,10 @@ class JobRequests:
         self._is_old = worker.is_cluster_old
         """Whether the current request has the form for an old cluster."""
         self._has_fallen_back = False
+        self._may_have_job = False
+        """Whether an earlier request may have leased a job to this taker. A batch would not look for that job."""
+        self._is_repeat = False
+        """Whether that was so before the current request."""
         self._refusal: bytes | None = None
         """The ``fail`` command for a job that the worker cannot decode. ``ask`` repeats it until it is answered."""
         self._completion: bytes | None = None
@@ -179,20 +187,32 @@ class JobRequests:
         self._taken_ahead: dict[str, Grant | None] = {}
         """The takers that have got a job in that way, or with None, that may have."""
 
-    def ask(self) -> bytes:
+    def ask(self) -> Request:
         if self._refusal is not None:
             return self._refusal
+        self._is_repeat, self._may_have_job = self._may_have_job, True
         if self._is_old:
             return _encode(self._queue.take, self._taker)
-        return _encode(self._queue._next, self._taker, self._worker.name, **self._result_options())
+        encode = partial(_encode, self._queue._next, self._taker, self._worker.name, **self._result_options())
+        return encode() if self._is_repeat else self._batched(encode, [self._taker])
 
-    def _result_options(self) -> dict[str, object]:
+    def _batched(self, encode: Callable[[], bytes], takers: list[str], finished: Grant | None = None) -> Request:
+        """Return a request that may share a command with those of other workers. See ``JobCall``."""
+        worker, since = self._worker, self._result_options().get("result_since", 0)
+        if worker.batcher is None or worker.is_cluster_old:
+            return encode()
+        attempt = None if finished is None else (finished.id, finished.attempt)
+        return partial(worker.batcher.send, JobCall(encode, worker.name, since, takers, attempt, self._result))
+
+    def _result_options(self) -> dict[str, Any]:
         if not self._worker.sends_results:
             return {}
         _, since = method_of(self._queue.complete)._versions
         return {"result_since": max(1, since)}
 
-    def read_answer(self, reply: bytes) -> Answer:
+    def read_answer(self, reply: bytes | BatchReply) -> Answer:
+        if isinstance(reply, BatchReply):
+            return self.read_grant(reply.grants[0]) if reply.grants else self._queued()
         queue = self._queue
         if self._refusal is not None:
             self._refusal = None
@@ -204,18 +224,24 @@ class JobRequests:
                 raise
             self._is_old = self._worker.is_cluster_old = False
             self._worker.sends_results = True
+            self._may_have_job = self._is_repeat
             return None
         if grant is None:
-            if self._is_old:
-                return Queued(queue._counts.only("ready"), bool)
-            return Queued(queue._idle.only(self._taker), _is_absent)
+            return self._queued()
         if self._is_old and unpack(reply)[1].get("started") is not None:  # only version 11 records the start
             self._is_old = self._worker.is_cluster_old = False
             return None
         return self.read_grant(grant)
 
+    def _queued(self) -> Queued:
+        self._may_have_job = False
+        if self._is_old:
+            return Queued(self._queue._counts.only("ready"), bool)
+        return Queued(self._queue._idle.only(self._taker), _is_absent)
+
     def read_grant(self, grant: Grant | None) -> Answer:
         """Decode the job that this taker has got. None means that it must ask again."""
+        self._may_have_job = True
         if grant is None:
             return None
         self.grant, self._has_fallen_back = grant, False
@@ -284,14 +310,15 @@ class JobRequests:
         self._takers_ahead = []
         return self._taken_ahead
 
-    def give_back(self, outcome: Outcome | Exception) -> bytes:
+    def give_back(self, outcome: Outcome | Exception) -> Request:
         takers, self._takers_ahead = self._takers_ahead, []
         self._is_exchanging = bool(takers) and outcome is Outcome.FINISHED
         if self._is_exchanging:
             self._taken_ahead, options = dict.fromkeys(takers), self._result_options()
             options |= {"result": self._result} if options else {}
             job = self.grant
-            return _encode(self._queue._exchange, job.id, job.attempt, takers, self._worker.name, **options)
+            encode = partial(_encode, self._queue._exchange, job.id, job.attempt, takers, self._worker.name, **options)
+            return self._batched(encode, takers, job)
         if self._closing is not None:
             return self._closing
         if outcome is Outcome.UNUSED:
@@ -301,15 +328,19 @@ class JobRequests:
         if outcome is Outcome.FINISHED and self._completion is not None and self._worker.sends_results:
             self._plain_closing = lambda error: self._fail(f"the cluster has refused the result: {error}")
             self._is_completing = True
-            return self._completion
+            return self._batched(partial(bytes, self._completion), [], self.grant)
         if outcome is Outcome.TIMED_OUT:
             return self._fail("the time limit was exceeded")
-        method = self._queue.ack if outcome is Outcome.FINISHED else self._queue.release
-        return _encode(method, self.grant.id, self.grant.attempt)
+        job = self.grant
+        if outcome is Outcome.FINISHED:
+            return self._batched(partial(_encode, self._queue.ack, job.id, job.attempt), [], job)
+        return _encode(self._queue.release, job.id, job.attempt)
 
-    def read_receipt(self, reply: bytes) -> bool | None:
+    def read_receipt(self, reply: bytes | BatchReply) -> bool | None:
         if self._is_exchanging:
             return self._read_exchange(reply)
+        if isinstance(reply, BatchReply):
+            return reply.is_ended
         try:
             is_ended = bool(_decode(self._queue.ack, reply))  # all these commands return a bool
         except ResultNeeded:  # a version with ``on_done`` was activated during the block
@@ -319,13 +350,13 @@ class JobRequests:
             return None
         return is_ended and not (self._is_completing and self._closing is not None)
 
-    def _read_exchange(self, reply: bytes) -> bool | None:
+    def _read_exchange(self, reply: bytes | BatchReply) -> bool | None:
         try:
-            is_ended, grants = _decode(self._queue._exchange, reply)
+            is_ended, grants = reply if isinstance(reply, BatchReply) else _decode(self._queue._exchange, reply)
         except Rejected:  # the plain commands show which of its two halves was refused
             is_ended, grants = None, []
         self._taken_ahead = dict(zip(self._taken_ahead, grants, strict=False))
-        return is_ended  # type: ignore[no-any-return]
+        return is_ended
 
     def _fail_with(self, text: str, options: dict[str, object]) -> bytes:
         """Return a ``fail`` command. Drop its last option whenever the cluster or a subclass's ``fail`` lacks one."""

@@ -18,7 +18,7 @@ import anyio
 
 from replog.sandbox_io.activity import LOCK, Activity, Loop
 
-from .lease_machine import LeaseMachine, Outcome, Pause, Send, Step, WatchRow
+from .lease_machine import LeaseMachine, Outcome, Send, Step, WatchRow
 from .lease_stop import Stop
 from .lease_tasks import TaskDriver, cancel_scope, run_steps, start_at
 from .lease_threads import ThreadDriver
@@ -58,7 +58,7 @@ class _Bookkeeping:
                     self.activity.loops.pop(stop or self, None)
 
     @contextmanager
-    def waiting(self, step: WatchRow | Pause, stop: Stop | None) -> Iterator[Callable[[], bool]]:
+    def waiting(self, step: Step, stop: Stop | None) -> Iterator[Callable[[], bool]]:
         """Yield the condition that ends the wait for a step. Raise ``_GiveUp`` afterwards if all workers are idle."""
 
         def is_woken() -> bool:
@@ -77,7 +77,7 @@ class _Bookkeeping:
             if is_ended():
                 raise _GiveUp
 
-    def result(self, step: WatchRow | Pause) -> Any:
+    def result(self, step: Step) -> Any:
         """Return the result of a step whose wait has ended."""
         return value if isinstance(step, WatchRow) and step.is_news(value := self._row(step)) else None
 

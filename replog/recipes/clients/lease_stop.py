@@ -1,4 +1,4 @@
-"""``Stop``: a request to abandon the steps of a lease, which a signal handler or another thread can make."""
+"""``Stop``: a flag that ends a wait or all steps of a lease. A signal handler or another thread can set it."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ from replog.errors import OutcomeUnknown
 from replog.process.logger import Logger
 
 from .asyncio_scope import AsyncioScope
-from .lease_machine import GIVE_BACK_TIMEOUT_S, LeaseMachine, Outcome, Pause, Send, Step, Steps, WatchRow
+from .lease_machine import GIVE_BACK_TIMEOUT_S, LeaseMachine, Outcome, Pause, Send, Step, Steps, Wait, WatchRow
 from .lease_stop import Stop
 
 log = Logger(__name__)
@@ -129,6 +129,11 @@ class TaskDriver:
                         async for batch in batches:
                             if is_news(value := batch.changes[-1].value if batch.changes else None):
                                 return value
+            case Wait(flag, math.inf):
+                await _wait_for(flag)
+            case Wait(flag, until_s):
+                with anyio.CancelScope(deadline=until_s):
+                    await _wait_for(flag)
             case Pause(until_s):
                 client._check_usable()
                 await anyio.sleep_until(until_s)
@@ -150,6 +155,20 @@ async def run_steps(steps: Steps[_T], perform: Callable[[Step], Awaitable[Any]])
                 step = steps.send(result)
     except StopIteration as end:
         return end.value  # type: ignore[no-any-return]
+    finally:
+        steps.close()
+
+
+async def _wait_for(flag: Stop | None) -> None:
+    if flag is not None:
+        event = trio.Event() if _is_trio() else asyncio.Event()
+        with flag.calling(event.set):
+            await event.wait()
+    elif _is_trio():
+        for _ in range(2):  # trio runs the tasks of one round in either order
+            await trio.lowlevel.checkpoint()
+    else:
+        await asyncio.sleep(0)
 
 
 def cancel_scope() -> trio.CancelScope | AsyncioScope:

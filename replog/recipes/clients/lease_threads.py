@@ -20,7 +20,7 @@ from replog import blocking
 from replog.errors import OutcomeUnknown
 from replog.process.operating_system import register_at_fork
 
-from .lease_machine import LeaseMachine, Outcome, Pause, Send, Step, Steps, WatchRow
+from .lease_machine import LeaseMachine, Outcome, Pause, Send, Step, Steps, Wait, WatchRow
 from .lease_stop import Stop
 
 _T = TypeVar("_T")
@@ -106,6 +106,8 @@ class ThreadDriver:
                     step = steps.send(result)
         except StopIteration as end:
             return end.value  # type: ignore[no-any-return]
+        finally:
+            steps.close()
         return None
 
     def _perform(self, step: Step, stop: Stop | None) -> Any:
@@ -123,6 +125,13 @@ class ThreadDriver:
                 return reply
             case WatchRow():
                 return self._watch(step, stop or Stop())
+            case Wait(flag):
+                if flag is not None:
+                    # A stop does not end this wait, or ``withdraw`` could overtake the batch of another thread.
+                    bell = _Bell()
+                    with flag.calling(bell.ring):
+                        bell.wait(min(left_s, CALL_S))
+                return None
             case Pause():
                 self._client.submit_many([])  # sends nothing, but raises if the client is closed
                 bell = _Bell()

@@ -86,6 +86,9 @@ class Deliveries(Generic[T, R]):
         return None if self._stop.is_set else self._ahead.pop() or self._new_lease(secrets.token_hex(8))
 
     def _new_lease(self, taker: str) -> JobLease:
+        if (batcher := self._link.batcher_for(self._queue)) is not None and batcher is not self._worker.batcher:
+            self._worker.batcher = batcher
+            batcher.worker_count += 1
         requests = JobRequests(self._queue, self._worker, taker, log)
         return requests, LeaseMachine(requests, self._link.now_s, log, has_result=True)
 

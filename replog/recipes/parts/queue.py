@@ -7,6 +7,10 @@ Workers lease jobs with ``_next`` and ``_renew``, and wait in ``IdleWorkers``. B
 releases, they use ``take`` and ``extend`` and watch the count of ready jobs. Both kinds work on the same rows, so a
 worker can change from one to the other at any time.
 
+``_finish_and_take`` does the work of several ``ack``, ``_next`` and ``_exchange`` commands. A crash ends all leases of
+a process, and the queue cannot tell which job has caused it. So a job whose lease has run out is a *suspect*: it is not
+taken ahead, and a command that leases it leases no other job.
+
 The command that ends a job also runs the service's handler, in a savepoint. If the handler fails, the job is dead and
 names that handler, so that ``requeue`` can run it again. The exception may differ between replicas, so it is kept
 outside the job's row (``row_errors``), and only queries show it.
@@ -27,7 +31,14 @@ from typing import Any, ClassVar, Final, Generic, Literal, TypeVar, cast, overlo
 import attrs
 
 from replog import blocking
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12, POSTPONED_JOBS, VERSIONED_JOB_RESULTS
+from replog.apply.deploys.versions import (
+    CLUSTER_VERSION_11,
+    CLUSTER_VERSION_12,
+    JOB_BATCHES,
+    POSTPONED_JOBS,
+    UNCOUNTED_JOBS_AHEAD,
+    VERSIONED_JOB_RESULTS,
+)
 from replog.apply.limits import REPLY_BYTES_MAX
 from replog.client import Client
 from replog.errors import Rejected
@@ -50,6 +61,7 @@ from replog.service.values.value_codecs import NONE, Shape, pack, unpack
 from replog.service.versions.caller_version_check import compatible_since
 from replog.service.versions.converted_methods import ConvertedMethod
 from replog.service.versions.postponed_timers import POSTPONED_MS
+from replog.service.versions.round_trip_check import lossy_argument
 
 from .cluster_version_gate import added_in, not_finalized
 from .idle_workers import IdleWorkers
@@ -79,6 +91,8 @@ BATCH_PAUSE: Final = timedelta(milliseconds=1)
 """The pause between two steps. Without it, one slot would run up to 1,000 steps before any other command."""
 _MOVED_BACK: Final = "moved back"
 """The index by state lists a ready job under this value if the job was put behind the others, as by ``release``."""
+_EXPIRED: Final = "the lease expired"
+_TIMED_OUT: Final = "the time limit was exceeded"
 
 _F = TypeVar("_F", bound=Callable[..., object])
 _Event = Literal["on_done", "on_dead"]
@@ -188,13 +202,15 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """Take jobs one after another, until ``Deliveries.stop``: ``async for job in ...: async with job: ...``.
 
         The iterator waits without polling, and continues through failovers. See ``Delivery`` for the block. A job whose
-        value this program cannot decode is logged and counts as failed.
+        value this program cannot decode is logged and counts as failed. Workers that share a client finish and take
+        their jobs in shared commands.
 
         Args:
             client: A client, an embedded replica or a sandbox. With a blocking client, use ``for`` and ``with``.
             name: Shown as ``Job.worker``. Defaults to ``HOST:PID``.
             ahead: How many further jobs, up to 100, the command that acknowledges a job may take. That saves a command
-                for each job. ``stop`` and ``break`` give unstarted jobs back, but a crash costs each an attempt.
+                for each job. ``stop`` and ``break`` give unstarted jobs back. A crash costs them no attempt, so
+                a job that crashes its worker can run more often than ``attempts_max``.
 
         Raises:
             ValueError: From the iterator, if ``lease`` or ``time_limit`` is too short for a round trip to the cluster.
@@ -467,10 +483,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         allow_on_full_disk()
         self._check_worker_results(result_since)
         grant = self._grant_job(taker, worker)
-        if grant is None and not self._counts.get("ready"):
-            self._idle.add(taker)
-        else:
-            self._idle.remove(taker)
+        self._update_idle(taker, has_job=grant is not None)
         return grant
 
     @command
@@ -481,6 +494,10 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """Acknowledge a job, and lease one to each of ``takers`` as long as some are ready."""
         self._check_worker_results(result_since)
         is_ended = self.complete(id, attempt, cast("R", result)) if result_since else self.ack(id, attempt)
+        if has_cluster_version(UNCOUNTED_JOBS_AHEAD):
+            earlier = () if is_ended else map(self._last_taken_by, takers[:AHEAD_MAX])  # this may be a repeat
+            repeated = [self._as_grant(job) for job in earlier if job is not None and job.state == "taken"]
+            return is_ended, repeated or self._grant_jobs([], [(taker, worker) for taker in takers])
         grants: list[Grant] = []
         size = 0
         for taker in takers[:AHEAD_MAX]:
@@ -491,13 +508,96 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             size += len(grant.row)
         return is_ended, grants
 
-    def _grant_job(self, taker: str, worker: str, *, is_new: bool = False) -> Grant | None:
-        worker = worker[:WORKER_LENGTH_MAX]
-        if type(self).take is Queue.take:
+    @command
+    @added_in(JOB_BATCHES)
+    def _finish_and_take(
+        self,
+        finished: list[tuple[int, int]],
+        idle: list[tuple[str, str]],
+        ahead: list[tuple[str, str]],
+        results: list[R],
+        result_since: int,
+    ) -> tuple[list[bool], list[Grant]]:
+        """Acknowledge and lease jobs for several workers. If this fails, each worker sends its own command.
+
+        Args:
+            finished: The id and the attempt of each finished job.
+            idle: The taker and the name of each worker that waits for a job. These takers must have no job yet.
+            ahead: The same for each job to take ahead.
+            results: The result of each finished job, if ``result_since`` is set.
+            result_since: See ``_next``.
+
+        Returns:
+            What ``ack`` returns for the first finished jobs, and the jobs of the first takers. The other finished jobs
+            are unchanged, because their handlers would have had too little of the command's limits.
+        """
+        allow_on_full_disk()
+        self._check_worker_results(result_since)
+        frame, ended = current_frame("a queue"), list[bool]()
+        sent = decode_request(frame.request).arguments["results"] if frame.request else []
+        for position, (id, attempt) in enumerate(finished):
+            if len(frame.staged.staged) >= BATCH_WRITES_MAX or frame.staged.large_bytes >= BATCH_BYTES_MAX:
+                ahead = []
+                break
+            if frame.request:
+                self._check_down_for_one_job({"result": sent[position]} if result_since else {})
+            ended.append(self.complete(id, attempt, results[position]) if result_since else self.ack(id, attempt))
+        if frame.request:
+            self._check_down_for_one_job({})
+        grants = self._grant_jobs(idle, ahead)
+        for position, (taker, _) in enumerate(idle):
+            self._update_idle(taker, has_job=position < len(grants))
+        return ended, grants
+
+    def _check_down_for_one_job(self, arguments: dict[str, Any]) -> None:
+        """Before an activation, make ``down_check`` treat what follows as a command with only these encoded arguments.
+
+        Otherwise one job or result that ``down`` does not restore would fail the handlers of a whole batch.
+        """
+        frame = current_frame("a queue")
+        method = frame.layout.form(f"{self._replog_path}_exchange", frame.version)
+        frame.request, frame.upgraded_rows = pack((method.name, arguments)), None
+        frame.find_lossy_argument = partial(lossy_argument, method, frame.request, frame.version)
+
+    def _update_idle(self, taker: str, *, has_job: bool) -> None:
+        if has_job or self._counts.get("ready"):
+            self._idle.remove(taker)
+        else:
+            self._idle.add(taker)
+
+    def _grant_jobs(self, idle: list[tuple[str, str]], ahead: list[tuple[str, str]]) -> list[Grant]:
+        """Lease a job to each pair of a new taker and its worker, until none is ready or the next one is a suspect."""
+        takers, size = idle + ahead[:AHEAD_MAX], 0
+        grants: list[Grant] = []
+        for (taker, worker), first in zip(takers, self._jobs_in_line(len(takers)), strict=False):
+            is_ahead, is_suspect = len(grants) >= len(idle), first.error in (_EXPIRED, _TIMED_OUT)
+            if is_suspect and (grants or is_ahead):
+                break
+            if (grant := self._grant_job(taker, worker, first=first, is_ahead=is_ahead)) is None:
+                break
+            grants.append(grant)
+            size += len(grant.row)
+            if is_suspect or size >= BATCH_BYTES_MAX:
+                break
+        return grants
+
+    def _grant_job(
+        self, taker: str, worker: str, *, is_new: bool = False, first: Job[T] | None = None, is_ahead: bool = False
+    ) -> Grant | None:
+        """Lease a job like ``_take``. A caller whose taker is new may pass the ``first`` ready job."""
+        worker, since_ms = worker[:WORKER_LENGTH_MAX], _time_ms() if is_ahead else 0
+        if type(self).take is not Queue.take:  # a subclass decides what its workers get
+            if job := self.take(taker):
+                job = self._jobs[job.id]
+                job = self._jobs[job.id] = attrs.evolve(job, worker=worker, since_ms=job._since_ms or since_ms)
+        elif first is None:
             job = self._take(taker, worker, restarts=True, is_new=is_new)
-        elif job := self.take(taker):  # a subclass decides what its workers get
-            job = self._jobs[job.id] = attrs.evolve(self._jobs[job.id], worker=worker)
-        return None if job is None else Grant(job.id, job.attempt, self._term(job), self._row_for_worker(job))
+        else:
+            job = self._begin_attempt(first, taker, worker, since_ms)
+        return None if job is None else self._as_grant(job)
+
+    def _as_grant(self, job: Job[T]) -> Grant:
+        return Grant(job.id, job.attempt, self._term(job), self._row_for_worker(job))
 
     @command
     @added_in(CLUSTER_VERSION_11)
@@ -704,11 +804,15 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             if job.state == "taken":
                 return self._prolong(job, None if restarts else job.started)
             self._undo_take(job)  # the lease of an earlier call has expired
-        if (job := self._first_decodable()) is None:
-            return None
+        job = self._first_decodable()
+        return None if job is None else self._begin_attempt(job, taker, worker)
+
+    def _begin_attempt(self, job: Job[T], taker: str, worker: str, since_ms: int = 0) -> Job[T]:
         started = self.now if has_cluster_version(CLUSTER_VERSION_11) else None
         until, attempt = self._lease_end(started), job.attempt + 1
-        return self._change(job, "taken", until, attempt=attempt, taker=taker, worker=worker, started=started)
+        return self._change(
+            job, "taken", until, attempt=attempt, taker=taker, worker=worker, started=started, since_ms=since_ms
+        )
 
     def _undo_take(self, job: Job[T]) -> None:
         failures = job.failures if job.state == "taken" else job.failures - 1
@@ -726,7 +830,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         assert job.until is not None
         started = started or self.now
         # A new version can shorten the lease, but a worker that misses this reply still trusts the previous one.
-        return self._change(job, "taken", max(job.until, self._lease_end(started)), started=started)
+        return self._change(job, "taken", max(job.until, self._lease_end(started)), started=started, since_ms=0)
 
     def _lease_end(self, started: datetime | None) -> datetime:
         """Return when a lease that is granted now ends, for an attempt that began at ``started``."""
@@ -752,10 +856,12 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             return
         if job.state != "taken":
             self._change(job, "ready")
+        elif job._since_ms:  # it was taken ahead, and may never have started
+            self._change(job, "ready", error=_EXPIRED, taker="")
         elif self._reaches_limit(job):
-            self._count_failure(job, "the time limit was exceeded", self._backoff_of(job))
+            self._count_failure(job, _TIMED_OUT, self._backoff_of(job))
         else:
-            self._count_failure(job, "the lease expired", None)  # the job has already waited for the whole lease
+            self._count_failure(job, _EXPIRED, None)  # the job has already waited for the whole lease
 
     def _backoff_of(self, job: Job[T]) -> timedelta:
         unit = timedelta.resolution  # count microseconds, because the product can exceed the range of timedelta
@@ -791,6 +897,20 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def _last_taken_by(self, taker: str) -> Job[T] | None:
         """Return the job that a ``take`` with this id has leased, unless its worker has reported on it."""
         return self._by_taker._first(self._by_taker._position(taker)) if taker else None
+
+    def _jobs_in_line(self, count: int) -> Iterator[Job[T]]:
+        """Yield ``_first_decodable`` again and again. The caller leases each job before it asks for the next.
+
+        Usually one scan finds the first ``count`` of them.
+        """
+        if count > 1 and type(self).take is Queue.take:
+            rows = self._by_state._rows(*self._by_state._range(_MOVED_BACK, "taken", None), False)
+            for _, job in list(islice(rows, count)):
+                is_lossy = self._replog_migrations and self._jobs.is_lossy(job.id)
+                if is_lossy or job._place is not None or type(job.value) is Undecodable:
+                    break
+                yield job
+        yield from iter(self._first_decodable, None)
 
     def _first_decodable(self) -> Job[T] | None:
         """Return the first ready job. Move undecodable ones before it to the dead-letter list, up to a limit.
@@ -844,7 +964,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     ) -> Job[T]:
         """Store and return a changed job. ``until`` and ``place`` replace its timer and its place in line."""
         if state != job.state and has_cluster_version(CLUSTER_VERSION_12):
-            changes["since_ms"] = _time_ms() if state in ("ready", "dead") else 0
+            changes.setdefault("since_ms", _time_ms() if state in ("ready", "dead") else 0)
         changed = attrs.evolve(job, state=state, until=until, place=place, **changes)
         self._store(job, changed)
         return changed

@@ -50,7 +50,7 @@ def adapt(drawn: SwarmParameters, scheduler: Scheduler, *, may_start_old: bool) 
 
 
 class LeaseClients:
-    """Two or three processes, each with a worker and a lock holder. They pause, crash and restart until the faults end.
+    """Two or three processes, each with workers and a lock holder. They pause, crash and restart until the faults end.
 
     Attributes:
         count: The faults and outcomes, by kind.
@@ -76,7 +76,7 @@ class LeaseClients:
         self._next_number = FIRST_NUMBER
         self._mean_gap_s = random.choice((0.3, 1.0, 5.0))
         self._fault_in_flight_rate = random.choice((0.0, 0.05, 0.2))
-        self._is_healed = False
+        self._is_healed = self._are_workers_stopped = False
         self.are_callers_idle: Callable[[], bool] = lambda: True
         # Below cluster version 11 no reply has the lease's length, so a worker must not assume a longer one.
         self._is_unfinalized = next(iter(hosts.values())).options.founding_version == CLUSTER_VERSION_10
@@ -92,13 +92,18 @@ class LeaseClients:
         random = self._scheduler.stream(f"lease process {number}")
         process = Process(number, self._scheduler, self._hosts, self._history, self._parameters, random, self.count)
         process.on_sent = partial(self._on_sent, process)
+        process.crash = partial(self._restart, process)
         self._running[process] = self._start_programs(process)
+        if self._is_healed:
+            self._calm(process)
 
     def _start_programs(self, process: Process) -> tuple[list[Program], list[Program]]:
-        worker, holder = Program(process, self._checker), Program(process, self._checker)
-        worker.work(process.random.choice(self._queues))
+        holder, *workers = (Program(process, self._checker) for _ in range(1 + process.random.choice((1, 1, 2, 3))))
+        queue = process.random.choice(self._queues)
+        for worker in workers:
+            worker.work(queue)
         holder.hold_locks()
-        return [worker], [holder]
+        return workers, [holder]
 
     # --- faults ---
 
@@ -123,9 +128,12 @@ class LeaseClients:
             process.pause(LEASE.total_seconds() * self._random.choice((0.5, 0.5, 2.0)) * self._random.random())
         else:
             self.count["holder_killed"] += 1
-            process.kill()
-            del self._running[process]
-            self._start_process()
+            self._restart(process)
+
+    def _restart(self, process: Process) -> None:
+        process.kill()
+        del self._running[process]
+        self._start_process()
 
     # --- after the faults ---
 
@@ -138,17 +146,21 @@ class LeaseClients:
     def _end_faults(self) -> None:
         """Let each holder finish its attempt, and stop the workers once no job is left."""
         self._is_healed = True
-        for process, (workers, holders) in self._running.items():
-            process.timeout_s = 10.0
-            for holder in holders:
-                holder.cancel_rate, holder.is_stopped = 0.0, True
-            for worker in workers:
-                worker.cancel_rate = 0.0
-                worker.finishes_every_job = self._is_unfinalized  # below version 11, releases never make a job dead
+        for process in self._running:
+            self._calm(process)
         self._stop_workers_when_drained()
+
+    def _calm(self, process: Process) -> None:
+        (workers, holders), process.timeout_s = self._running[process], 10.0
+        for holder in holders:
+            holder.cancel_rate, holder.is_stopped = 0.0, True
+        for worker in workers:
+            worker.cancel_rate, worker.is_stopped = 0.0, self._are_workers_stopped
+            worker.finishes_every_job = self._is_unfinalized  # below version 11, releases never make a job dead
 
     def _stop_workers_when_drained(self) -> None:
         if self._is_drained():
+            self._are_workers_stopped = True
             for workers, _ in self._running.values():
                 for worker in workers:
                     worker.stop_worker()

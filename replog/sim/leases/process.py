@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable
+from contextlib import ExitStack
 from random import Random
 from typing import Any, assert_never
 
@@ -12,7 +13,8 @@ from replog.client.core.watches import WatchState
 from replog.client.pending_submits import Call, Receipt
 from replog.errors import OutcomeUnknown, ReplogError
 from replog.paxos.ballot import NodeId
-from replog.recipes.clients.lease_machine import Pause, Send, Step, Steps, WatchRow
+from replog.recipes.clients.job_batcher import JobBatcher
+from replog.recipes.clients.lease_machine import Pause, Send, Step, Steps, Wait, WatchRow
 from replog.service.calls.methods import decode_request
 from replog.service.values.value_codecs import pack, unpack
 from replog.sim.checkers.linearizability import History
@@ -36,6 +38,9 @@ class Process:
     Attributes:
         is_blocking: Whether it behaves like threads, which cannot be cancelled, instead of like async tasks.
         on_sent: Called after each command was sent.
+        crash: Kills the process, and starts another one.
+        batchers: What its workers share, by the name of their queue.
+        replies: For each taker, when the last answered request for its job was sent, in true time, and its slot.
         round_trips: For each command that was answered, when the reply came and how long it took, in true time.
     """
 
@@ -53,6 +58,9 @@ class Process:
         self.is_blocking = random.random() < 0.4
         self.timeout_s = random.choice((0.3, 10.0))
         self.on_sent: Callable[[], None] = lambda: None
+        self.crash: Callable[[], None] = self.kill
+        self.batchers: dict[str, JobBatcher] = {}
+        self.replies: dict[str, tuple[float, int]] = {}
         self.round_trips: list[tuple[float, float]] = []
         self.tasks: dict[Task, None] = {}
         self.waiting: dict[Call | WatchState, Callable[[], None]] = {}
@@ -91,7 +99,7 @@ class Process:
 
     def after(self, delay_s: float, act: Callable[..., None], *arguments: Any) -> None:
         """Call ``act`` after a delay and after any pause, unless the process is killed before."""
-        if delay_s < math.inf:
+        if delay_s < math.inf and self._is_alive:
             self.scheduler.after(delay_s, self._run, act, arguments)
 
     def _run(self, act: Callable[..., None], arguments: tuple[Any, ...]) -> None:
@@ -99,6 +107,14 @@ class Process:
             self.after(left_s + 1e-9, act, *arguments)
         elif self._is_alive:
             act(*arguments)
+
+    def note_reply(self, request: bytes, sent_s: float, slot: int) -> None:
+        """Record an answered command under its takers, which may belong to other workers than its sender."""
+        given = decode_request(request).arguments
+        shared = [taker for taker, _ in (*given.get("idle", ()), *given.get("ahead", ()))]
+        self.replies |= dict.fromkeys([given.get("taker", ""), *given.get("takers", ()), *shared], (sent_s, slot))
+        if "idle" in given:
+            self.count["job_batch"] += 1
 
     def pause(self, duration_s: float) -> None:
         self.trace(f"is paused for {duration_s:.3f} s")
@@ -161,6 +177,12 @@ class Task:
             case WatchRow():
                 self._later(delay_s, self._advance, None)
                 self._watch(step)
+            case Wait(flag):
+                self._later(0.0 if flag is None else delay_s, self._advance, None)
+                if flag is not None:
+                    stack = ExitStack()
+                    stack.enter_context(flag.calling(lambda: self._later(0.0, self._advance, None)))
+                    self._abandon = stack.close
             case Pause():
                 self._later(delay_s, self._advance, None)
             case _:
@@ -187,6 +209,7 @@ class Task:
             if call.error is None and isinstance(receipt, Receipt):
                 process.round_trips.append((process.scheduler.now_s, process.scheduler.now_s - sent_s))
                 self.on_reply(sent_s, receipt.slot)
+                process.note_reply(request, sent_s, receipt.slot)
                 self._advance(receipt.reply)
             else:
                 self._advance(call.error)

@@ -7,12 +7,15 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final
 
 from replog.errors import OutcomeUnknown, Overloaded, SessionExpired, StorageFull, Unavailable
 from replog.process.logger import Logger
+from replog.recipes.clients.job_batcher import JobBatcher
 from replog.recipes.clients.lease_machine import LeaseMachine, Outcome, Pause, Requests, Steps
 from replog.recipes.clients.lease_requests import JobRequests, LockRequests, Worker
+from replog.recipes.job import Grant
 
 from .checker import Attempt, LeaseChecker
 from .process import Cancelled, Process, Task
@@ -88,21 +91,41 @@ class Program:
             yield Pause(self._process.now_s() + random.choice((0.01, 0.2)))
 
     def _work(self, queue: Any) -> Steps[None]:
-        worker = Worker(f"process {self._process.number}")
-        while not self.is_stopped:
-            taker = self._new_id("worker")
+        """Work as ``Deliveries`` does, with or without ``ahead``."""
+        process, count = self._process, self._random.choice((0, 1, 2))
+        batcher = process.batchers.setdefault(queue._replog_path, JobBatcher(queue, process.now_s))
+        batcher.worker_count += 1
+        worker, sent_s = Worker(f"process {process.number}", batcher), 0.0
+        taken: dict[str, Grant | None] = {}
+        while taken or not self.is_stopped:
+            taker = next(iter(taken), None) or self._new_id("worker")
             requests = JobRequests(queue, worker, taker, self._log)
             machine, attempt = self._new_lease(taker, requests, has_result=True)
+            if taker in taken:
+                process.count["job_taken_ahead"] += 1
+                self._checker.jobs_ahead.pop(taker, None)
+                machine.on_asked(sent_s, partial(requests.read_grant, taken.pop(taker)))
             outcome: Outcome | Exception = Outcome.UNUSED
             self._is_idle = True
-            is_granted = yield from self._acquire(machine, math.inf)
+            is_granted = not self.is_stopped and (yield from self._acquire(machine, math.inf))
             self._is_idle = False
             if is_granted and not machine.is_lost:
+                attempt.sent_s, attempt.slot = process.replies[taker]
                 outcome = yield from self._run_job(machine, attempt, requests)
+            if is_taking := not taken and worker.can_take_ahead and not worker.is_cluster_old:
+                requests.take_ahead([self._new_id("worker") for _ in range(count)])
+                sent_s = process.now_s()
             yield from self._give_back(machine, attempt, outcome)
+            if is_taking:
+                taken = dict(requests.end_taking_ahead())
+                self._checker.jobs_ahead |= {one: grant.id for one, grant in taken.items() if grant is not None}
 
     def _run_job(self, machine: LeaseMachine, attempt: Attempt, requests: JobRequests) -> Steps[Outcome | Exception]:
         id, kind = requests.grant.id, "quick" if self.finishes_every_job else requests.value
+        if kind == "crashes":
+            self._process.count["job_crashes"] += 1
+            self._process.crash()
+            yield Pause(math.inf)
         duration_s = _DURATIONS_S.get(kind, 0.01)
         # Below cluster version 11, only the worker's own timeout ends a job that hangs.
         timeout_s = 0.05 if kind == "cancelled" else 4 * _LEASE_S

@@ -9,11 +9,16 @@ from replog.recipes import Locks, Queue
 from replog.service.calls.methods import command, query
 from replog.service.service import Service
 
-OldKind = Literal["quick", "slow", "raises", "hangs", "cancelled"]
-Kind = Literal["quick", "slow", "raises", "hangs", "cancelled", "new"]
-"""What a job does. ``"cancelled"`` always ends by an outer timeout, and only some workers can decode ``"new"``."""
+OldKind = Literal["quick", "slow", "raises", "hangs", "cancelled", "crashes"]
+Kind = Literal["quick", "slow", "raises", "hangs", "cancelled", "crashes", "new"]
+"""What a job does.
+
+``"cancelled"`` always ends by an outer timeout, and ``"crashes"`` always kills its worker's process. Only some workers
+can decode ``"new"``.
+"""
 LEASE: Final = timedelta(seconds=0.5)
 UNFINISHED_MAX: Final = 3
+_AROUND_A_CRASH: Final[tuple[Kind, ...]] = ("quick", "quick", "quick", "crashes", "quick")
 _SETTINGS: Final[dict[str, Any]] = {
     "attempts_max": 2,
     "backoff": timedelta(seconds=0.05),
@@ -32,6 +37,13 @@ class _First(Service):
         """Add a job, unless the workers already have enough."""
         if self.unfinished() < UNFINISHED_MAX:
             self._jobs.push(kind, LEASE / 2 if is_delayed else None)
+
+    @command
+    def push_crashing(self) -> None:
+        """Add a job that crashes its worker between quick ones, so that a worker may take them together."""
+        if self.unfinished() < UNFINISHED_MAX:
+            for kind in _AROUND_A_CRASH:
+                self._jobs.push(kind)
 
     @query
     def unfinished(self) -> int:

@@ -5,13 +5,11 @@ from __future__ import annotations
 import math
 from contextlib import suppress
 from datetime import timedelta
-from functools import partial
 from typing import Any, Final
 
 from replog.recipes import DoNotRetry, Job, RetryAfter
 from replog.recipes.clients.lease_machine import LeaseMachine, Outcome, Steps
-from replog.recipes.clients.lease_requests import JobRequests, Worker
-from replog.recipes.job import Grant
+from replog.recipes.clients.lease_requests import JobRequests
 from replog.sim.checkers.violations import violation
 from replog.sim.leases.checker import Attempt, LeaseChecker, rows_of
 from replog.sim.leases.clients import LeaseClients
@@ -21,7 +19,12 @@ from replog.sim.leases.programs import Program
 from .provider import Provider
 from .service import STEPS, Payments, Step, queue_of
 
-_FAILURES: Final = (ConnectionError("no answer"), RetryAfter(timedelta(seconds=0.1)), DoNotRetry("declined"))
+_FAILURES: Final = (
+    ConnectionError("no answer"),
+    RetryAfter(timedelta(seconds=0.1), is_failure=False),
+    RetryAfter(timedelta(seconds=0.1)),
+    DoNotRetry("declined"),
+)
 _FAILURE_RATE: Final = 0.1
 """The probability that a call fails before its effect, and again that it fails after its effect."""
 
@@ -63,32 +66,6 @@ class _Worker(Program):
         super().__init__(process, checker)
         self._provider, self._step = checker.provider, step
 
-    def _work(self, queue: Any) -> Steps[None]:
-        """Work as ``Deliveries`` does, with or without ``ahead``."""
-        worker, count = Worker(f"process {self._process.number}"), self._random.choice((0, 1, 2))
-        taken: dict[str, Grant | None] = {}
-        sent_s, exchange = 0.0, Attempt("", lambda _: True)
-        while taken or not self.is_stopped:
-            taker = next(iter(taken), None) or self._new_id("worker")
-            requests = JobRequests(queue, worker, taker, self._log)
-            machine, attempt = self._new_lease(taker, requests, has_result=True)
-            if taker in taken:
-                self._process.count["job_taken_ahead"] += 1
-                attempt.sent_s, attempt.slot = exchange.sent_s, exchange.slot
-                machine.on_asked(sent_s, partial(requests.read_grant, taken.pop(taker)))
-            outcome: Outcome | Exception = Outcome.UNUSED
-            self._is_idle = True
-            is_granted = not self.is_stopped and (yield from self._acquire(machine, math.inf))
-            self._is_idle = False
-            if is_granted and not machine.is_lost:
-                outcome = yield from self._run_job(machine, attempt, requests)
-            if is_taking := not taken and worker.can_take_ahead and not worker.is_cluster_old:
-                requests.take_ahead([self._new_id("worker") for _ in range(count)])
-                sent_s, exchange = self._process.now_s(), attempt
-            yield from self._give_back(machine, attempt, outcome)
-            if is_taking:
-                taken = dict(requests.end_taking_ahead())
-
     def _run_job(self, machine: LeaseMachine, attempt: Attempt, requests: JobRequests) -> Steps[Outcome | Exception]:
         random, key = self._random, requests.grant.id
         duration_s = random.choices((0.01, 0.6, math.inf), (20, 2, 1))[0]
@@ -116,7 +93,7 @@ class _Worker(Program):
 
 
 class PaymentClients(LeaseClients):
-    """Two or three processes, each with a worker for every step."""
+    """Two or three processes, each with one or two workers for every step."""
 
     _checker: _Checker
     _checker_class = _Checker
@@ -126,8 +103,9 @@ class PaymentClients(LeaseClients):
         self._checker.provider = Provider()
 
     def _start_programs(self, process: Process) -> tuple[list[Program], list[Program]]:
-        workers: list[Program] = [_Worker(process, self._checker, step) for step in STEPS]
-        for worker, step in zip(workers, STEPS, strict=True):
+        steps = [*STEPS] * process.random.choice((1, 1, 2))
+        workers: list[Program] = [_Worker(process, self._checker, step) for step in steps]
+        for worker, step in zip(workers, steps, strict=True):
             worker.work(queue_of(step))
         return workers, []
 

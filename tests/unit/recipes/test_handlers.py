@@ -653,3 +653,30 @@ def test_a_part_has_handlers_and_a_subclass_overrides_them() -> None:
 def test_a_wrong_declaration_is_refused(body: str, message: str) -> None:
     with pytest.raises(TypeError, match=message):
         exec(f"class App(replog.Service):\n q = Queue[str]()\n {body}\nSandbox(App())", dict(globals()))
+
+
+@pytest.mark.parametrize(
+    ("version", "others", "state", "failures"),
+    [(13, [], "delayed", 0), (13, [OSError()], "dead", 2), (12, [], "dead", 2)],
+)
+def test_a_postponed_job_loses_no_attempt(version: int, others: list[Exception], state: str, failures: int) -> None:
+    app = unfinalized(Billing(), cluster_version=version)
+    app.call(Billing.charges.push, "a")
+    for _ in range(2):
+        app.advance(HOUR)
+        with next(Billing.charges.jobs(app)):
+            raise ExceptionGroup("", [RetryAfter(HOUR, is_failure=False), *others])
+        job = app.call(Billing.charges.get, 1)
+        assert job.state == "dead" or job.until == app.now + HOUR
+    assert (job.state, job.failures) == (state, failures)
+
+
+def test_a_job_that_is_postponed_without_a_delay_goes_behind_the_others() -> None:
+    app, order = Sandbox(Billing()), []
+    for value in "ab":
+        app.call(Billing.mail.push, value)
+    for _ in range(4):
+        with next(Billing.mail.jobs(app)) as job:
+            order.append(job.value)
+            raise RetryAfter(timedelta(0), is_failure=False)
+    assert order == list("abab")

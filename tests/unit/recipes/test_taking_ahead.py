@@ -3,26 +3,33 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import count, islice
 from pathlib import Path
 from typing import Any
 
 import anyio
 import pytest
 
-from replog import Unavailable
+from replog import Service, Unavailable
+from replog.recipes import Job, Queue
 from replog.recipes.clients.lease_machine import GIVE_BACK_TIMEOUT_S
 from replog.testing import Sandbox
 from tests.unit.node.in_process_cluster import running_cluster
 from tests.unit.service.cluster_versions import unfinalized
 
-from .sandbox_clients import LEASE_S, App, BlockingSandboxClient, SandboxClient, run
+from .sandbox_clients import LEASE, LEASE_S, App, BlockingSandboxClient, SandboxClient, run
 from .test_handlers import Billing, Receipt, events
 
 both_libraries = pytest.mark.parametrize("library", ["trio", "asyncio"])
 
 
-def fill(app: Sandbox, count: int) -> None:
-    for _ in range(count):
+class OwnTake(Queue[int]):
+    def take(self, taker: str = "") -> Job[int] | None:
+        return super().take(taker)
+
+
+def fill(app: Sandbox, jobs: int) -> None:
+    for _ in range(jobs):
         app.call(App.mail.push, "more")
 
 
@@ -35,6 +42,7 @@ def states(app: Sandbox) -> list[tuple[str, int]]:
     [
         (1, 12, "_next _exchange _exchange _exchange ack"),
         (2, 12, "_next _exchange ack _exchange ack"),
+        (2, 13, "_next _exchange ack _exchange ack"),
         (2, 11, "_next _exchange ack _next ack _next ack _next ack"),
     ],
 )
@@ -97,7 +105,7 @@ def test_blocks_that_end_together_leave_no_job_taken(library: str, is_left_early
                     await anyio.sleep(client.latency_s * (0.5 if is_left_early else 2))
                     jobs.stop()
         await anyio.sleep(5 * client.latency_s)
-        assert "mail._exchange" in client.sent
+        assert {"mail._exchange", "mail._finish_and_take"} & set(client.sent)
         assert states(client.app) == [("ready", 0)] * 4
 
     run(library, body)
@@ -145,6 +153,38 @@ def test_a_blocking_worker_gives_back_at_break() -> None:
             break
     assert client.sent == ["mail._next", "mail._exchange", "mail.withdraw", "mail.withdraw"]
     assert states(client.app) == [("ready", 0)] * 2
+
+
+@pytest.mark.parametrize("attempts_max", [1, 2, 5])
+@pytest.mark.parametrize("time_limit", [None, LEASE / 2])
+@pytest.mark.parametrize("queue_class", [Queue, OwnTake])
+def test_only_the_job_that_crashes_its_worker_dies(attempts_max: int, time_limit: Any, queue_class: Any) -> None:
+    class Crashing(Service):
+        mail = queue_class(lease=LEASE, attempts_max=attempts_max, time_limit=time_limit)
+
+    app, mail, takers, crashes = Sandbox(Crashing()), Crashing.mail, map(str, count()), 0
+    for value in range(9):
+        app.call(mail.push, value)
+    while grant := app.call(mail._next, next(takers), ""):
+        held = [grant]
+        while held and (job := held.pop(0)).id != 3:
+            assert app.call(mail.get, job.id).failures == 0
+            held += app.call(mail._exchange, job.id, job.attempt, [] if held else list(islice(takers, 4)), "")[1]
+        crashes += job.id == 3
+        app.advance(2 * LEASE)
+    assert [(job.id, job.state) for job in app.call(mail.scan)] == [(3, "dead")]
+    assert crashes == attempts_max + 1
+
+
+@pytest.mark.parametrize(("version", "last"), [(12, ("dead", 1)), (13, ("ready", 0))])
+def test_a_job_that_was_taken_ahead_counts_as_started_once_it_is_renewed(version: int, last: object) -> None:
+    app = unfinalized(App(), cluster_version=version)
+    fill(app, 3)
+    app.call(App.mail.take)
+    app.call(App.mail._exchange, 1, 1, ["renewed", "waiting"], "")
+    app.call(App.mail._renew, 2, 1)
+    app.advance(LEASE)
+    assert states(app) == [("dead", 1), last]
 
 
 def test_results_and_failures_travel_with_it() -> None:

@@ -48,7 +48,7 @@ def test_each_payment_ends_once_or_needs_an_operator() -> None:
         result = run_seed(seed, state_machine=PAYMENTS)
         assert result.violation is None
         seen.update(result.faults)
-    assert {"payment_paid", "payment_refunded", "holder_killed", "job_taken_ahead"} <= seen.keys()
+    assert {"payment_paid", "payment_refunded", "holder_killed", "job_taken_ahead", "job_batch"} <= seen.keys()
 
 
 @pytest.fixture

@@ -1,0 +1,201 @@
+"""``JobBatcher``: combines the commands of the workers that share a client and a queue (sans-IO).
+
+It works like a group commit, and has no task and no timer. A worker that finds no command of its kind in flight becomes
+the *sender*: it sends one command for all workers that wait, and hands out the replies. The two kinds are asking for a
+job and finishing one, so two workers that take turns never wait for each other.
+
+Each worker still has its own lease and its own retries. If a batch is in doubt, or its sender is cancelled, each worker
+gets the error that its own command would have had. If the cluster refuses a batch, each sends its own command.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+import attrs
+
+from replog.errors import (
+    CommandFailed,
+    CommandTooLarge,
+    OutcomeUnknown,
+    Rejected,
+    ReplogError,
+    StorageFull,
+    Unavailable,
+)
+from replog.recipes.job import Grant
+from replog.service.calls.method_lookup import method_of
+
+from .lease_machine import Send, Steps, Wait
+from .lease_stop import Stop
+
+CALLS_MAX: Final = 100
+"""The most calls in one batch."""
+UNBATCHED_S: Final = 60.0
+"""How long the workers send their own commands after a batch has failed, as each does below cluster version 13."""
+
+
+class BatchReply(NamedTuple):
+    """One call's part of the reply to a batch: whether its job was acknowledged, and the jobs of its first takers."""
+
+    is_ended: bool
+    grants: list[Grant]
+
+
+@attrs.define(eq=False)
+class JobCall:
+    """What one worker wants from the queue.
+
+    Attributes:
+        encode: Returns the command that does the same without a batch.
+        takers: The ids under which to take jobs. With ``finished``, those jobs are taken ahead.
+        finished: The id and the attempt of the job to acknowledge.
+        flag: Wakes the worker, when its batch has ended or it may become the sender.
+        outcome: What the batch has given, once ``has_ended``. With None, the worker must send its own command.
+    """
+
+    encode: Callable[[], bytes]
+    worker: str
+    result_since: int
+    takers: Sequence[str]
+    finished: tuple[int, int] | None = None
+    result: object = None
+    flag: Stop | None = None
+    has_ended: bool = False
+    outcome: BatchReply | ReplogError | None = None
+
+    @property
+    def kind(self) -> str:
+        return "ask" if self.finished is None else "finish"
+
+    def wake(self) -> None:
+        if self.flag is not None:
+            self.flag.set()
+
+
+class JobBatcher:
+    """The calls of one client to one queue. Several threads may use it.
+
+    Attributes:
+        worker_count: How many workers have used it.
+    """
+
+    def __init__(self, queue: Any, now_s: Callable[[], float]) -> None:
+        self._queue, self._now_s = queue, now_s
+        self.worker_count = 0
+        self._lock = threading.RLock()
+        self._waiting: dict[JobCall, None] = {}
+        self._senders: dict[str, JobCall] = {}
+        """For each kind of call that is in flight, the call whose worker sends it."""
+        self._collector: JobCall | None = None
+        """The sender that has not chosen its batch yet. Calls of both kinds can still join it."""
+        self._unbatched_until_s = -math.inf
+
+    def send(self, call: JobCall, until_s: float) -> Steps[bytes | BatchReply]:
+        """Do what ``Send`` does with the call's own command, in a batch if other workers have calls too."""
+        batch: list[JobCall] = []
+        try:
+            if (yield from self._wait_for_turn(call, until_s)):
+                if self.worker_count > 1:
+                    yield Wait(None, until_s)
+                self._collect(call, batch)
+                if len(batch) == 1:
+                    return (yield Send(call.encode(), until_s))  # type: ignore[no-any-return]
+                yield from self._send_batch(batch, until_s)
+        finally:
+            self._leave(call, batch)
+        if isinstance(call.outcome, ReplogError):
+            raise call.outcome
+        return call.outcome or (yield Send(call.encode(), until_s))
+
+    def _wait_for_turn(self, call: JobCall, until_s: float) -> Steps[bool]:
+        """Return True once the call's worker is the sender, or False once the call has its ``outcome``."""
+        with self._lock:
+            self._waiting[call] = None
+        while True:
+            with self._lock:
+                now_s, is_unsent = self._now_s(), call in self._waiting
+                if call.has_ended:
+                    return False
+                if now_s >= until_s:
+                    self._waiting.pop(call, None)
+                    raise Unavailable("the cluster did not answer in time.") if is_unsent else _unanswered()
+                if is_unsent and now_s < self._unbatched_until_s:
+                    del self._waiting[call]
+                    return False
+                if is_unsent and self._collector is None and call.kind not in self._senders:
+                    self._collector = self._senders[call.kind] = call
+                    return True
+                call.flag = Stop()
+            yield Wait(call.flag, until_s)
+
+    def _collect(self, sender: JobCall, batch: list[JobCall]) -> None:
+        """Move the sender's call, and the waiting calls that can go with it, to ``batch``."""
+        with self._lock:
+            del self._waiting[sender]
+            batch.append(sender)
+            for call in list(islice(self._waiting, CALLS_MAX - 1)):
+                if call.result_since == sender.result_since and self._senders.setdefault(call.kind, sender) is sender:
+                    batch.append(call)
+                    del self._waiting[call]
+            self._collector = None
+            self._wake_senders()
+
+    def _send_batch(self, batch: list[JobCall], until_s: float) -> Steps[None]:
+        """Send the calls as one command, and set the ``outcome`` of each."""
+        method, since = method_of(self._queue._finish_and_take), batch[0].result_since
+        asking, finishing = [one for one in batch if not one.finished], [one for one in batch if one.finished]
+        idle, ahead = ([(taker, one.worker) for one in some for taker in one.takers] for some in (asking, finishing))
+        results = [one.result for one in finishing] if since else []
+        try:
+            request = method.encode_call(([one.finished for one in finishing], idle, ahead, results, since), {})
+        except (TypeError, ValueError):  # only the worker whose result is invalid may get this error
+            return
+        _set_outcomes(batch, _unanswered())  # it stays if the sender is cancelled
+        try:
+            ended, grants = method.decode_reply((yield Send(request, until_s)))
+        except (CommandFailed, CommandTooLarge, StorageFull, Rejected) as error:
+            if not isinstance(error, Rejected):
+                self._unbatched_until_s = self._now_s() + UNBATCHED_S
+            _set_outcomes(batch, None)
+        except ReplogError as error:
+            _set_outcomes(batch, error)
+        else:
+            remaining = iter(grants)
+            for call, is_ended in zip(asking + finishing, [False] * len(asking) + ended, strict=False):
+                call.outcome = BatchReply(is_ended, list(islice(remaining, len(call.takers))))
+            _set_outcomes(finishing[len(ended) :], None)
+
+    def _leave(self, call: JobCall, batch: list[JobCall]) -> None:
+        """Forget a call. Wake the workers of the batch that it has sent, and the next sender."""
+        if call.has_ended:
+            return
+        with self._lock:
+            self._waiting.pop(call, None)
+            self._senders = {kind: sender for kind, sender in self._senders.items() if sender is not call}
+            if self._collector is call:
+                self._collector = None
+            for one in batch:
+                one.has_ended = True
+                one.wake()
+            self._wake_senders()
+
+    def _wake_senders(self) -> None:
+        """Wake the oldest waiting call of a kind that is not in flight. It wakes the next one in turn."""
+        for call in self._waiting:
+            if call.kind not in self._senders:
+                call.wake()
+                break
+
+
+def _set_outcomes(calls: list[JobCall], outcome: ReplogError | None) -> None:
+    for call in calls:
+        call.outcome = outcome
+
+
+def _unanswered() -> OutcomeUnknown:
+    return OutcomeUnknown.of_request("the cluster did not answer in time.")

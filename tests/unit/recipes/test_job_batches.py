@@ -1,0 +1,212 @@
+"""The workers of one client share commands, and what happens to one of them does not affect the others."""
+
+from __future__ import annotations
+
+import random
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any
+
+import anyio
+import attrs
+import pytest
+
+import replog
+from replog.recipes import Job, Queue
+from replog.recipes.parts import queue as queue_module
+from replog.testing import Sandbox
+from tests.unit.service.cluster_versions import unfinalized
+
+from .sandbox_clients import LEASE, App, BlockingSandboxClient, SandboxClient, run
+from .test_handlers import Receipt
+from .test_taking_ahead import both_libraries, fill, states
+
+BATCH = "mail._finish_and_take"
+
+
+@attrs.frozen
+class Digit:
+    digit: int
+
+
+class Sums(replog.Service):
+    mail = Queue[str, int](lease=LEASE)
+    shares = replog.Table[int, int]()
+
+    @mail.on_done
+    def done(self, job: Job[str], result: int) -> None:
+        self.shares[job.id] = 0
+        self.shares[job.id] = 60 // result
+
+
+async def run_workers(client: SandboxClient, count: int, each: int = 1, ahead: int = 0) -> list[int]:
+    """Let ``count`` workers run ``each`` jobs. Return the ids of the confirmed ones."""
+    done = []
+
+    async def work() -> None:
+        jobs = App.mail.jobs(client, ahead=ahead)
+        for _ in range(each):
+            async with await anext(jobs) as job:
+                pass
+            done.extend([] if job.is_lost else [job.id])
+
+    async with anyio.create_task_group() as group:
+        for _ in range(count):
+            group.start_soon(work)
+    return sorted(done)
+
+
+@both_libraries
+@pytest.mark.parametrize("replies_to_lose", [0, 5])
+def test_workers_share_commands_and_take_no_spare_job(library: str, replies_to_lose: int) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(client.app, 25)
+        client.replies_to_lose = replies_to_lose
+        assert await run_workers(client, 8, each=3) == list(range(1, 25))
+        assert [job.attempt for job in client.app.call(App.mail.scan)] == [0, 0]
+        assert replies_to_lose or len(client.sent) <= 12
+
+    run(library, body)
+
+
+def test_jobs_are_taken_ahead_in_the_same_commands() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(client.app, 40)
+        assert len(set(await run_workers(client, 8, each=3, ahead=1))) == 24
+        assert len(client.sent) <= 8
+        assert client.app.call(App.mail.counts)["taken"] == 8
+
+    run("trio", body)
+
+
+@pytest.mark.parametrize("version", [10, 11, 12])
+def test_an_older_cluster_gets_one_batch_and_then_single_commands(version: int) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(client.app, 7)
+        assert await run_workers(client, 4, each=2) == list(range(1, 9))
+        assert client.sent.count(BATCH) == 1
+
+    run("trio", body, partial(unfinalized, cluster_version=version))
+
+
+@pytest.mark.parametrize("writes_max", [1, queue_module.BATCH_WRITES_MAX])
+def test_a_failed_handler_and_a_lost_lease_affect_no_other_job(monkeypatch: Any, writes_max: int) -> None:
+    monkeypatch.setattr(queue_module, "BATCH_WRITES_MAX", writes_max)
+
+    async def finish(job: Any) -> None:
+        async with job:
+            job.result = job.id - 2
+
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(app := client.app, 4)
+        jobs = [await anext(Sums.mail.jobs(client)) for _ in range(5)]
+        app.call(Sums.mail.release, 3, 1)
+        client.sent, client.latency_s = [], 0.1
+        async with anyio.create_task_group() as group:
+            for job in jobs:
+                group.start_soon(finish, job)
+        assert client.sent == [BATCH] + ["mail.complete"] * (4 if writes_max == 1 else 0)
+        assert [job.id for job in jobs if job.is_lost] == [3]
+        assert app.rows(Sums.shares) == {1: -60, 4: 30, 5: 20}
+        assert [(job.id, job.failed_handler) for job in app.call(Sums.mail.scan)] == [(2, "on_done"), (3, "")]
+
+    run("asyncio", body, lambda _: Sandbox(Sums()))
+
+
+@both_libraries
+@pytest.mark.parametrize("seed", range(6))
+def test_cancelled_workers_leave_no_job_taken_and_hold_up_no_other(library: str, seed: int) -> None:
+    draw = random.Random(seed)
+
+    async def body(client: SandboxClient, _: object) -> None:
+        async def work_briefly() -> None:
+            with anyio.move_on_after(draw.uniform(0, 3 * client.latency_s)):
+                await run_workers(client, 1, each=2)
+
+        fill(client.app, 15)
+        async with anyio.create_task_group() as group:
+            for _ in range(4):
+                group.start_soon(work_briefly)
+            await anyio.sleep(client.latency_s / 2)
+            assert len(await run_workers(client, 3, each=2)) == 6
+        await anyio.sleep(10 * client.latency_s)
+        assert set(states(client.app)) == {("ready", 0)}
+
+    run(library, body)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_batch_leaves_the_same_jobs_as_single_commands(seed: int) -> None:
+    draw, mail, held = random.Random(seed), App.mail, []
+    batched, single = apps = Sandbox(App()), Sandbox(App())
+    for step in range(20):
+        pushed, released = draw.randrange(4), held[: draw.randrange(2)]
+        for app in apps:
+            fill(app, pushed)
+            for attempt in released:
+                app.call(mail.release, *attempt)
+        idle = [(f"{step}.{number}", "") for number in range(draw.randrange(5))]
+        ended, grants = batched.call(mail._finish_and_take, held, idle, [], [], 0)
+        assert ended == [single.call(mail.ack, *attempt) for attempt in held]
+        assert grants == [grant for taker in idle if (grant := single.call(mail._next, *taker))]
+        for table in (mail._jobs, mail._counts, mail._idle._since, mail._ready_by_time):
+            assert batched.rows(table) == single.rows(table)
+        held = [(grant.id, grant.attempt) for grant in grants]
+
+
+def test_jobs_that_have_expired_together_are_leased_one_by_one() -> None:
+    app = Sandbox(Sums())
+    fill(app, 5)
+
+    def take(takers: str) -> list[int]:
+        _, grants = app.call(Sums.mail._finish_and_take, [], [(taker, "") for taker in takers], [], [], 1)
+        return [grant.id for grant in grants]
+
+    assert take("ab") == [1, 2]
+    app.advance(LEASE)
+    assert [take("cde"), take("fgh"), take("ijk")] == [[1], [2], [3, 4, 5]]
+
+
+def test_a_result_that_down_does_not_restore_fails_only_its_own_handler() -> None:
+    class Old(replog.Service):
+        mail = Queue[str, Receipt]()
+        paid = replog.Table[int, Receipt]()
+
+        @mail.on_done
+        def done(self, job: Job[str], result: Receipt) -> None:
+            self.paid[job.id] = result
+
+    class New(replog.Service, version=2):
+        mail = Queue[str, Digit]()
+        paid = replog.Table[int, Digit]()
+        paid.migrate(to=2, old=Receipt, up=lambda old: Digit(old.number % 10), down=lambda new: Receipt(new.digit))
+
+        @mail.on_done
+        def done(self, job: Job[str], result: Digit) -> None:
+            self.paid[job.id] = result
+
+    app, batch = Sandbox(Old()), Old.mail._finish_and_take
+    fill(app, 3)
+    app.restart(New())
+    app.call(batch, [], [(taker, "") for taker in "abc"], [], [], 1)
+    app.call(batch, [(1, 1), (2, 1), (3, 1)], [], [], [Receipt(1), Receipt(22), Receipt(3)], 1)
+    app.restart(Old())
+    assert app.rows(Old.paid) == {1: Receipt(1), 3: Receipt(3)}
+    assert app.call(Old.mail.result_of, 2) == Receipt(22)
+
+
+def test_threads_share_commands() -> None:
+    client = BlockingSandboxClient()
+    client.on_applied = partial(time.sleep, 0.02)
+    fill(client.app, 40)
+
+    def work(_: int) -> tuple[int, bool]:
+        with next(App.mail.jobs(client)) as job:
+            pass
+        return job.id, job.is_lost
+
+    with ThreadPoolExecutor(8) as pool:
+        assert sorted(pool.map(work, range(40))) == [(id, False) for id in range(1, 41)]
+    assert BATCH in client.sent
+    assert states(client.app) == []

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
+from subprocess import Popen
 
 import pytest
 
@@ -24,12 +25,14 @@ class Crews:
 
     def __init__(self, cluster: Cluster, **trees: Tree) -> None:
         self._cluster, self._stop_file = cluster, cluster.folder / "stop"
-        self._processes = {
-            cluster.folder / f"{name}.out": cluster.spawn(
-                tree, f"{name}.out", PROGRAM, cluster.endpoints, "work", self._stop_file
-            )
-            for name, tree in trees.items()
-        }
+        self._processes: dict[Path, Popen[bytes]] = {}
+        for name, tree in trees.items():
+            self.add(name, tree)
+
+    def add(self, name: str, tree: Tree) -> None:
+        cluster, output = self._cluster, f"{name}.out"
+        process = cluster.spawn(tree, output, PROGRAM, cluster.endpoints, "work", self._stop_file)
+        self._processes[cluster.folder / output] = process
 
     def _steps(self) -> list[Counter[str]]:
         for output, process in self._processes.items():
@@ -80,6 +83,12 @@ def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(
 
         def assert_new_calls_fail() -> None:
             with pytest.raises(replog.CommandFailed, match="LookupError"):
+                client.call(Crew.parked._finish_and_take, [], [], [], [], 0)
+            with pytest.raises(replog.CommandFailed, match="TypeError"):
+                client.call(Crew.parked.fail, 1, 1, is_failure=False)
+            if release.cluster_version > 11:
+                return
+            with pytest.raises(replog.CommandFailed, match="LookupError"):
                 client.call(Crew.parked.requeue_dead)
             if release.cluster_version > 10:
                 return
@@ -103,6 +112,7 @@ def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(
                 assert_new_calls_fail()
 
             assert cluster.upgrade(TODAY, "finalize")["has_changed"]
+            crews.add("batching", TODAY)  # the running workers try no batch for a minute after one has failed
             crews.wait_for_progress()
             assert [job.value == job.state for job in client.call(Crew.parked.scan)] == [True] * 4
             previous.run(PROGRAM, cluster.endpoints, "resume")
@@ -112,5 +122,6 @@ def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(
             restart("n2", TODAY)
             assert once.call(Crew.parked.push, "once") == 6
             crews.finish(client)
+            assert client.call(Crew.parked._finish_and_take, [], [], [], [], 0) == ([], [])
         check_replicas_agree(cluster)
         cluster.stop()

@@ -95,10 +95,11 @@ async def work(client: replog.Client, stop_file: str) -> None:
                 await call(Crew.record_run, job.id)
             report("ran")
             # A job wakes the worker that asked last. With this pause, one process cannot keep up with all jobs.
-            await trio.sleep(PAUSE_S)
+            # Its workers end their pauses together, so that they share commands.
+            await trio.sleep_until((trio.current_time() // PAUSE_S + 2) * PAUSE_S)
 
     async with trio.open_nursery() as workers:
-        for _ in range(2):
+        for _ in range(3):
             workers.start_soon(run)
         async with trio.open_nursery() as others:
             for task in (push, count, count):

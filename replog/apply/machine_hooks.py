@@ -35,12 +35,14 @@ class TrialReport(NamedTuple):
         rows: How many rows and timers it has tried.
         problem: Why the version must not be activated, or "". It is set only at the end.
         warning: What the operator should know about the conversions, or "". It is set only at the end.
+        is_faulty: Whether the problem is one of the code, which a preparation would not notice.
     """
 
     rows: int = 0
     is_done: bool = False
     problem: str = ""
     warning: str = ""
+    is_faulty: bool = False
 
 
 class VersionTrial(Protocol):

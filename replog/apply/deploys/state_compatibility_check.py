@@ -18,7 +18,7 @@ from .code_fingerprint import UNSURE_PREFIX
 DESCRIPTION_KEY: Final = b"machine description"
 """The key of the record in which a state machine describes its data formats. It is not part of the digest."""
 _LAST_CODE_KEY: Final = b"last code"
-"""The key of the record that identifies the service's code that last ran on the state. Nor is that in the digest."""
+"""The key of the record that identifies the code that last ran on the state. It is not part of the digest."""
 
 
 def check_state(machine: StateMachine, store: StateStore, *, is_new: bool, code: str = "") -> None:

@@ -37,7 +37,8 @@ class TrialRunner:
             with fixed_stack.limits_lock:  # another replica of this process may be applying a command
                 return Context().run(self._reads.read, self._trials[number].step, lambda: clock() >= ends_s)
         except (Exception, SystemExit) as error:  # the application's code must not stop the leader
-            return TrialReport(0, True, f"the trial of version {new} failed: {error_text(error, 200).decode()}")
+            problem = f"the trial of version {new} failed: {error_text(error, 200).decode()}"
+            return TrialReport(is_done=True, problem=problem, is_faulty=True)
         finally:
             self._slice_ended_s = clock()
 

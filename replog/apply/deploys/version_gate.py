@@ -61,6 +61,7 @@ from .versions import (
     CLUSTER_VERSION_10,
     CLUSTER_VERSION_11,
     CLUSTER_VERSION_12,
+    COUNTED_EARLY_ABORTS,
     NEWEST_CLUSTER_VERSION,
     VERSIONS_KEY,
     LocalVersions,
@@ -304,6 +305,9 @@ def _is_abandoned(before: Versions, after: Versions) -> bool:
 def _aborted(versions: Versions, entry: AbortActivation) -> Versions:
     """Return the versions after a request to abort an activation. It also resumes a paused abort."""
     progress = versions.migration
+    is_early = progress is None and entry.version > versions.machine and not entry.is_dry_run
+    if is_early and versions.cluster >= COUNTED_EARLY_ABORTS:
+        return replace(versions, aborts=versions.aborts + 1)
     if progress is None or not versions.is_preparing or entry.version != versions.newest_machine:
         return versions
     if entry.is_dry_run and not progress.is_dry_run:

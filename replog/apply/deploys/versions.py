@@ -40,6 +40,8 @@ IDLE_WHILE_PAUSED: Final = CLUSTER_VERSION_13
 """Commands do no work for a paused preparation, so corrected code computes the same writes."""
 BOUNDED_STEP_RANGES: Final = CLUSTER_VERSION_13
 """The steps of a service stop at the key that was last when they began a range, and count their rows."""
+COUNTED_EARLY_ABORTS: Final = CLUSTER_VERSION_13
+"""The abort of an activation that is still in its trial counts in ``Versions.aborts``, so later leaders know of it."""
 VERSIONED_JOB_RESULTS: Final = CLUSTER_VERSION_13
 """A queue keeps a job's result in the type of the active version. A version that would misread it does not start."""
 POSTPONED_JOBS: Final = CLUSTER_VERSION_13

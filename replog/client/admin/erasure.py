@@ -188,8 +188,7 @@ class _Erasure:
             _refuse_unfinished_upgrade(leader[1])  # the comparison pauses meanwhile
         if problem := next((one.index_problem for one in known if one.index_problem), ""):
             raise Refused(
-                f"nothing was erased, because an index may still hold values of deleted rows: {problem}. Erase again "
-                "after `replog upgrade reindex`."
+                f"nothing was erased, because the nodes cannot rule out index entries of deleted rows: {problem}."
             )
         steps = [one.index_check_steps for one in known]
         if None in steps:

@@ -43,6 +43,7 @@ from replog.apply.deploys.versions import (
     unsupported_machine,
     waiting_commands,
 )
+from replog.apply.machine_hooks import TrialReport
 from replog.apply.submission_format import (
     AbortActivation,
     ActivateCluster,
@@ -177,6 +178,10 @@ def _step_entry(applier: ApplierPort, number: int) -> MigrateStep:
     return RestartableStep(versions.newest_machine, number, applier.code, state.in_force if state else "")
 
 
+def _trying(report: TrialReport) -> _Plan:
+    return UpgradeState.PROPOSED, f"the trial is running, and {report.rows:,} rows are done", None
+
+
 def _running(what: str, progress: MigrationProgress) -> str:
     rows = f"{progress.rows:,} rows and " if progress.rows else ""
     return f"the {what} is running, and {rows}{progress.steps:,} steps are done"
@@ -226,6 +231,8 @@ class Upgrades:
         self._give_up_at_s = math.inf
         """When a node with an outdated state stops waiting for a snapshot."""
         self._trials, self._term = Trials(position), _Term(None, applier)
+        self._tried_version = 0
+        """The version whose conversions a trial has last found in order, with this process's code."""
         self._extra_steps_end = self._paced_keys = 0
         """The number after the last extra step that was proposed, and ``keys_beside_steps`` at that time."""
         if _is_outdated(applier) and len(replica.membership.members) == 1:
@@ -264,6 +271,9 @@ class Upgrades:
         return is_trying
 
     def _propose_steps(self, applier: ApplierPort, progress: MigrationProgress, now_s: float) -> bool:
+        if (report := self._trial_of_other_code(progress, now_s)) is not None:
+            entry = AbortActivation(progress.prepared_for, applier.versions.aborts)
+            return self._propose(entry, now_s) if report.is_done else True
         if progress.steps < self._extra_steps_end and now_s < self._repeat_at_s:
             return False
         if not self._propose(_step_entry(applier, progress.steps), now_s):
@@ -276,6 +286,19 @@ class Upgrades:
                     break
                 self._extra_steps_end = number + 1
         return True
+
+    def _trial_of_other_code(self, progress: MigrationProgress, now_s: float) -> TrialReport | None:
+        """Try code that may have been deployed since the preparation began. Return None if its steps may go on."""
+        applier, version = self._position.applier, progress.prepared_for
+        is_needed = applier.versions.activation_phase == "preparing" and applier.versions.has_restartable_steps
+        is_tried = version == self._tried_version or progress.codes[:1] == (applier.code,)
+        if not is_needed or is_tried or not self._is_current():
+            return None
+        report = self._trials.ask(TrialKey(version, is_dry_run=False), now_s, is_first=False)
+        if not report.is_done or report.is_faulty:
+            return report
+        self._tried_version = version  # the steps report any unusable rows
+        return None
 
     def is_newer_state_known(self) -> bool:
         """Return whether a connected member's state is past the machine versions that this node's code lacks."""
@@ -414,6 +437,8 @@ class Upgrades:
             if progress.is_dry_run or is_dry_run:
                 pass  # an activation replaces a logged dry run, and a trial ignores a paused preparation
             elif not progress.is_stopped:
+                if (trial := self._trials.running.get(TrialKey(target, False))) and not trial.report.is_done:
+                    return _trying(trial.report)
                 state = UpgradeState.PROPOSED if versions.is_preparing else UpgradeState.MIGRATING
                 return state, _running("preparation" if versions.is_preparing else "migration", progress), None
             elif request.resume_after != progress.failures:
@@ -452,18 +477,16 @@ class Upgrades:
         report = self._trials.ask(key, now_s, is_first=request.aborts is None)
         # A client takes a result in its first reply for that of an earlier dry run.
         if not report.is_done or (key.is_dry_run and request.aborts is None):
-            return (UpgradeState.PROPOSED, f"the trial is running, and {report.rows:,} rows are done", None), ""
+            return _trying(report), ""
         if not (report.problem or key.is_dry_run):
+            self._tried_version = key.version
             return (UpgradeState.PROPOSED, _NOT_APPLIED, entry), report.warning
         self._trials.end(key)
         problem = report.problem and f"{report.problem}. Version {applier.versions.machine} stays in force"
         if key.is_dry_run:
             self._log.info("audit_done", **asker, version=key.version)
-            return (UpgradeState.PAUSED, f"{problem}.", None) if problem else (
-                UpgradeState.PASSED,
-                "",
-                None,
-            ), report.warning
+            state = UpgradeState.PAUSED if problem else UpgradeState.PASSED
+            return (state, problem and f"{problem}.", None), report.warning
         advice = "and nothing was changed. Repair the data or deploy corrected code, then run the command again"
         return (UpgradeState.REFUSED, f"{problem}, {advice}", None), ""
 
@@ -510,14 +533,15 @@ class Upgrades:
             return self._await_flushed_abort(versions)
         is_stale = not term.is_cancelled or now_s > term.abort_asked_at_s + UNASKED_S_MAX
         if term.abort_entries is None or (is_stale and not term.awaits_abort):
+            stopped = [key for key in self._trials.running if not key.is_dry_run]
+            version = term.begun or (stopped[0].version if stopped else versions.machine)
             self._proposed = None  # an equal entry may precede the activation
-            if not self._propose(AbortActivation(term.begun or versions.machine, versions.aborts), now_s):
+            if not self._propose(AbortActivation(version, versions.aborts), now_s):
                 return UpgradeState.WAITING, "the leader cannot propose the abort yet", None
             term.abort_entries = term.applier.local_versions.abort_entries
-            stopped = [key for key in self._trials.running if not key.is_dry_run]
             term.has_stopped_activation = bool(term.begun or stopped)
             if term.has_stopped_activation:
-                self._log.info("audit_proposed", **asker, version=term.begun or stopped[0].version)
+                self._log.info("audit_proposed", **asker, version=version)
             for key in stopped:
                 self._trials.end(key)
         term.is_cancelled, term.abort_asked_at_s = True, now_s

@@ -57,7 +57,7 @@ from replog.service.tables.atomic import savepoint
 from replog.service.tables.down_check import reads_back, refuse, unstorable
 from replog.service.tables.table import Table, row_version_checked
 from replog.service.values import keys
-from replog.service.values.value_codecs import NONE, Shape, pack, unpack
+from replog.service.values.value_codecs import NONE, Mismatch, Shape, pack, unpack
 from replog.service.versions.caller_version_check import compatible_since
 from replog.service.versions.converted_methods import ConvertedMethod
 from replog.service.versions.postponed_timers import POSTPONED_MS
@@ -426,7 +426,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """Return the result of a job whose ``on_done`` has failed, or None for any other job."""
         stored = self._unhandled_results.get(id)
         plain = None if stored is None else unpack(stored)  # a handler that takes no result has got none
-        return None if plain is None else self._kept_result_shape().structure(plain)
+        return None if plain is None else self._decode_result(plain)
 
     @query
     def get(self, id: int) -> Job[T] | None:
@@ -650,6 +650,16 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
                     return form.converting.parameters["result"]
         return self._replog_result_shape()
 
+    def _decode_result(self, plain: Any) -> R:
+        """Decode a stored result. Cluster version 12 may have stored it in the type of a version that is not active."""
+        if (shape := self._kept_result_shape()) is not self._replog_result_shape():
+            frame = current_frame("a queue")
+            try:
+                frame.layout.form(f"{self._replog_path}complete", frame.version).parameters["result"].structure(plain)
+            except (TypeError, Mismatch):
+                shape = self._replog_result_shape()
+        return cast("R", shape.structure(plain))
+
     def _encode_result(self, result: R) -> bytes:
         """Encode a result for ``_end_done``. Raise ``TypeError`` if ``down`` would lose a part of it."""
         frame, shape = current_frame("a queue"), self._kept_result_shape()
@@ -704,7 +714,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             given = self._for_handler(job, "taken")
             self._store(job, None)
             if self._replog_takes_result(handler):
-                handler.run(current_frame("a queue"), given, self._kept_result_shape().structure(unpack(result)))
+                handler.run(current_frame("a queue"), given, self._decode_result(unpack(result)))
             else:
                 handler.run(current_frame("a queue"), given)
 

@@ -129,7 +129,7 @@ def tables_of(layout: Layout, version: int) -> dict[str, Facts]:
         facts[ROW_VERSION] = Fact(str(table._row_version_at(version)))
         for index in layout.indexes_of(table, version):
             text = "unique" if index._is_unique else "not unique"
-            facts[INDEX + index.name] = Fact(text, "row", code=_names_used_by(index._value_of))
+            facts[INDEX + index.name] = Fact(text, "row", code=names_used_by(index._value_of))
         for migration in table._migrations:
             if layout.oldest < migration.to <= version:
                 facts[f"the migration to version {migration.to}"] = Fact("declared", "row")
@@ -144,7 +144,7 @@ def handled_table(handler: Handler) -> str:
     return str(getattr(handler.part, handler.part._replog_value_tables[0]).name)
 
 
-def _names_used_by(function: Callable[..., Any]) -> str:
+def names_used_by(function: Callable[..., Any]) -> str:
     """Summarize an index function by its names and strings, which every version of Python compiles alike."""
     if isinstance(function, (attrgetter, itemgetter)):
         return ", ".join(map(str, function.__reduce__()[1]))

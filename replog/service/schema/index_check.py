@@ -16,14 +16,22 @@ from replog.service.context import Frame
 from replog.service.tables.index import Index
 from replog.service.values.record_codecs import LOCAL_ERRORS
 
+from .description import names_used_by
+
 SAMPLED_ROWS: Final = 16
 """How many rows of a table a starting node looks up in its indexes. Reading all of them would delay the start."""
 
 
+def bytecode_of(index: Index[Any, Any, Any]) -> tuple[object, ...]:
+    """Return the instructions, names and simple constants of an index function, or the name of a built-in one."""
+    if (code := getattr(index._value_of, "__code__", None)) is None:
+        return (names_used_by(index._value_of),)
+    return code.co_code, code.co_names, [one for one in code.co_consts if isinstance(one, (int, float, str))]
+
+
 def index_code(layout: Layout) -> int:
     """Return a checksum of the bytecode of the index functions. It does not cover the functions that they call."""
-    codes = filter(None, (getattr(index._value_of, "__code__", None) for index in layout.indexes))
-    parts = [(code.co_code, [one for one in code.co_consts if isinstance(one, (int, float, str))]) for code in codes]
+    parts = list(map(bytecode_of, layout.indexes))
     return zlib.crc32(ascii(parts).encode(), 0 if layout.previous is None else index_code(layout.previous))
 
 

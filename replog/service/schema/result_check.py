@@ -6,7 +6,7 @@ must stay the same until the job is requeued or discarded.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from replog.service.class_members import Layout
 from replog.service.tables.table import Table
@@ -16,14 +16,25 @@ from .facts import Facts, differences
 
 
 def misread_results(
-    view: CheckedState, layout: Layout, before: Mapping[str, Facts], after: Mapping[str, Facts]
+    view: CheckedState,
+    layout: Layout,
+    before: Mapping[str, Facts],
+    after: Mapping[str, Facts],
+    migrated: Collection[type] = (),
 ) -> dict[str, str]:
-    """Return a message for each queue of ``layout`` that keeps a result whose type differs in the methods ``after``."""
+    """Return a message for each queue of ``layout`` that keeps a result whose type differs in the methods ``after``.
+
+    Args:
+        migrated: The classes that an ``up`` returns. Their fields may have other values, even if their types have not.
+    """
     found = {}
     for part in layout.parts:
         table, path = getattr(part, part._replog_result_table, None), part._replog_path
         old, new = (_result_facts(methods.get(f"{path}complete", {})) for methods in (before, after))
-        if isinstance(table, Table) and old and new and any(differences(old, new)):
+        if not (isinstance(table, Table) and old and new):
+            continue
+        shapes = layout.methods[f"{path}complete"].parameters["result"].walk()
+        if any(differences(old, new)) or any(cls in migrated for shape in shapes for cls in shape.classes):
             for stored_key, _ in view.scan(table._prefix):
                 found[path[:-1]] = (
                     f"job {table._key_of(stored_key)} of {path[:-1]} keeps a result for its failed on_done, and the "

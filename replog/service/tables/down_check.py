@@ -12,12 +12,13 @@ A command can also copy a value, so the rows that it has read and those in its a
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import cycle
 from typing import Any, Literal, NoReturn
 
 from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, CLUSTER_VERSION_12
 from replog.service.context import Frame
 from replog.service.values.record_codecs import LOCAL_ERRORS, Keyed, Record
-from replog.service.values.value_codecs import Shape, pack
+from replog.service.values.value_codecs import Fixed, Items, Nullable, Pairs, Shape, pack
 
 
 def round_trip(table: Any, data: bytes, version: int) -> Literal["kept", "changed", "unreadable"]:
@@ -50,9 +51,20 @@ def reads_back(shape: Shape, written: Any, read: Callable[[], Any]) -> bool:
 def _is_same(shape: Shape, one: Any, other: Any) -> bool:
     if pack(shape.unstructure(one)) == pack(shape.unstructure(other)):
         return True
-    if isinstance(shape, Record) and not isinstance(shape, Keyed):  # its ``__eq__`` may ignore some fields
-        return all(_is_same(f.shape, getattr(one, f.name), getattr(other, f.name)) for f in shape.fields)
-    return bool(one == other)
+    match shape:  # the ``__eq__`` of a record, at any depth, may ignore some fields
+        case _ if type(one) is not type(other):
+            return bool(one == other)
+        case Record() if not isinstance(shape, Keyed):
+            return all(_is_same(f.shape, getattr(one, f.name), getattr(other, f.name)) for f in shape.fields)
+        case Nullable():
+            return _is_same(shape.parts[0], one, other)
+        case Items() | Fixed() if isinstance(one, (list, tuple)):
+            return len(one) == len(other) and all(map(_is_same, cycle(shape.parts), one, other))
+        case Pairs():
+            return one.keys() == other.keys() and all(_is_same(shape.parts[1], one[key], other[key]) for key in one)
+    return bool(one == other) and not any(
+        isinstance(part, Record) and not isinstance(part, Keyed) for part in shape.walk()
+    )
 
 
 def write_refusal(frame: Frame, table: Any, replaced: bytes | None, data: bytes, row: Any = ...) -> str:

@@ -19,6 +19,7 @@ from types import EllipsisType
 from typing import Any, Final, Generic, TypeVar
 from uuid import UUID
 
+from replog.apply.deploys.versions import EXACT_MIGRATIONS
 from replog.errors import Rejected
 from replog.service.context import Frame, current_frame, running
 from replog.service.values import keys
@@ -234,7 +235,13 @@ class Index(Generic[K, V, _I]):
         frame = running.get(None) or current_frame("an index")
         if not self._prefix:
             raise RuntimeError("an index must be assigned to a class attribute of its service or part")
+        if frame.layout.drops and self._is_dropped(frame):
+            return frame, self._table
         return frame, frame.layout.tables[self._table.name]
+
+    def _is_dropped(self, frame: Frame) -> bool:
+        """Return whether the running class drops this index's table, which its ``up`` can still read."""
+        return self._table.name in frame.layout.drops and frame.state.versions.cluster >= EXACT_MIGRATIONS
 
     def _rows(self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
         frame, table = self._frame_and_table()
@@ -261,7 +268,11 @@ class Index(Generic[K, V, _I]):
         if self._since > frame.version:
             return None
         migration = frame.state.versions.migration
-        if migration is None or not frame.layout.is_rebuilt(self, migration.from_version, frame.version):
+        if (
+            migration is None
+            or self._is_dropped(frame)
+            or not frame.layout.is_rebuilt(self, migration.from_version, frame.version)
+        ):
             return b""
         if not migration.prepared_for:
             return None

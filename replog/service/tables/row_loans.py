@@ -11,6 +11,8 @@ from typing import Any
 from replog.service.context import Frame
 from replog.service.values.record_kinds import mutable_ids
 
+from .down_check import checks_writes, reads_back
+
 
 def check_loans(frame: Frame) -> None:
     """Raise ``TypeError`` if the command changed a row in place and did not store it under any key."""
@@ -41,6 +43,8 @@ def check_overwrite(frame: Frame, stored_key: bytes, new_row: object) -> None:
 
 
 def _is_changed(frame: Frame, table: Any, row: object, data: bytes) -> bool:
+    if table._migrations and checks_writes(frame, table):  # ``down`` would hide a change of a new field
+        return not reads_back(table._codec.row, row, lambda: table._decode_row(data))
     encoded = table._encode_row(row, frame.version)
     # A row that awaits its migration is stored in an older encoding.
     return bool(encoded != data and encoded != table._encode_row(table._decode_row(data), frame.version))

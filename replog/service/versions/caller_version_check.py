@@ -101,9 +101,9 @@ def check_methods(layout: Layout) -> None:
         for migration in table._migrations:
             if migration.to <= layout.first_served:
                 continue
-            old, new = (_classes(table._row_shape(version)) for version in (migration.to - 1, migration.to))
+            old, new = (classes_in(table._row_shape(version)) for version in (migration.to - 1, migration.to))
             for method in _methods_before(layout, migration.to):
-                used = {cls for shape in (*method.parameters.values(), method.result) for cls in _classes(shape)}
+                used = {cls for shape in (*method.parameters.values(), method.result) for cls in classes_in(shape)}
                 if changed := used & (new - old):
                     name = layout.cls.__name__
                     raise TypeError(
@@ -121,7 +121,7 @@ def _decorator(method: Method, until: int) -> str:
     return f'@replog.{kind}(name="{method.name.rpartition(".")[2]}", until={until})'
 
 
-def _classes(shape: Shape) -> set[type]:
+def classes_in(shape: Shape) -> set[type]:
     """Return the record classes (such as dataclasses) and enums that occur anywhere in the type ``shape``."""
     named = (part for part in shape.walk() if isinstance(part, (Record, Choice)))
     return {cls for part in named for cls in part.classes if cls.__module__ != "builtins"}

@@ -38,6 +38,7 @@ from replog.service.values import keys
 from replog.state_machine import VALUE_BYTES_MAX
 
 from . import migration
+from .caller_version_check import classes_in
 from .converted_methods import ConvertedMethod
 from .migration import KeyRange
 from .upcoming_indexes import OWN, UpcomingIndexes
@@ -192,7 +193,9 @@ class Preparation:
     def misread_results(self, state: CheckedState) -> dict[str, str]:
         """Return a message for each queue that keeps a job's result which the new version would misread."""
         before, after = methods_at(self._before, self._old), methods_at(self._after, self._new)
-        return misread_results(state, self._after, before, after)
+        tables = (self._after.tables[name] for name in self._converted)
+        migrated = (classes_in(one._codec.row) - classes_in(one._row_shape(self._old)) for one in tables)
+        return misread_results(state, self._after, before, after, set().union(*migrated))
 
     def indexes_of(self, name: str) -> list[Index[Any, Any, Any]]:
         """Return the indexes of a table for which ``convert`` returns entries, in the same order."""

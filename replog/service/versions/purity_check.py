@@ -13,14 +13,18 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import PurePath
 from typing import Any, Final, TypeVar
+from weakref import WeakKeyDictionary
 
 from replog.determinism.detector import Detector
 from replog.determinism.sources import Kind
+from replog.service.class_members import Layout
 from replog.service.tables.table import Table
 
 from .preparation import ConvertedRow, Preparation
 
 _T = TypeVar("_T")
+_FOUND: Final[WeakKeyDictionary[Layout, dict[int, str]]] = WeakKeyDictionary()
+"""The detector's finding for each class and old version. A function that caches the time would pass a second trial."""
 _RULE: Final = (
     "The replicas would store different data, so up=, down= and index functions must depend only on their row. Derive "
     "an id from the row, as in uuid5(NAMESPACE_OID, old.email). Take a time from the row, or write a constant such as "
@@ -35,7 +39,8 @@ class FaultyConversion(Exception):
 class PurityCheck:
     """Converts rows for a trial, while version ``old`` is active."""
 
-    def __init__(self, preparation: Preparation, old: int) -> None:
+    def __init__(self, layout: Layout, preparation: Preparation, old: int) -> None:
+        self._found = _FOUND.setdefault(layout, {})
         self._preparation, self._old, self._detector = preparation, old, Detector(None)
 
     def watched(self, function: Callable[..., _T], *arguments: Any) -> _T:
@@ -46,7 +51,9 @@ class PurityCheck:
             for site, _ in self._detector.take():
                 # A sleep changes no result, and a named time zone has the same rules on every host.
                 if site.kind is not Kind.SLEEP and site.action != "calls ZoneInfo()":
-                    raise FaultyConversion(f"{site.place} {site.action} in a conversion. {_RULE}")
+                    self._found.setdefault(self._old, f"{site.place} {site.action} in a conversion. {_RULE}")
+            if self._old in self._found:
+                raise FaultyConversion(self._found[self._old])
 
     def convert(
         self, table: Table[Any, Any], stored_key: bytes, data: bytes, is_repeatable: Callable[[], bool]

@@ -21,6 +21,7 @@ from replog.apply.execution.state_access import Reader, Rows
 from replog.errors import StorageError, Unavailable
 from replog.service.class_members import Layout
 from replog.service.context import Frame, entered
+from replog.service.schema.index_check import bytecode_of
 from replog.service.tables.table import Table
 from replog.service.values.value_codecs import pack, unpack
 
@@ -82,7 +83,16 @@ class TableReads:
         self._layout, self._preparation, self._new = layout.at(new), preparation, new
         self._dropped = layout.at(old).tables.keys() - self._layout.tables.keys()
         self._converted = {name for name, one in self._layout.tables.items() if layout.is_converted(one, old, new)}
-        self._unbuilt = set(map(_name_of, layout.index_prefixes(new) - layout.index_prefixes(old)))
+        before, after = (
+            {_name_of(index._prefix): bytecode_of(index) for index in layout.at(at).indexes if index._since <= at}
+            for at in (old, new)
+        )
+        self._changing_indexes = {
+            name
+            for name in before | after
+            if (table := name.partition("#")[0]) not in self._dropped
+            and (table in self._converted or before.get(name) != after.get(name))
+        }
         self.warnings: dict[str, str] = {}
 
     def check(
@@ -96,10 +106,10 @@ class TableReads:
                 f"{subject} {min(read & self._dropped)}, which cluster version {state.versions.cluster} would drop "
                 "first; run `replog upgrade finalize`"
             )
-        if unbuilt := read & self._unbuilt:
+        if changing := read & self._changing_indexes:
             raise FaultyConversion(
-                f"{subject} the index {min(unbuilt).partition('#')[2]}, which is not built yet; add that index in an "
-                "earlier version"
+                f"{subject} the index {min(changing).partition('#')[2]}, whose entries this version may change; change "
+                "that index or its table in another version"
             )
         if converted := read & self._converted:
             later = probe(partial(self._migrated, state))
@@ -120,6 +130,11 @@ class TableReads:
             f"{subject} {names}. It sees that table as it is at each conversion, so a write there changes the rows "
             "that are not migrated yet"
         )
+        if indexes:
+            self.warnings[table.name] += (
+                f". If the index {' or '.join(index.name for index in indexes)} uses what is read, run `replog upgrade "
+                "reindex` after the migration"
+            )
 
     def _probe(self, state: Reader, name: str, stored_key: bytes, data: bytes, change: _Change) -> ConvertedRow | None:
         """Convert a row while the tables seem to have other values. Return None if the conversion refuses them."""

@@ -69,9 +69,9 @@ class Trial:
     def __init__(self, layout: Layout, old: int, new: int, *, is_remote: bool = False) -> None:
         self._layout, self._new, self._is_remote = layout.at(new), new, is_remote
         self._preparation = Preparation(layout, old, new)
-        self._purity = PurityCheck(self._preparation, old)
+        self._purity = PurityCheck(self._layout, self._preparation, old)
         self._reads = TableReads(layout, self._preparation, old, new)
-        self._rows, self._steps = 0, self._run()
+        self._rows, self._steps, self._is_faulty = 0, self._run(), False
         self.counts: Counter[str] = Counter()
         self.problems: dict[str, list[Problem]] = {}
         self.refusals: dict[str, str] = {}
@@ -96,7 +96,7 @@ class Trial:
         found = list(self.refusals.values())
         if first := [problem for some in self.problems.values() for problem in some][:SHOWN_PROBLEMS_MAX]:
             found.append(refusal_text(self._new, self.counts.total(), first))
-        return TrialReport(self._rows, True, "; ".join(found), "; ".join(self.warnings.values()))
+        return TrialReport(self._rows, True, "; ".join(found), "; ".join(self.warnings.values()), self._is_faulty)
 
     def _run(self) -> Iterator[None]:
         """Do the whole trial. This generator yields at the end of each step."""
@@ -107,7 +107,7 @@ class Trial:
             try:
                 yield from steps
             except FaultyConversion as fault:
-                self.refusals[subject] = str(fault)
+                self.refusals[subject], self._is_faulty = str(fault), True
                 return
         self.refusals |= {f"part {name}": text for name, text in self._preparation.misread_results(self._state).items()}
 

@@ -9,6 +9,7 @@ import pytest
 
 import replog
 from replog.recipes import KV, Job, Log, Queue
+from replog.testing import Sandbox
 
 from .billing import operator
 from .cluster_versions import unfinalized
@@ -135,3 +136,18 @@ def test_a_job_that_does_not_survive_waits_and_blocks_no_other():
     assert sandbox.call(Old.jobs.take).id == plain
     sandbox.restart(Old())
     assert sandbox.call(Old.jobs.get, lossy).value == Cents(-5)
+
+
+@pytest.mark.parametrize("is_in_place", [False, True])
+def test_a_value_that_equality_ignores_is_not_lost_in_a_list(is_in_place):
+    class Lists(replog.Service, version=2):
+        rows = replog.Table[int, list[Account]]()
+        rows.migrate(to=2, old=int, up=lambda count: [Account(Decimal(0), 0)] * count, down=len)
+
+        @replog.command
+        def hold(self) -> None:
+            self.rows[0] = [Account(Decimal(0), 0 if is_in_place else 3)]
+            self.rows[0][0] = Account(Decimal(0), 3)
+
+    with pytest.raises(replog.CommandFailed, match="in place" if is_in_place else "cannot store"):
+        Sandbox(Lists(), version=1).call(Lists.hold)

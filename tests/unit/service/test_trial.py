@@ -1,5 +1,6 @@
 """A migration stores what its trial has shown, or the trial refuses it before anything is logged."""
 
+import functools
 import itertools
 import os
 import time
@@ -15,7 +16,7 @@ from replog.apply.submission_format import ActivateMachine
 from replog.recipes import KV, Job, Queue
 from replog.testing import Sandbox
 
-from .cluster_versions import unfinalized
+from .cluster_versions import finalize, unfinalized
 from .test_preparation import run
 
 COUNTER = itertools.count()
@@ -30,6 +31,7 @@ class User:
 class Old(replog.Service):
     users = replog.Table[str, str]()
     addresses = replog.Table[str, str]()
+    by_street = addresses.index(str.lower)
     settings = KV[str]()
 
     @replog.command
@@ -102,6 +104,22 @@ def test_a_random_default_is_refused():
     assert "uuid4()" in refusal(filled(), new(User))
 
 
+def test_a_cached_time_is_refused_again():
+    today = functools.cache(lambda: date.today())
+    code = new(lambda name: User(name, str(today())))
+    assert refusal(filled(), code) == refusal(filled(), code)
+
+
+def test_an_up_can_use_the_index_of_a_dropped_table_but_not_a_removed_index():
+    def up(name):
+        return User(name, next(Old.by_street.scan())[1])
+
+    assert "may change" in refusal(filled(), new(up))
+    with pytest.warns(UserWarning, match="reads addresses"):
+        (sandbox := filled()).upgrade((code := new(up, drops=["addresses"]))())
+    assert sandbox.rows(code.users)["ann"].extra == "ann street"
+
+
 def test_a_derived_id_a_seeded_generator_and_a_sleep_pass():
     def up(name):
         time.sleep(0)
@@ -144,7 +162,7 @@ def test_an_up_must_read_a_migrated_table_through_the_new_class():
 
 def test_an_up_must_not_read_an_index_that_is_not_built():
     code = new(lambda name: User(name, str(code.by_value.count())))
-    assert "not built" in refusal(filled(), code)
+    assert "may change" in refusal(filled(), code)
 
 
 def test_a_migration_does_not_pass_through_a_later_version():
@@ -184,7 +202,7 @@ def charging(result, down=None, **keywords):
         charges = Queue[int, result]()
         last = replog.Table[int, result if down else Receipt]()
         if down:
-            last.migrate(to=2, old=Receipt, up=lambda old: Renamed(old.fee), down=down)
+            last.migrate(to=2, old=Receipt, up=lambda old: result(old.fee), down=down)
 
         @charges.on_done
         def charged(self, job: Job[int], receipt: result) -> None:
@@ -225,3 +243,15 @@ def test_a_result_that_is_a_migrated_row_is_kept_as_the_old_code_keeps_it(down):
     for sandbox in (old, deployed):
         keep_a_result(sandbox)
     assert old.digest == deployed.digest
+
+
+def test_a_kept_result_holds_back_a_migration_that_only_fills_a_default():
+    keep_a_result(sandbox := Sandbox(Charging()))
+    assert "charges.requeue" in refusal(sandbox, charging(Extended, lambda new: Receipt(new.fee), version=2))
+
+
+def test_a_result_that_cluster_version_12_has_kept_in_the_new_type_stays_readable():
+    (sandbox := unfinalized(Charging(), 12)).restart(charging(Renamed, lambda new: Receipt(new.cents), version=2)())
+    job = keep_a_result(sandbox)
+    finalize(sandbox, 13)
+    assert sandbox.call(Charging.charges.result_of, job) == Receipt(250)

@@ -197,8 +197,8 @@ MUTANTS = (
     _mutant(
         "an abort misses a proposed activation",
         UPGRADES,
-        "term.begun or versions.machine",
-        "versions.machine",
+        "AbortActivation(version,",
+        "AbortActivation(versions.machine,",
         OPERATED,
     ),
     _mutant("a writer outruns the steps", UPGRADES, "written // KEYS_PER_EXTRA_STEP", "0", OPERATED),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from uuid import uuid4
+
 import pytest
 
 import replog
@@ -14,7 +16,7 @@ from replog.wire.upgrade_messages import UpgradeAction, UpgradeRequest, UpgradeS
 from tests.verification.changes.cluster import Cluster, Request
 
 from .test_command_list import deploy, idle
-from .test_deploys_during_preparation import Texts, deployed
+from .test_deploys_during_preparation import Texts, deployed, numbers
 from .test_upgrades import ask
 
 
@@ -61,6 +63,8 @@ def test_an_abort_stops_an_activation_that_is_in_its_trial(one_row_a_slice) -> N
     leader = (cluster := deployed(1)).wait_for_leader()
     ask(cluster, leader, 2)
     cluster.until(lambda: ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.DONE)
+    deploy(cluster, numbers(1), 1)
+    leader = cluster.wait_for_leader()
     assert ask(cluster, leader, 2, aborts=0).state is UpgradeState.REFUSED
     cluster.until(lambda: ask(cluster, leader, 2).state is UpgradeState.DONE)
 
@@ -116,3 +120,20 @@ def test_a_replay_with_the_old_code_names_the_code_that_an_aborted_preparation_n
     cluster._apply(AbortActivation(2, 0))
     with pytest.raises(replog.UnsupportedVersion, match="later backup"):
         replay(Applier(Events(), backup.store()), enumerate(cluster.archive[backup.slot :], backup.slot + 1))
+
+
+@pytest.mark.parametrize("turns", [1, 2])
+def test_impure_code_that_is_deployed_during_the_preparation_aborts_it(turns) -> None:
+    class Impure(Events, version=2):
+        build = "impure"
+        by_text = Events.events.index(lambda _: uuid4(), since=2)
+
+    (cluster := Cluster(Events)).call(Events.append, "a", 0)
+    cluster.restart(Indexed())
+    Request(cluster, UpgradeAction.ACTIVATE, 2).ask()
+    for _ in range(turns):
+        cluster.turn()
+    cluster.restart(Impure())
+    for _ in range(20):
+        cluster.turn()
+    assert (cluster.versions.newest_machine, cluster.versions.aborts) == (1, 1)

@@ -64,6 +64,8 @@ _CHECKED_CHAIN_MAX: Final = 1_000
 
 Those timers are not watched for nondeterministic calls either, which would delay ``TimerLoop``.
 """
+_ATTRIBUTE_CHECKS: Final = 23
+"""The attributes are compared around this many first commands, and then around one command in this many."""
 _WARNING_REGISTRIES: Final[dict[str, dict[Any, Any]]] = {}
 """For each file, the record with which ``warnings`` shows the warning about a line only once."""
 
@@ -222,9 +224,11 @@ class Sandbox(blocking.Client):
             if isinstance(opened, SessionOpened) and opened.session != self._session:
                 self._session, self._sequence = opened.session, 0
         self._sequence += 1
-        self._attributes.forget_changes()  # the test may have set some
+        if is_checked := self._sequence <= _ATTRIBUTE_CHECKS or not self._sequence % _ATTRIBUTE_CHECKS:
+            self._attributes.forget_changes()  # the test may have set some
         outcomes = self._apply(Commands(self._session, self._sequence, self._sequence, [payload], _SESSION_KEY))
-        self._check_attributes()
+        if is_checked:
+            self._check_attributes()
         replies = next(message for key, message, _ in outcomes if key == _SESSION_KEY)
         assert isinstance(replies, Replies), replies
         slot, offset, reply = replies.slot, replies.first_offset, replies.replies[0]

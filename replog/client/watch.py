@@ -158,7 +158,7 @@ def _prefix_of(source: object) -> bytes:
         given = f"the class {source.__name__}" if isinstance(source, type) else type(prefix).__name__
         raise TypeError(
             "watch takes a table such as MyService.my_table, a KV such as Store.kv, or a key prefix as bytes, "
-            f"not {given}"
+            f"not {given}{'; read a log with its method follow' * hasattr(source, 'replicate')}"
         )
     if len(prefix) > KEY_BYTES_MAX:
         raise ValueError(f"the prefix to watch has {len(prefix):,} bytes, but a key has at most {KEY_BYTES_MAX}")

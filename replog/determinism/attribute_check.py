@@ -10,9 +10,11 @@ from __future__ import annotations
 import datetime
 import enum
 import sys
+from array import array
 from collections import deque
 from contextlib import suppress
 from decimal import Decimal
+from functools import cached_property
 from itertools import chain, islice
 from types import MemberDescriptorType, SimpleNamespace
 from typing import Any, Final
@@ -21,10 +23,16 @@ from replog.state_machine import StateMachine
 
 OBJECTS_MAX: Final = 200
 """How many objects the outline of one attribute covers."""
-_SCALARS: Final = (bool, int, float, str, bytes, Decimal, datetime.datetime, datetime.date)
-_MUTABLE: Final = (list, dict, set, deque, bytearray)
+_SCALARS: Final = (bool, int, float, str, bytes, Decimal, datetime.datetime, datetime.date, datetime.timedelta)
+_MUTABLE: Final = (list, dict, set, deque, bytearray, array)
 _COLLECTIONS: Final[tuple[Any, ...]] = (*_MUTABLE, tuple, frozenset)
-_OPAQUE_PACKAGES: Final = sys.stdlib_module_names | {"replog", "structlog", "prometheus_client", "opentelemetry"}
+_DATA_MODULES: Final = frozenset({"collections", "fractions", "queue", "uuid"})
+_OPAQUE_PACKAGES: Final = (sys.stdlib_module_names - _DATA_MODULES) | {
+    "replog",
+    "structlog",
+    "prometheus_client",
+    "opentelemetry",
+}
 """Their objects, such as loggers, locks and metrics, change without holding the application's data."""
 
 
@@ -81,7 +89,9 @@ def _attributes(value: object) -> dict[str, Any]:
             found.update(object.__getattribute__(value, "__dict__"))
         for cls in type(value).__mro__[:-1]:
             for name, member in vars(cls).copy().items():
-                if type(member) is MemberDescriptorType:
+                if type(member) is cached_property:
+                    found.pop(name, None)
+                elif type(member) is MemberDescriptorType:
                     with suppress(AttributeError, TypeError):  # the slot is empty, or belongs to another class
                         found[name] = member.__get__(value)
     return found
@@ -92,7 +102,7 @@ def _outline(root: object, machine: StateMachine) -> list[object]:
     outline: list[object] = []
     objects: list[Any] = [root]
     for value in objects:
-        cls, room = type(value), OBJECTS_MAX - len(objects)
+        cls, limit = type(value), OBJECTS_MAX - len(objects)
         if type(cls) is type and cls in _SCALARS:
             outline.append(str(value) if cls is Decimal else value)  # comparing a signalling NaN would raise
         elif value is machine or issubclass(cls, enum.Enum):
@@ -101,9 +111,9 @@ def _outline(root: object, machine: StateMachine) -> list[object]:
             outline.append(base.__len__(value))
             with suppress(RuntimeError):  # another thread is changing it
                 objects += islice(
-                    chain.from_iterable(dict.items(value)) if base is dict else base.__iter__(value), room
+                    chain.from_iterable(dict.items(value)) if base is dict else base.__iter__(value), limit
                 )
         else:
             outline.append(id(cls))
-            objects += islice(_attributes(value).values(), room)
+            objects += islice(_attributes(value).values(), limit)
     return outline

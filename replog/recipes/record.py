@@ -75,6 +75,12 @@ def cursor_suffix(log_name: str, history: int, time_ms: int) -> str:
     return f"-{history:x}-{time_ms:x}-{crc32c(log_name.encode()):08x}"
 
 
+def stamp_of(cursor: str) -> tuple[int, int]:
+    """Return the history and the time in a valid cursor."""
+    _, history, time_ms, _ = cursor.split("-")
+    return int(history, 16), int(time_ms, 16)
+
+
 def position_of(log_name: str, after: int | str) -> int:
     """Return the position in an ``after`` argument. Raise ``TypeError`` or ``ValueError`` if it is invalid."""
     if type(after) is int:

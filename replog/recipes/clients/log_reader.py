@@ -106,6 +106,7 @@ class LogReader(Generic[ValueT]):
         self._link = LogLink(client)
         self._fetcher = RecordFetcher[ValueT](log, self._link.client, after, timeout)
         self._records = self._fetcher.records
+        self._is_read = False
 
     def __aiter__(self) -> Self:
         return self
@@ -124,14 +125,19 @@ class LogReader(Generic[ValueT]):
         return self
 
     def __next__(self) -> LogRecord[ValueT]:
-        if not self._records:
-            self._link.runner().call(self._fetcher.fill())
+        if self._is_read:
+            raise RuntimeError("another thread is already reading from this reader; call follow() in each thread")
+        self._is_read = True
         try:
+            if not self._records:
+                self._link.runner().call(self._fetcher.fill())
             record = self._records[0]
             del self._records[0]  # not ``popleft``: a signal handler could run after that call, and lose the record
-        except IndexError:
+            return record
+        except IndexError:  # the reader is closed
             raise StopIteration from None
-        return record
+        finally:
+            self._is_read = False
 
     async def aclose(self) -> None:
         """Close the reader of an async client. A task that is waiting for a record sees the iteration end."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -18,7 +19,7 @@ from replog.errors import Unavailable
 from replog.recipes.record import ValueT, position_of
 
 from .log_requests import LogLink, LogRequests
-from .store_applier import StoreApplier
+from .store_applier import CALLED_BY_STORE, StoreApplier
 
 _STORE_METHODS: Final = ("apply", "snapshot", "restore")
 
@@ -71,8 +72,14 @@ class BlockingReplicated(Generic[ValueT]):
     A thread cannot be cancelled. If the store raises an exception, each later call and the end of the block raise it.
     """
 
-    def __init__(self, applier: StoreApplier, runner: Runner) -> None:
-        self._applier, self._runner = applier, runner
+    def __init__(self, applier: StoreApplier, runner: Runner, store_thread: threading.Thread) -> None:
+        self._applier, self._own_runner, self._store_thread = applier, runner, store_thread
+
+    @property
+    def _runner(self) -> Runner:
+        if threading.current_thread() is self._store_thread:
+            raise RuntimeError(CALLED_BY_STORE)
+        return self._own_runner
 
     @property
     def position(self) -> int:
@@ -145,6 +152,8 @@ class Replication(Generic[ValueT]):
                 raise
             except BaseException as error:
                 own_error = error  # raised below, because the task group would wrap it in a group
+                if isinstance(error, Exception):
+                    await applier.stop_between_calls()
             finally:
                 applier.stop()
         if applier.failure is not None:
@@ -174,10 +183,11 @@ class Replication(Generic[ValueT]):
             await task
 
         with ThreadPoolExecutor(1, thread_name_prefix="replog store") as thread:
+            store_thread = thread.submit(threading.current_thread).result()
             applier, task = runner.call(start())
             try:
                 runner.call(applier.sync())
-                yield BlockingReplicated(applier, runner)
+                yield BlockingReplicated(applier, runner, store_thread)
             finally:
                 if not runner.obstacle():
                     with suppress(Unavailable):  # closing the client has ended the task

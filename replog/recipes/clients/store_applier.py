@@ -29,6 +29,7 @@ from .log_requests import LogRequests
 
 STORE_SLICE_S: Final = 0.005
 """After the store has applied records for this long, their callers and other tasks get a turn."""
+CALLED_BY_STORE: Final = "a store cannot call submit, sync or checkpoint, because they wait for the store"
 
 
 class StoreApplier:
@@ -53,6 +54,8 @@ class StoreApplier:
         """Whether the log has accepted the store's cursor."""
         self._scope = anyio.CancelScope()
         self._store_lock = anyio.Lock()
+        self._store_task = 0
+        """The id of the task that is calling the store."""
         self._advanced = anyio.Event()
         self._submits: dict[object, int] = {}
         """The lowest position that each pending submit can have. Its record may arrive before its reply."""
@@ -63,16 +66,20 @@ class StoreApplier:
 
     async def run(self) -> None:
         """Apply records until ``stop`` is called, or until an exception occurs, which ``failure`` then holds."""
+        with self._scope:
+            async with anyio.create_task_group() as self._tasks:
+                await self._apply_forever()
+
+    async def _apply_forever(self) -> None:
         try:
-            with self._scope:
-                if not self.position:
-                    await self._restore()
-                while True:
-                    try:
-                        await self._follow()
-                    except Trimmed:
-                        if self.failure is not None or not await self._restore():
-                            raise
+            if not self.position:
+                await self._restore()
+            while True:
+                try:
+                    await self._follow()
+                except Trimmed:
+                    if self.failure is not None or not await self._restore():
+                        raise
         except anyio.get_cancelled_exc_class():
             raise
         except BaseException as error:
@@ -116,7 +123,7 @@ class StoreApplier:
         end_s = monotonic() + STORE_SLICE_S
         while records and not self._is_stopped:
             result = self._store.apply(record := records.popleft())
-            if inspect.iscoroutine(result):
+            if inspect.isawaitable(result):
                 return finish()
             applied.append((record, result))
             if monotonic() >= end_s:
@@ -146,19 +153,22 @@ class StoreApplier:
                 self._after, self.position = cursor, position_of(self._log.name, cursor)
         return True
 
-    async def _use_store(self, function: Callable[..., Any], *arguments: Any) -> None:
+    async def _use_store(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call the store. After an exception its contents are unknown, so it is never called again."""
         if self._is_stopped:
             await anyio.lowlevel.checkpoint()  # ends ``run``, for which a stop is not a failure
         self._check_running()
         try:
-            if inspect.iscoroutine(result := await self._call_store(function, *arguments)):
-                await result
+            self._store_task = anyio.get_current_task().id
+            result = await self._call_store(function, *arguments)
+            return await result if inspect.isawaitable(result) else result
         except anyio.get_cancelled_exc_class():
             raise
         except BaseException as error:
             self.stop(error)
             raise
+        finally:
+            self._store_task = 0
 
     def _wake(self) -> None:
         self._advanced.set()
@@ -198,12 +208,36 @@ class StoreApplier:
         """Upload a snapshot with every acknowledged record, and return its position."""
         await self.sync()
         with tempfile.TemporaryFile() as file:
-            async with self._store_lock:
-                after, position = self._after, self.position
-                with _lent(file, "r+b") as lent:
-                    await self._use_store(self._store.snapshot, lent)
+            after, result = await self._snapshot(file)
+            if result and not os.fstat(file.fileno()).st_size:
+                raise TypeError(
+                    f"the store's snapshot has returned {type(result).__name__} and written nothing; write the "
+                    "snapshot to the file that it gets"
+                )
+            position = position_of(self._log.name, after)
             await checkpoint_transfer.upload(self._log, self._client, file, after, position if trim else 0)
         return position
+
+    async def _snapshot(self, file: IO[bytes]) -> tuple[int | str, object]:
+        """Return the store's cursor and the result of its ``snapshot``, which goes on if the caller is cancelled."""
+        taken: list[tuple[int | str, object]] = []
+
+        async def take() -> None:
+            try:
+                async with self._store_lock:
+                    if not file.closed:
+                        with _lent(file, "r+b") as lent:
+                            result = await self._use_store(self._store.snapshot, lent)
+                        taken.append((self._after, result))
+            except (Exception, KeyboardInterrupt, SystemExit) as error:
+                self.stop(error)
+            self._wake()
+
+        self._tasks.start_soon(take)
+        while not taken:
+            await self._advanced.wait()
+            self._check_running()
+        return taken[0]
 
     async def _reach(self, position: int) -> bool:
         """Wait until the store has a position. Return False if the applier stops first."""
@@ -214,6 +248,8 @@ class StoreApplier:
         return True
 
     def _check_running(self) -> None:
+        if self._store_task and self._store_task == anyio.get_current_task().id:
+            raise RuntimeError(CALLED_BY_STORE)
         if self.failure is not None:
             raise self.failure
         if self._is_stopped:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import Any, ClassVar, Final, Generic
 
 import attrs
@@ -20,6 +21,7 @@ from replog.recipes.record import (
     ValueT,
     cursor_suffix,
     position_of,
+    stamp_of,
 )
 from replog.service.calls.methods import command, query
 from replog.service.context import allow_on_full_disk, current_frame
@@ -36,12 +38,28 @@ SWEEP_RECORDS: Final = 2_000
 
 
 @attrs.frozen
+class TrimmedSpan:
+    """The trimmed records of one history: their last position, and the times of the first and the last one."""
+
+    history: int
+    position: int
+    first_ms: int
+    last_ms: int
+
+
+@attrs.frozen
 class TrimPoint:
     """The position and cursor of the last trimmed record, and the position up to which the rows are deleted."""
 
     position: int
     cursor: str
     deleted: int
+    spans: tuple[TrimmedSpan, ...] = ()
+
+    def includes(self, position: int, history: int, time_ms: int) -> bool:
+        """Return whether the trimmed record at ``position`` may have had this history and time."""
+        span = next(span for span in self.spans if position <= span.position)
+        return span.history == history and span.first_ms <= time_ms <= span.last_ms
 
 
 class Log(ValuePart, Generic[ValueT]):
@@ -139,18 +157,18 @@ class Log(ValuePart, Generic[ValueT]):
         """Return the position and the cursor that ``after`` stands for, if a reader can continue there."""
         name, trimmed, last = self._records.log_name, self._trimmed(), self.last_position()
         position = self._position_of(after)
-        if position < trimmed.position:
+        is_trimmed = position < trimmed.position
+        if is_trimmed and (isinstance(after, int) or not position or trimmed.includes(position, *stamp_of(after))):
             raise Trimmed(
                 f"cannot read the log {name} after position {position}, because it is trimmed through position "
                 f"{trimmed.position}; start from a checkpoint, or skip those records with after={trimmed.position}",
                 first_position=trimmed.position + 1,
             )
-        problem = f"ends at position {last}"
-        if position <= last:
+        if not is_trimmed and position <= last:
             cursor = trimmed.cursor if position == trimmed.position else self._records.cursor_at(position)
             if after in (position, cursor):
                 return position, cursor
-            problem = "has another record there"
+        problem = f"ends at position {last}" if position > last else "has appended another record there"
         raise HistoryReplaced(
             f"the reader is at position {position}, but the log {name} {problem}. If the cluster was restored or "
             "recreated, set aside what the reader has stored, and start again with after=0"
@@ -182,8 +200,20 @@ class Log(ValuePart, Generic[ValueT]):
                 f"at position {checkpoint.position}; take a newer checkpoint, or call discard_checkpoint"
             )
         if through > (trimmed := self._trimmed()).position:
-            self._trim_point[None] = TrimPoint(through, self._records.cursor_at(through), trimmed.deleted)
+            spans = trimmed.spans
+            while not spans or spans[-1].position < through:
+                spans = self._with_next_span(spans, through)
+            self._trim_point[None] = TrimPoint(through, self._records.cursor_at(through), trimmed.deleted, spans)
             self._sweep()
+
+    def _with_next_span(self, spans: tuple[TrimmedSpan, ...], through: int) -> tuple[TrimmedSpan, ...]:
+        """Add the next records that have one history, up to the position ``through`` at most."""
+        first, stamp_at = spans[-1].position + 1 if spans else 1, self._records.stamp_at
+        history, first_ms = stamp_at(first)
+        last = bisect_left(range(through + 1), True, first, key=lambda position: stamp_at(position)[0] != history) - 1
+        if spans and spans[-1].history == history:
+            spans, first_ms = spans[:-1], spans[-1].first_ms
+        return *spans, TrimmedSpan(history, last, first_ms, stamp_at(last)[1])
 
     def _trimmed(self) -> TrimPoint:
         return self._trim_point.get(None) or TrimPoint(0, "0" + cursor_suffix(self._records.log_name, 0, 0), 0)

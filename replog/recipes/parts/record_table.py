@@ -106,9 +106,13 @@ class RecordTable(Table[K, V]):
         self._write(frame, self._stored_key(position), data)
 
     def cursor_at(self, position: int) -> str:
-        """Return the cursor of a stored record, even if its value can no longer be decoded."""
+        """Return the cursor of a stored record."""
+        return f"{position}{cursor_suffix(self.log_name, *self.stamp_at(position))}"
+
+    def stamp_at(self, position: int) -> tuple[int, int]:
+        """Return the history and the time of a stored record, even if its value can no longer be decoded."""
         _, row = unpack(current_frame("a log").state.get(self._stored_key(position), b""))
-        return f"{position}{cursor_suffix(self.log_name, row.get('history', 0), row['time_ms'])}"
+        return row.get("history", 0), row["time_ms"]
 
     def page_after(self, position: int, limit: int) -> list[bytes]:
         """Return the encoded rows of the next records."""

@@ -62,7 +62,8 @@ async def check_async_client(client: replog.Client) -> None:
 def check_blocking_client(client: replog.blocking.Client) -> None:
     copy: list[Any] = []
     with ThreadPoolExecutor() as threads, client.watch([Sales.orders, Sales.lines]) as watch:
-        *_, last = watch.until(client.call_with_slot(Sales.place, 10)[1])
+        for last in watch.until(client.call_with_slot(Sales.place, 10)[1]):
+            assert last.is_complete == (watch.slot > 0)
         _, slot = client.call_with_slot(Sales.place, 10)
         assert (list(watch.until(slot)), watch.slot >= slot) == ([], True)
         threads.submit(copy.extend, (row for batch in watch for row in rows(batch)))

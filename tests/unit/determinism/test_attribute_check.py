@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable
+from functools import cached_property
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -31,9 +32,13 @@ class Book(replog.StateMachine):
         self.change, self.log, self.unknown = change, logging.getLogger("book"), float("nan")
         self.total, self.counts, self.side, self.cache = 0, Counter(a=1), Side({1: []}), [0]
 
+    @cached_property
+    def rates(self) -> int:
+        return 1
+
     def apply(self, state: replog.State, command: replog.Command) -> bytes:
         self.change(self)
-        self.cache.append(self.log.isEnabledFor(len(self.cache)))
+        self.cache.append(self.log.isEnabledFor(len(self.cache) + self.rates))
         if command.payload:
             state.put(command.payload, b"")
         return b""

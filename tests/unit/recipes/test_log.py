@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from typing import IO, Any
@@ -65,7 +67,7 @@ def test_a_cursor_of_another_history_is_refused(trimmed: int) -> None:
     cursors = [record.cursor for record in filled("wxyz").call(NOTES.read)]
     sandbox = filled(now=datetime(2031, 1, 1, tzinfo=UTC))
     sandbox.call(NOTES.trim, trimmed)
-    for cursor in cursors[2:]:
+    for cursor in cursors:
         with pytest.raises(HistoryReplaced):
             next(NOTES.follow(sandbox, after=cursor))
         with pytest.raises(HistoryReplaced), NOTES.replicate(sandbox, ListStore(), after=cursor):
@@ -259,7 +261,8 @@ def test_a_submit_that_a_checkpoint_overtakes_reports_its_position(backend: str)
 
 
 @on_both_loops
-def test_the_end_of_the_block_does_not_interrupt_an_async_store(backend: str) -> None:
+@pytest.mark.parametrize("is_raising", [False, True])
+def test_the_end_of_the_block_does_not_interrupt_an_async_store(backend: str, is_raising: bool) -> None:
     async def main() -> None:
         client, has_begun = filled("").async_client(), anyio.Event()
 
@@ -269,9 +272,91 @@ def test_the_end_of_the_block_does_not_interrupt_an_async_store(backend: str) ->
                 await anyio.wait_all_tasks_blocked()
                 super().apply(record)
 
-        async with NOTES.replicate(client, store := Slow()) as replicated:
-            await client.call(NOTES.extend, [Note("a"), Note("b")])
-            await has_begun.wait()
+        with suppress(KeyError):
+            async with NOTES.replicate(client, store := Slow()) as replicated:
+                await client.call(NOTES.extend, [Note("a"), Note("b")])
+                await has_begun.wait()
+                if is_raising:
+                    raise KeyError
         assert (store.texts, replicated.position) == (["a"], 1)
 
     anyio.run(main, backend=backend)
+
+
+@pytest.mark.parametrize("trims", [(), (7,), (1, 3, 4, 7)])
+def test_a_trim_does_not_hide_a_restore(trims: tuple[int, ...], monkeypatch: pytest.MonkeyPatch) -> None:
+    lost, sandbox = filled("abxyz").call(NOTES.read)[2:], filled("ab")
+    for history, texts in ((5, "cd"), (9, "efg")):
+        monkeypatch.setattr(StagedState, "id_floor", history)
+        sandbox.call(NOTES.extend, list(map(Note, texts)))
+    kept = sandbox.call(NOTES.read)
+    for through in trims:
+        sandbox.call(NOTES.trim, through)
+    for record in lost + kept[:-1] * bool(trims):
+        with pytest.raises(HistoryReplaced if record in lost else Trimmed):
+            sandbox.call(NOTES.read, record.cursor)
+
+
+def test_a_snapshot_that_is_returned_instead_of_written_trims_nothing() -> None:
+    class Returning(ListStore):
+        def snapshot(self, file: IO[bytes]) -> bytes:
+            return b"state"
+
+    with NOTES.replicate(sandbox := filled(), Returning()) as replicated, pytest.raises(TypeError):
+        replicated.checkpoint(trim=True)
+    assert len(sandbox.call(NOTES.read)) == 3
+
+
+def test_no_record_is_applied_during_a_snapshot_whose_caller_was_cancelled() -> None:
+    async def main() -> None:
+        written = asyncio.Future[None]()
+
+        class Slow(ListStore):
+            def snapshot(self, file: IO[bytes]) -> Any:
+                checkpoint.cancel()
+                return written
+
+        async with NOTES.replicate(filled("").async_client(), store := Slow()) as replicated:
+            checkpoint = asyncio.create_task(replicated.checkpoint())
+            await asyncio.wait([checkpoint])
+            submit = asyncio.create_task(replicated.submit(Note("a")))
+            await anyio.wait_all_tasks_blocked()
+            written.set_result(None)
+            assert (list(store.texts), await submit) == ([], (1, "a"))
+
+    asyncio.run(main())
+
+
+def test_a_store_that_waits_for_itself_gets_an_error() -> None:
+    class Waiting(ListStore):
+        replicated: Any
+
+        def apply(self, record: LogRecord[Note]) -> Any:
+            return self.replicated.sync()
+
+    async def main() -> None:
+        async with NOTES.replicate(filled("").async_client(), store) as store.replicated:
+            await store.replicated.submit(Note("a"))
+
+    store = Waiting()
+    with pytest.raises(RuntimeError, match="a store cannot"):
+        anyio.run(main)
+    with pytest.raises(RuntimeError, match="a store cannot"), NOTES.replicate(filled(""), store) as store.replicated:
+        store.replicated.submit(Note("a"))
+
+
+def test_a_damaged_download_never_reaches_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
+    with NOTES.replicate(sandbox := filled(), ListStore()) as replicated:
+        replicated.checkpoint()
+    query, store = sandbox.query, ListStore()
+    monkeypatch.setattr(sandbox, "query", lambda request: query(request).replace(b'"b"', b'"x"'))
+    with pytest.raises(replog.Damaged), NOTES.replicate(sandbox, store):
+        pytest.fail("the block must not begin")
+    assert store.restores == 0
+
+
+def test_an_older_upload_that_finishes_later_is_discarded() -> None:
+    sandbox = filled()
+    for upload in [sandbox.call(NOTES._begin_upload, position) or 0 for position in (3, 2)]:
+        sandbox.call(NOTES._finish_upload, upload, 0, 0, 0)
+    assert [header.position for header in sandbox.rows(NOTES._checkpoints._headers).values()] == [3]

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Unpack Debian's etcd, nginx or PostgreSQL into a directory, with the libraries that this machine lacks.
+# Unpack Debian's etcd, nginx, sqlite3 or PostgreSQL into a directory, with the libraries that this machine lacks.
 # Installing the packages would need root and start their daemons. apt checks each against the signed index's hash.
 set -euo pipefail
 program=$1 target=$2
@@ -15,10 +15,11 @@ apt-get "${private[@]}" -qq update
 case $program in
     etcd) packages=(etcd-server) ;;
     nginx) packages=(nginx) ;;
+    sqlite3) packages=(sqlite3) ;;
     postgresql)
         server=$(apt-cache "${private[@]}" depends postgresql | grep -oE 'postgresql-[0-9]+$')
         packages=("$server" "${server/-/-client-}") ;;
-    *) echo "usage: $0 etcd|nginx|postgresql DIRECTORY" >&2; exit 2 ;;
+    *) echo "usage: $0 etcd|nginx|sqlite3|postgresql DIRECTORY" >&2; exit 2 ;;
 esac
 apt-get "${private[@]}" -qq install --download-only --reinstall --no-install-recommends "${packages[@]}"
 

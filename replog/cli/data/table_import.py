@@ -18,7 +18,7 @@ from replog.errors import ConfigError, Refused, ReplogError
 from .table import TableName
 
 if TYPE_CHECKING:
-    from replog.cli.support.import_csv import CsvOptions
+    from replog.cli.support.import_columns import FileOptions
     from replog.cli.support.import_file import Lines
     from replog.client.data.table_import import Findings, ImportReport, TableImport
 
@@ -38,24 +38,24 @@ def import_rows(
     skip_constraints: _Flag = False,
     prefix: Annotated[str | None, Parameter(metavar="VALUE")] = None,
     reason: Annotated[str, Parameter(metavar="TEXT", show_default=False)] = "",
-    kind: Annotated[Literal["jsonl", "csv"] | None, Parameter(name="--format")] = None,
+    kind: Annotated[Literal["jsonl", "csv", "text"] | None, Parameter(name="--format")] = None,
     encoding: Annotated[str | None, Parameter(metavar="NAME")] = None,
     key: _Headers = None,
     column: Annotated[list[str] | None, Parameter(negative=(), metavar="FIELD=HEADER")] = None,
     ignore: _Headers = None,
     null: Annotated[str | None, Parameter(metavar="TEXT")] = None,
-    decimal_mark: Literal[".", ","] = ".",
+    decimal_mark: Literal[".", ","] | None = None,
     unescape: _Flag = False,
     verbatim: _Flag = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> None:
-    """Store the rows of a JSON Lines or CSV file, without running any command of the service. It needs the admin role.
+    """Store the rows of a JSON or CSV file, without running any command of the service. It needs the admin role.
 
-    It reads what `replog table export` writes, and CSV from PostgreSQL, SQLite or a spreadsheet. The whole file is
-    checked first. An invalid file exits with code 2, and one that conflicts with the table's rows with code 4. Nothing
-    is written in either case.
+    It reads what `replog table export` writes, and the files of PostgreSQL, SQLite, pandas or a spreadsheet. The whole
+    file is checked first. An invalid file exits with code 2, and one that conflicts with the table's rows with code 4.
+    Nothing is written in either case.
 
     The rows are written in the order of the file. After an interruption, run the command again: it skips the rows that
     the table already has.
@@ -72,21 +72,22 @@ def import_rows(
             indexes are still checked.
         prefix: Only keys that start with this string, these bytes, or the items of this tuple.
         reason: A note that stays in the log with the rows.
-        kind: The default comes from the name .csv or .jsonl, and otherwise from the file's first character.
+        kind: The default comes from the name .csv or .jsonl, and otherwise from the file's first character. jsonl
+            includes a JSON array, and text is the default format of PostgreSQL's COPY.
         encoding: The file's encoding, if it is not UTF-8, UTF-16 or Windows-1252.
-        key: CSV: the key's column, if it is not named `key`. Repeat it for each item of a tuple.
-        column: CSV: read a field from a column of another name. Can be repeated.
-        ignore: CSV: do not import this column. Can be repeated.
+        key: The key's column, if it is not named `key`. Repeat it for each item of a tuple.
+        column: Read a field from a column of another name. Can be repeated.
+        ignore: Do not import this column. Can be repeated.
         null: CSV: the cell that stands for None, in place of an empty one.
-        decimal_mark: CSV: the decimal mark of numbers.
+        decimal_mark: CSV: the decimal mark of numbers. The default is a point.
         unescape: CSV: undo the escapes of an export, such as the apostrophe before a formula. This is needed only if
             another program has saved the export again.
-        verbatim: CSV: accept text that looks escaped, or damaged by a spreadsheet, as it is written.
+        verbatim: Accept text that looks escaped, missing or damaged by a spreadsheet, as it is written.
         timeout: Seconds for which no leader may be reachable. The import itself may take any time.
     """
     import trio
 
-    from replog.cli.support.import_csv import CsvOptions
+    from replog.cli.support.import_columns import FileOptions
     from replog.cli.support.import_file import open_lines
     from replog.client.data.import_spool import open_spool
     from replog.client.data.repair import checked_reason, open_repairs
@@ -94,14 +95,15 @@ def import_rows(
 
     if overwrite and skip_existing:
         raise ConfigError("give --overwrite or --skip-existing, not both.")
-    kind = kind or _FORMATS.get(file.suffix.lower())
     options = ImportOptions(
         prefix=prefix,
         existing="overwrite" if overwrite else "skip" if skip_existing else "refuse",
         checks_constraints=not skip_constraints,
+        is_verbatim=verbatim,
         reason=checked_reason(reason),
     )
-    csv_options = CsvOptions(
+    file_options = FileOptions(
+        kind=kind,
         key=tuple(key or ()),
         columns=_mapping(column or ()),
         ignored=tuple(ignore or ()),
@@ -114,7 +116,7 @@ def import_rows(
     async def run() -> ImportReport:
         async with open_repairs(endpoints, timeout) as repairs:
             job = await repairs.begin_import(table, options, spool)
-            await _check(job, lines, kind, csv_options)
+            await _check(job, lines, kind or _FORMATS.get(file.suffix.lower()), file_options)
             if not dry_run:
                 await _write(job)
             return job.report
@@ -144,24 +146,28 @@ def _counted(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
-async def _check(job: TableImport, lines: Lines, kind: str | None, options: CsvOptions) -> None:
+async def _check(job: TableImport, lines: Lines, kind: str | None, options: FileOptions) -> None:
     """Check the file, and say what the import will do. Raise ``ConfigError`` or ``Refused`` if it must not begin."""
-    from replog.cli.support.import_csv import CsvFile, CsvOptions
+    from replog.cli.support.import_copy_text import unescaped
+    from replog.cli.support.import_csv import CsvFile
+    from replog.cli.support.import_json import JsonFile, is_flat
 
     report, header = job.report, list[str]()
     first = next(((number, line) for number, line in lines if _json_line(line)), None)
-    start, lines = _json_line(first[1])[:1] if first else "", itertools.chain([first] if first else [], lines)
-    if start == "[" and kind != "csv":
-        raise ConfigError("the file is a JSON array; write one object on each line, as `jq -c '.[]'` does.")
+    start, lines = _json_line(first[1]) if first else "", itertools.chain([first] if first else [], lines)
+    is_json = kind == "jsonl" or (kind != "csv" and start[:1] in "{[")
+    if is_json and first and (options.null is not None or options.decimal_mark == "," or options.unescapes):
+        raise ConfigError("the file is JSON, so leave out the options for CSV.")
+    if is_json and kind == "text":
+        lines = ((number, unescaped(line)) for number, line in lines)
     with rows_progress(f"checking {job.table.name}", may_redraw=True) as progress:
-        if kind == "csv" or (kind is None and start not in ("{", "")):
-            csv_file = CsvFile(lines, job.table.fields, options)
-            header = csv_file.header
-            await job.check(csv_file.columns, csv_file.records(report.invalid), progress)
-            if missing := [name for name in job.table.fields or () if name not in csv_file.columns.fields]:
+        if not is_json or (first and (options.key or options.columns or options.ignored or is_flat(start))):
+            file = JsonFile(lines, job.table.fields, options) if is_json else CsvFile(lines, job.table, options)
+            header = file.header
+            await job.check(file.columns, file.records(report.invalid), progress)
+            missing = [name for name in job.table.fields or () if not file.has_column(name)]
+            if missing and not report.invalid.count:
                 note(f"the file has no column for {', '.join(missing)}, so each row gets the default")
-        elif first and options != CsvOptions():
-            raise ConfigError("the file is JSON Lines, so leave out the options for CSV.")
         else:
             await job.check(None, ((number, text) for number, line in lines if (text := _json_line(line))), progress)
     if report.invalid.count:

@@ -1,4 +1,4 @@
-"""Splits a CSV file into cells for ``replog table import``, and matches its header with a table's key and fields.
+"""Splits a CSV file, or one in the text format of PostgreSQL, into cells for ``replog table import``.
 
 An empty cell without quotes is None, and ``""`` is an empty string, as in PostgreSQL. The ``csv`` module tells them
 apart only from Python 3.12 on, so this module has its own parser for RFC 4180.
@@ -6,22 +6,26 @@ apart only from Python 3.12 on, so this module has its own parser for RFC 4180.
 
 from __future__ import annotations
 
+import itertools
 import re
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 import attrs
 
 from replog.cli_kit.printing import note
+from replog.client.data.data_reader import TableInfo
 from replog.client.data.table_import import Findings
 from replog.errors import ConfigError
 from replog.service.tools.json.csv_cells import QUOTED_EMPTY, CellStyle
-from replog.service.tools.json.json_scalars import closest, shown
+from replog.service.tools.json.json_scalars import shown
 from replog.service.tools.queries.import_check import Columns, Content
 
+from . import import_copy_text as copy_text
 from .export_formats import is_escaped, is_export_header, key_header
+from .import_columns import COLUMNS_MAX, ColumnMatch, FileOptions, folded
 from .import_file import RECORD_CHARACTERS_MAX, Lines
 
 _SEPARATORS: Final = ",;\t|"
@@ -34,19 +38,8 @@ _ERROR_VALUE: Final = re.compile(
 _TOTAL: Final = re.compile(r" *(?=[A-Z])(?i:(grand |sub)?totals?|sum|summe|gesamt(summe|ergebnis)?):? *")
 """How a spreadsheet labels the row below the data. Only the last row is checked, because this is a valid key too."""
 _MAY_BE_SPECIAL: Final = re.compile(r"['#\\]|E\+|Err:")
-
-
-@attrs.frozen(kw_only=True)
-class CsvOptions:
-    """The options of ``replog table import`` that apply to CSV. ``columns`` has a header for each field's name."""
-
-    key: Sequence[str] = ()
-    columns: Mapping[str, str] = attrs.Factory(dict)
-    ignored: Sequence[str] = ()
-    null: str | None = None
-    decimal_mark: str = "."
-    is_verbatim: bool = False
-    unescapes: bool = False
+_HEADER_CHARACTERS_MAX: Final = 2**18
+_UNQUOTED_ADVICE: Final = "If sqlite3 or psql wrote it without quoting, write it again as CSV"
 
 
 class _Record(NamedTuple):
@@ -65,7 +58,7 @@ def _split(number: int, line: str, more: Lines, separator: str, *, is_padded: bo
     line = line.removeprefix("\ufeff")  # files that were joined with `cat` have a mark on a later line too
     if '"' not in line and not is_padded:
         text = line.rstrip("\r\n")
-        return _Record(text.split(separator), [], line[len(text) :])
+        return _Record(text.split(separator, COLUMNS_MAX), [], line[len(text) :])
     cells: list[str] = []
     quoted, at = [], 0
     while True:
@@ -81,7 +74,7 @@ def _split(number: int, line: str, more: Lines, separator: str, *, is_padded: bo
                 f'line {number}, column {len(cells) + 1}: text follows the closing quote; inside quotes, write " as "".'
             )
         cells.append(text if is_quoted else rest.rstrip(" ") if is_padded else rest)
-        if end < 0:
+        if end < 0 or len(cells) > COLUMNS_MAX:
             return _Record(cells, quoted, line[at + len(rest) :])
         at = end + 1
 
@@ -99,12 +92,46 @@ def _quoted_cell(line: str, at: int, more: Lines, place: str) -> tuple[str, str,
     raise ConfigError(f"{place}: the quote is never closed; check that the file is complete.")
 
 
-def _folded(name: str) -> str:
-    return re.sub(r"[\s_-]+", "_", name.strip().casefold())
+def _split_text(number: int, line: str, separator: str, null: str) -> _Record:
+    """Split a row of PostgreSQL's text format. Every cell but ``null`` counts as quoted, and so as literal."""
+    if (text := line.rstrip("\r\n")) in ("", copy_text.END_OF_DATA):
+        return _Record([], [], "")
+    if not copy_text.may_be_escaped(text):
+        raise ConfigError(f"line {number} has a backslash that PostgreSQL would not write; check --format.")
+    cells = list(itertools.islice(copy_text.escaped_cells(text, separator), COLUMNS_MAX + 1))
+    quoted = [at for at, cell in enumerate(cells) if cell != null]
+    return _Record([cell if cell == null else copy_text.unescaped(cell) for cell in cells], quoted, line[len(text) :])
+
+
+class _DialectCheck:
+    """Finds out whether a file that is read as CSV could as well be one without quoting, with other values."""
+
+    def __init__(self, separator: str, width: int, null: str | None) -> None:
+        self._separator, self._width, self._null = separator, width, null
+        self._quote = self._backslash = ""
+        self._is_csv = self._has_plain_backslash = False
+
+    def see(self, number: int, record: _Record) -> None:
+        if self._is_csv:
+            return
+        if record.quoted and len(record.cells) == self._width:
+            lines = re.split("\r\n|\r|\n", self._separator.join(record.cells))
+            self._is_csv = any(line.count(self._separator) != self._width - 1 for line in lines)
+        if record.quoted and not self._quote:
+            self._quote = f"line {number}, column {record.quoted[0] + 1}: the quotes may be part of the text"
+        if "\\" in (text := self._separator.join(record.cells)):
+            self._has_plain_backslash |= not copy_text.may_be_escaped(text)
+            for at in (at for at, cell in enumerate(record.cells) if "\\" in cell and cell != self._null):
+                self._backslash = self._backslash or f"line {number}, column {at + 1}: the backslash may be an escape"
+
+    def finish(self) -> None:
+        """Raise ``ConfigError`` if a cell has two readings, and no row has shown which one is right."""
+        if not self._is_csv and (doubt := self._quote or ("" if self._has_plain_backslash else self._backslash)):
+            raise ConfigError(f"{doubt}; {copy_text.ADVICE}. {_UNQUOTED_ADVICE}. Otherwise pass --format csv.")
 
 
 class CsvFile:
-    """A CSV file for a table whose row has ``fields``, or is not a record if that is None.
+    """A file with separators between its cells.
 
     The constructor reads the header. It raises ``ConfigError`` unless every column has a use.
 
@@ -113,25 +140,67 @@ class CsvFile:
         columns: Which of them have the key and the fields.
     """
 
-    def __init__(self, lines: Lines, fields: Sequence[str] | None, options: CsvOptions) -> None:
+    def __init__(self, lines: Lines, table: TableInfo, options: FileOptions) -> None:
+        if options.kind == "text":  # no spreadsheet has touched it
+            null = copy_text.NULL if options.null is None else options.null
+            options = attrs.evolve(options, null=null, is_verbatim=True, decimal_mark=options.decimal_mark or ".")
         self._lines, self._options = lines, options
-        self._names, self._key_name = ["row"] if fields is None else list(fields), key_header(fields)
-        number, line = self._next_line()
-        if declared := re.fullmatch(r'"?sep=(.)"?[,;\s]*', line):  # Excel's way to name the separator
-            number, line = self._next_line()
-        self._separator = declared[1] if declared else max(_SEPARATORS, key=lambda one: self._fit(line, one))
-        self._header_line = number
-        first = _split(number, line, lines, self._separator, is_padded=False)
-        named = [(at, cell) for at, cell in enumerate(first.cells) if at and cell]
-        self._is_padded = bool(named) and all(cell[0] == " " and at not in first.quoted for at, cell in named)
-        self._first = _split(number, line, lines, self._separator, is_padded=True) if self._is_padded else first
-        self._is_export = is_export_header(first.cells, first.quoted)
+        names = ["row"] if table.fields is None else table.fields
+        number = self._read_header([key_header(table.fields), *names, *options.key, *options.columns.values()])
+        self._is_export = is_export_header(self._first.cells, self._first.quoted) and not self._is_padded
         unescapes = self._is_export or options.unescapes
         self.header = [(cell[1:] if unescapes and is_escaped(cell) else cell).strip() for cell in self._first.cells]
         self._is_suspect = not (self._is_export or options.is_verbatim)
         self._quotes_all = len(self._first.quoted) == len(self.header) > 1
-        self.columns = self._match_header(is_record=fields is not None)
-        self._used = sorted({*self.columns.key, *self.columns.fields.values()})
+        self._match = match = ColumnMatch(number, self.header, table.fields, options)
+        style = CellStyle(
+            unescapes=unescapes,
+            is_suspect=self._is_suspect,
+            is_null_explicit=options.null not in (None, QUOTED_EMPTY),
+            decimal_mark=options.decimal_mark or ".",
+            quotes_all=self._quotes_all and self._is_suspect and options.null is None,
+            may_group_digits=self._separator in ";\t" and not (options.decimal_mark or self._is_export),
+        )
+        self.columns = Columns(match.key, match.fields, style)
+        places = zip([match.key[0], *map(match.fields.get, names)], table.spellings, strict=False)
+        is_null_open = self._is_suspect and not unescapes and options.null in (None, QUOTED_EMPTY)
+        self._null_words = [(at, one.null_words) for at, one in places if is_null_open and at is not None]
+        is_like_text = (self._separator in "\t|" or options.null == copy_text.NULL) and not self._first.quoted
+        self._may_be_unquoted = is_like_text and self._is_suspect and not (options.kind or unescapes)
+
+    def has_column(self, field: str) -> bool:
+        return field in self.columns.fields
+
+    # --- the header ---
+
+    def _read_header(self, known: Sequence[str]) -> int:
+        """Find the separator and split the header. Return the number of its line."""
+        number, line = self._next_line()
+        if declared := re.fullmatch(r'"?sep=(.)"?[,;\s]*', line):  # Excel's way to name the separator
+            number, line = self._next_line()
+        if len(line) > _HEADER_CHARACTERS_MAX:
+            raise ConfigError(f"line {number} is too long for a header; check that the file has line ends.")
+        ahead, size, quotes = [], 0, line.count('"')
+        while quotes % 2 and size < _HEADER_CHARACTERS_MAX and (more := next(self._lines, None)):
+            ahead.append(more)  # a name may have a line break
+            size, quotes = size + len(more[1]), quotes + more[1].count('"')
+
+        def fit(separator: str) -> tuple[int, int]:
+            """Return how many known names a separator finds in the header, and how many cells."""
+            with suppress(ConfigError):
+                cells = _split(0, line, iter(ahead), separator, is_padded=True).cells
+                return len(set(map(folded, cells)) & set(map(folded, known))), len(cells)
+            return 0, 0
+
+        self._separator = declared[1] if declared else max(_SEPARATORS, key=fit)
+        first = _split(number, line, iter(ahead), self._separator, is_padded=False)
+        named = [(at, cell) for at, cell in enumerate(first.cells) if at and cell]
+        self._is_padded = bool(named) and all(cell[0] == " " and at not in first.quoted for at, cell in named)
+        self._lines = itertools.chain(ahead, self._lines)
+        self._first = _split(number, line, self._lines, self._separator, is_padded=self._is_padded)
+        if len(self._first.cells) > COLUMNS_MAX:
+            raise ConfigError(f"line {number} has over {COLUMNS_MAX:,} columns; check that the file has line ends.")
+        return number
 
     def _next_line(self) -> tuple[int, str]:
         for number, line in self._lines:
@@ -139,93 +208,50 @@ class CsvFile:
                 return number, line.removeprefix("\ufeff")
         raise ConfigError("the file is empty; a CSV file starts with a line that names its columns.")
 
-    def _fit(self, line: str, separator: str) -> tuple[int, int]:
-        """Return how many known names a separator finds in the header, and how many cells."""
-        known = {self._key_name, *self._names, *self._options.key, *self._options.columns.values()}
-        with suppress(ConfigError):
-            cells = _split(0, line, iter(()), separator, is_padded=True).cells
-            return len(set(map(_folded, cells)) & set(map(_folded, known))), len(cells)
-        return 0, 0
-
-    # --- the header ---
-
-    def _find(self, name: str) -> list[int]:
-        """Return the columns with this name. If there is none, letter case and spaces for underscores do not matter."""
-        others = {self._key_name, *self._names}
-        exact = [at for at, header in enumerate(self.header) if header == name]
-        return exact or [
-            at for at, one in enumerate(self.header) if _folded(one) == _folded(name) and one not in others
-        ]
-
-    def _column(self, name: str, advice: str) -> int:
-        if len(found := self._find(name)) > 1:
-            raise ConfigError(f"line {self._header_line}: two columns are named {shown(name)}; rename one of them.")
-        if not found:
-            listed = ", ".join(map(shown, self.header[:40]))
-            raise ConfigError(
-                f"line {self._header_line} must name the columns, and none is {shown(name)}; {advice}. It has {listed}."
-            )
-        return found[0]
-
-    def _match_header(self, *, is_record: bool) -> Columns:
-        options = self._options
-        if unknown := sorted(options.columns.keys() - self._names):
-            known = closest(unknown[0], self._names) or f"; its fields are {', '.join(self._names)}."
-            raise ConfigError(f"--column: the row has no field {shown(unknown[0])}{known}")
-        advice = "check --key" if options.key else "name each column of the key with --key HEADER"
-        if not any(map(self._find, [*self._names, *options.columns.values()])):
-            advice += ", and delete any title above the header"
-        key = [self._column(name, advice) for name in options.key or [self._key_name]]
-        fields = {name: self._column(header, "check --column") for name, header in options.columns.items()}
-        self._ignored = {
-            at for name in options.ignored for at in self._find(name) or [self._column(name, "check --ignore")]
-        }
-        taken = self._ignored | set(fields.values())
-        for name in self._names:
-            if name not in fields and (set(self._find(name)) - taken or not is_record):
-                fields[name] = self._column(name, f"name the row's column with --column {name}=HEADER")
-        used = {*key, *fields.values(), *self._ignored}
-        self._unnamed = [at for at, header in enumerate(self.header) if not header and at not in used]
-        for at, header in enumerate(self.header):
-            if header and at not in used:
-                mapped, ignored = shlex.quote(f"FIELD={header:.60}"), shlex.quote(header[:60])
-                hint = closest(header, set(self._names) - fields.keys()) or "."
-                raise ConfigError(
-                    f"line {self._header_line}, column {at + 1}: {shown(header)} is no field of the row{hint} "
-                    f"Pass --column {mapped} or --ignore {ignored}."
-                )
-        style = CellStyle(
-            unescapes=self._is_export or options.unescapes,
-            is_suspect=self._is_suspect,
-            is_null_explicit=options.null not in (None, QUOTED_EMPTY),
-            decimal_mark=options.decimal_mark,
-            quotes_all=self._quotes_all and self._is_suspect and options.null is None,
-        )
-        return Columns(key, fields, style)
-
     # --- the rows ---
+
+    def _rows(self) -> Iterator[tuple[int, _Record]]:
+        separator, null = self._separator, self._options.null
+        if self._options.kind == "text":
+            yield from ((number, _split_text(number, line, separator, null or "")) for number, line in self._lines)
+            return
+        dialect = _DialectCheck(separator, len(self.header), null)
+        for number, line in self._lines:
+            try:
+                record = _split(number, line, self._lines, separator, is_padded=self._is_padded)
+            except ConfigError as error:
+                if self._may_be_unquoted:
+                    error.add_note(f"{copy_text.ADVICE}. {_UNQUOTED_ADVICE}.")
+                raise
+            if self._may_be_unquoted and not self._is_empty(record):
+                dialect.see(number, record)
+            yield number, record
+        dialect.finish()
 
     def records(self, invalid: Findings) -> Iterator[tuple[int, Content]]:
         """Yield each row with its first line, or report it in ``invalid``. The cells of unused columns are None."""
-        width, used, is_any_empty_null = len(self.header), set(self._used), self._options.null == QUOTED_EMPTY
-        null = "" if is_any_empty_null else self._options.null or ""
-        named_width = max([*used, *self._ignored]) + 1  # some programs end only the header with a separator
+        width, used, null = len(self.header), self._match.used, self._options.null or ""
+        if is_null_quoted := len(null) > 1 and null[0] == null[-1] == '"':
+            null = null[1:-1]
+        named_width = max(used | self._match.ignored) + 1  # some programs end only the header with a separator
         last_number, last_key = 0, ""
-        for number, line in self._lines:
-            record = cells, quoted, end = _split(number, line, self._lines, self._separator, is_padded=self._is_padded)
+        for number, record in self._rows():
+            cells, quoted, end = record
             if self._is_empty(record):
                 continue
             if self._is_export and not end:
                 note(f"an export ends with a line end, and line {number} has none; check that the file is complete")
             if not named_width <= len(cells) <= width:
                 advice = "; put quotes around a cell that contains the separator" if len(cells) > width else ""
-                invalid.add(number, f"the row has {len(cells)} cells, and the header has {width}{advice}")
+                advice += f". {_UNQUOTED_ADVICE}" * self._may_be_unquoted
+                count = len(cells) if len(cells) <= COLUMNS_MAX else "too many"
+                invalid.add(number, f"the row has {count} cells, and the header has {width}{advice}")
                 continue
             problem = self._problem(record)
             if problem is not None:
                 invalid.add(number, *problem)
                 continue
-            literal = () if is_any_empty_null else quoted
+            literal = () if is_null_quoted else quoted
             content = [
                 None if at not in used or (cell == null and at not in literal) else self._text(cell)
                 for at, cell in enumerate(cells)
@@ -248,10 +274,16 @@ class CsvFile:
         cells, options = record.cells, self._options
         if record[:2] == self._first[:2] and not options.is_verbatim:
             return "the row repeats the header; delete it, or pass --verbatim if it is a row", None
-        for at in self._unnamed:
+        for at in self._match.unnamed:
             if at < len(cells) and cells[at].strip():
                 return "the cell has a value, and its column has no name; name it, or pass --ignore ''", at
-        for at in self._used if self._is_suspect and _MAY_BE_SPECIAL.search("".join(cells)) else ():
+        for at, words in self._null_words:
+            if cells[at] in words and (
+                at not in record.quoted or (self._quotes_all and len(record.quoted) == len(cells))
+            ):
+                null = shlex.quote(f'"{cells[at]}"' if at in record.quoted else cells[at])
+                return f"{cells[at]} may stand for None; pass --null {null} if it does, or else --verbatim", at
+        for at in sorted(self._match.used) if self._is_suspect and _MAY_BE_SPECIAL.search("".join(cells)) else ():
             cell, is_bare = cells[at], at not in record.quoted
             if is_bare and cell == options.null:
                 continue

@@ -97,7 +97,7 @@ def _lines(text: IO[str], encoding: str) -> Lines:
     try:
         for number, line in enumerate(iter(partial(text.readline, RECORD_CHARACTERS_MAX), ""), 1):
             if len(line) == RECORD_CHARACTERS_MAX:
-                raise ConfigError(f"line {number} is longer than any row can be; check that it is the right file.")
+                raise ConfigError(f"line {number} is longer than any row can be; write each row on its own line.")
             if not line.isascii() and _SURROGATE.search(line):
                 raise ConfigError(f"line {number} is not valid {encoding}; save the file as UTF-8, or pass --encoding.")
             yield number, line

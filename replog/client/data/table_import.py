@@ -49,6 +49,7 @@ class ImportOptions:
     existing: Existing = "refuse"
     checks_constraints: bool = True
     reason: str = ""
+    is_verbatim: bool = False
 
 
 class Findings:
@@ -125,7 +126,15 @@ class TableImport:
     ) -> None:
         """Check all records, which come with their lines, and fill in the report. Raises as ``DataReader`` does."""
         reader, options, count = DataReader(self.client, timeout_s=self.timeout_s), self.options, 0
-        empty = AskImport(self.table.name, self.table.version, options.prefix, options.checks_constraints, columns, [])
+        empty = AskImport(
+            self.table.name,
+            self.table.version,
+            options.prefix,
+            options.checks_constraints,
+            columns,
+            [],
+            options.is_verbatim,
+        )
         await reader.ask(empty, CheckedRecords)  # the columns and the prefix must fit even if there is no record
         for chunk in self._chunks(records, self._bytes_left(empty)):
             while chunk:

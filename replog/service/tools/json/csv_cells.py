@@ -1,27 +1,31 @@
-"""Reads the cells of a CSV file as typed values, for ``replog table import``.
+"""Reads the cells of a CSV file, or the members of a flat JSON object, as typed values, for ``replog table import``.
 
-A cell has the JSON form of its value, without quotes around a string. The spellings of PostgreSQL, SQLite and
+A cell has the JSON form of its value, without quotes around a string. The spellings of PostgreSQL, SQLite, pandas and
 spreadsheets are accepted too, where they have only one meaning. A cell of None is empty and has no quotes.
 """
 
 from __future__ import annotations
 
+import enum
 import json
 import re
-from collections.abc import Callable
-from datetime import datetime, time, timedelta
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
+from uuid import UUID
 
 import msgspec
 
+from replog.service.context import with_checkpoints
 from replog.service.values.record_codecs import Keyed, Record
-from replog.service.values.value_codecs import INT, Choice, Dynamic, Items, Nullable, Shape, Union
+from replog.service.values.value_codecs import INT, Bits, Choice, Dynamic, Items, Nullable, Shape, Union
 
-from . import json_form
+from . import json_form, python_literals
 from .json_containers import form_of
-from .json_scalars import DIGITS_MAX, JsonError, json_type, shown, unfit
+from .json_scalars import DIGITS_MAX, FOREIGN_BYTES, SAFE_INTEGER_MAX, JsonError, json_type, shown, unfit
 
 CellReader = Callable[[str | None], Any]
 """Converts a cell to plain data, or raises ``JsonError``."""
@@ -31,6 +35,20 @@ _LIKE_JSON: Final = re.compile(r'[-0-9{\["]|true|false|null')
 _INTEGER: Final = re.compile(rf"[+-]?[0-9]{{1,{DIGITS_MAX}}}")
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,17})?")
 _GROUPED: Final = re.compile(r"^[+-]?[0-9]{1,3}[.,'\s][0-9]{3}(?![0-9])")
+_THOUSANDS: Final = re.compile(r"\s*[+-]?[1-9][0-9]{0,2}\.[0-9]{3}\s*")
+_WHOLE: Final = re.compile(r"([+-]?[0-9]{1,40})([.,])(?!000$)0+")
+"""An integer that was written as a float. With three zeros, it could be a number of thousands."""
+_FRACTIONS: Final = ((float,), (Decimal,), (timedelta,))
+_NULL_WORDS: Final = frozenset(
+    {"NULL", "Null", "null", "(null)", "<null>", "[NULL]", "NA", "<NA>", "N/A", "n/a", "None", "NaN", "nan", "NaT"}
+)
+_DAY: Final = re.compile(r"([0-9]{4}-[0-9]{2}-[0-9]{2})(?:[T ]00:00(?::00(?:\.0+)?)?)?")
+_UUID: Final = re.compile(r"[0-9a-fA-F]{32}|\{[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}\}")
+_MAY_BE_BINARY: Final = re.compile(r"[^ -~\t\r\n]|\\[0-3][0-7]{2}|\A(?:[0-9a-fA-F]{2}){4,}+\Z")
+_ISO_DURATION: Final = re.compile(
+    r"P(?=.*[0-9])(?:(-?[0-9]{1,9})D)?"
+    r"(?:T(?:(-?[0-9]{1,12})H)?(?:(-?[0-9]{1,12})M)?(?:(-?[0-9]{1,14}(?:\.[0-9]{1,9})?)S)?)?"
+)
 _NOT_FINITE: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 _BOOLEANS: Final = dict.fromkeys(("true", "t", "yes", "1"), True) | dict.fromkeys(("false", "f", "no", "0"), False)
 _TIME: Final = re.compile(
@@ -50,10 +68,12 @@ class Spelling(msgspec.Struct, frozen=True):
             its JSON quotes only if it is the JSON text of such a value, or of a string.
         spells_null: An empty cell means something else: the key "", or a missing key of a ``TypedDict``. None is then
             ``null``.
+        null_words: The cells by which another program may mean None, and which are not read as None.
     """
 
     json_types: frozenset[str] = frozenset()
     spells_null: bool = False
+    null_words: frozenset[str] = frozenset()
 
 
 class CellStyle(msgspec.Struct, frozen=True):
@@ -64,6 +84,8 @@ class CellStyle(msgspec.Struct, frozen=True):
         is_suspect: The file is no export, and the operator has not asked to take ambiguous cells as they are written.
         is_null_explicit: A cell of None stands for a database's NULL, and never for an empty string.
         quotes_all: Every cell has quotes, so an empty string may stand for None.
+        may_group_digits: The decimal mark is unknown, so ``1.200`` may mean 1200.
+        is_json: A cell is the JSON text of an object's member, and None if the object lacks it.
     """
 
     unescapes: bool = False
@@ -71,6 +93,8 @@ class CellStyle(msgspec.Struct, frozen=True):
     is_null_explicit: bool = False
     decimal_mark: str = "."
     quotes_all: bool = False
+    may_group_digits: bool = False
+    is_json: bool = False
 
 
 def spellings(key: Shape, row: Shape) -> list[Spelling]:
@@ -95,7 +119,12 @@ def _has_empty_text(shape: Shape) -> bool:
 def _spelling(shape: Shape, *, is_empty_taken: bool = False) -> Spelling:
     spells_null = is_empty_taken and _is_nullable(shape)
     json_types = form_of(shape).usual_types if _is_mixed(shape) else {"string", "null"} if spells_null else ()
-    return Spelling(frozenset(json_types), spells_null)
+    words = _NULL_WORDS if _is_nullable(shape) else frozenset()
+    if _present(shape).classes in ((float,), (Decimal,)):
+        words -= {"NaN", "nan"}
+    if json_types:
+        words -= {"null"}
+    return Spelling(frozenset(json_types), spells_null, words)
 
 
 def spelled(data: Any, spelling: Spelling) -> Any:
@@ -131,12 +160,16 @@ def _is_mixed(shape: Shape) -> bool:
 
 def cell_reader(shape: Shape, style: CellStyle, spelling: Spelling | None = None) -> CellReader:
     """Return the function that reads the cells of a column. ``spelling`` is given if an export has that column."""
+    if style.is_json:
+        return partial(_member, shape, style)
     is_nullable = _is_nullable(shape)
     read_text = _text_reader(shape if _is_mixed(shape) else _present(shape), style)
     if spelling and spelling.json_types:
         read_text = partial(_spelled_text, shape, style, spelling, read_text)
     if style.decimal_mark == "," and _may_be_fraction(_present(shape)):
         read_text = partial(_with_decimal_comma, read_text)
+    if style.may_group_digits and (_may_be_fraction(_present(shape)) or _present(shape).classes in _FRACTIONS):
+        read_text = partial(_without_thousands, read_text)
 
     def read(cell: str | None) -> Any:
         if cell:
@@ -190,25 +223,65 @@ def _text_reader(shape: Shape, style: CellStyle) -> Callable[[str], Any]:
     if cls is str:
         return str
     if cls is int:
-        return _integer
+        return partial(_integer, style.decimal_mark)
     if cls is bytes:
-        return lambda text: convert(f"0x{text[2:]}" if not style.unescapes and text.startswith("\\x") else text)
+        return convert if style.unescapes else lambda text: convert(_bytes(text, style))
     if cls in (float, Decimal):
         return lambda text: convert(_number(text.strip(), style.decimal_mark))
     if cls is bool:
-        return lambda text: convert(_BOOLEANS.get(text.strip().lower(), text))
+        return lambda text: convert(_BOOLEANS.get(text.strip().lower().removesuffix(".0"), text))
     if cls in (datetime, time):
         return lambda text: convert(_iso_time(text.strip()))
     if cls is timedelta:
         return lambda text: _duration(shape, text.strip(), style.decimal_mark)
+    if cls is date:
+        return lambda text: convert(found[1] if (found := _DAY.fullmatch(text.strip())) else text)
+    if cls is UUID:
+        return lambda text: convert(str(UUID(text.strip())) if _UUID.fullmatch(text.strip()) else text.strip())
     if isinstance(shape, Items):
-        return partial(_items, shape, cell_reader(shape.parts[0], CellStyle(is_null_explicit=True)))
-    if (form.usual_types | form.rare_types) - {"null"} == {"string"}:
-        return convert if isinstance(shape, Choice) else lambda text: convert(text.strip())
-    return partial(_from_json_text, shape)
+        return partial(_items, shape, style, cell_reader(shape.parts[0], CellStyle(is_null_explicit=True)))
+    is_text = (form.usual_types | form.rare_types) - {"null"} == {"string"}
+    if isinstance(shape, (Choice, Bits)):
+        return partial(_choice, shape, convert if is_text else partial(_from_json_text, shape))
+    return (lambda text: convert(text.strip())) if is_text else partial(_container, shape, style)
 
 
-def _integer(text: str) -> Any:
+def _bytes(text: str, style: CellStyle) -> str:
+    """Convert bytes as PostgreSQL, SQLite or Python spells them to the JSON form."""
+    if text.startswith("\\x") or (text.startswith("X'") and FOREIGN_BYTES.fullmatch(text)):
+        return "0x" + text[2:].removesuffix("'")
+    if literal := python_literals.bytes_as_json(text):
+        return literal
+    if style.is_suspect and text[:2] not in ("", "0x") and (style.is_json or _MAY_BE_BINARY.search(text)):
+        raise JsonError(
+            f"is {shown(text)}, which may be a damaged or encoded blob; write it as 0x and hex digits, or pass "
+            "--verbatim for the UTF-8 bytes of this text"
+        )
+    return text
+
+
+def _choice(shape: Shape, read: Callable[[str], Any], text: str) -> Any:
+    """Read a member of an enum, also from its number or as Python prints it."""
+    try:
+        return read(text)
+    except JsonError:
+        word = text.strip().removesuffix(".0")
+        if isinstance(shape, Bits) and re.fullmatch("[0-9]{1,20}", word):
+            with suppress(ValueError, TypeError, AttributeError):
+                if (flags := shape.classes[0](int(word))).value == int(word):
+                    return shape.unstructure(flags)
+        members = [one for one in shape.values if isinstance(one, enum.Enum)] if isinstance(shape, Choice) else []
+        numbered = [one for one in members if type(one.value) is int and str(one.value) == word]
+        if len(found := numbered or [one for one in members if f"{type(one).__name__}.{one.name}" == word]) != 1:
+            raise
+        return shape.unstructure(found[0])
+
+
+def _integer(decimal_mark: str, text: str) -> Any:
+    if (whole := _WHOLE.fullmatch(text.strip())) and whole[2] == decimal_mark:
+        if abs(number := int(whole[1])) > SAFE_INTEGER_MAX:
+            raise JsonError(f"must be an integer, and {shown(text)} may be a rounded float; in pandas, use Int64")
+        return number
     if _INTEGER.fullmatch(text := text.strip()):
         return INT.unstructure(int(text))
     if text.startswith(("0x", "-0x")):
@@ -246,17 +319,29 @@ def _with_decimal_comma(read: Callable[[str], Any], text: str) -> Any:
     return read(str(_number(text.strip(), ",")) if "." in with_point and _NUMBER.fullmatch(with_point) else text)
 
 
+def _without_thousands(read: Callable[[str], Any], text: str) -> Any:
+    if _THOUSANDS.fullmatch(text):
+        raise JsonError(
+            f"is {text.strip()}, which may mean {text.strip().replace('.', '')}; pass --decimal-mark . if it is a "
+            "fraction, or else write it without thousands separators"
+        )
+    return read(text)
+
+
 def _iso_time(text: str) -> str:
     """Convert a time as SQL writes it, such as ``2030-01-31 09:30:00+01``, to ISO 8601. Other text is unchanged."""
     if not (found := _TIME.fullmatch(text)):
-        return text
+        return f"{text}T00:00:00" if _DAY.fullmatch(text) else text
     day, hour, rest, utc, offset_hours, offset_rest = found.groups()
     offset = "Z" if utc else f"{offset_hours}:{offset_rest or '00'}" if offset_hours else ""
     return f"{f'{day}T' if day else ''}{hour:0>2}{rest}{offset}"
 
 
 def _duration(shape: Shape, text: str, decimal_mark: str) -> Any:
-    """Read a number of seconds, or an SQL interval such as ``2 days 01:30:00``."""
+    """Read a number of seconds, an SQL interval such as ``2 days 01:30:00``, or ISO 8601 such as ``P2DT1H30M``."""
+    if found := _ISO_DURATION.fullmatch(text):
+        parts = zip(found.groups("0"), (86_400, 3600, 60, 1), strict=True)
+        return json_form.plain_from_json(shape, sum(Decimal(count) * unit_s for count, unit_s in parts))
     if text and (found := _INTERVAL.fullmatch(text)):
         days, sign, hours, minutes, seconds = found.groups("0")
         clock_s = int(hours) * 3600 + int(minutes) * 60 + Decimal(seconds)
@@ -268,20 +353,139 @@ def _duration(shape: Shape, text: str, decimal_mark: str) -> Any:
     return json_form.plain_from_json(shape, str(total_s) if is_long else total_s)
 
 
-def _items(shape: Shape, read_item: CellReader, text: str) -> Any:
-    """Read a JSON array, or a PostgreSQL array of one dimension, such as ``{tea,"green tea",NULL}``."""
-    if not (text.startswith("{") and text.endswith("}")):
+# --- containers ---
+
+
+def _container(shape: Shape, style: CellStyle, text: str) -> Any:
+    """Read JSON, or else a container as Python prints it."""
+    if style.unescapes:
         return _from_json_text(shape, text)
+    try:
+        return json_form.from_text(shape, text, convert=lambda _shape, data, _subject: _nested(style, shape, data))
+    except JsonError:
+        if "string" not in form_of(shape).usual_types and (plain := _python_container(shape, style, text)) is not None:
+            return plain
+        raise
+
+
+def _python_container(shape: Shape, style: CellStyle, text: str) -> Any:
+    """Return None unless the text is how Python prints a value of the type."""
+    with suppress(JsonError):
+        if translated := python_literals.container_as_json(text, may_be_set=isinstance(shape, Items)):
+            return _nested(style, shape, json_form.loads(translated, is_exact=True))
+    return None
+
+
+def _items(shape: Shape, style: CellStyle, read_item: CellReader, text: str) -> Any:
+    """Read a list or a set. In braces, it may be a Python set or a PostgreSQL array."""
+    if not (text.startswith("{") and text.endswith("}")):
+        return _container(shape, style, text)
+    from_python = _python_container(shape, style, text) if "'" in text or "None" in text else None
+    try:
+        items = _postgresql_array(shape, read_item, text)
+    except JsonError:
+        if from_python is None:
+            raise
+        return from_python
+    if from_python not in (None, items):
+        raise JsonError(f"is {shown(text)}, which may be a Python set or a PostgreSQL array; write it as a JSON array")
+    return items
+
+
+def _postgresql_array(shape: Shape, read_item: CellReader, text: str) -> Any:
+    """Read an array of one dimension, such as ``{tea,"green tea",NULL}``."""
     items: list[Any] = []
-    at = 1
-    while at < len(text) - 1:
-        if not (found := _ARRAY_ITEM.match(text, at, len(text) - 1)):
-            raise unfit("a JSON array, or a PostgreSQL array of one dimension", text)
-        at, (quoted, bare) = found.end(), found.groups()
-        cell = re.sub(r"(?s)\\(.)", r"\1", quoted) if bare is None else None if bare == "NULL" else bare
+    for cell in with_checkpoints(_array_cells(text)):
         try:
             items.append(form_of(shape.parts[0]).write(read_item(cell)))
         except JsonError as error:
             error.path.insert(0, len(items))
             raise
     return json_form.plain_from_json(shape, items)
+
+
+def _array_cells(text: str) -> Iterator[str | None]:
+    at, may_be_python = 1, "'" in text or "None" in text
+    while at < len(text) - 1:
+        found = _ARRAY_ITEM.match(text, at, len(text) - 1)
+        if not found or (may_be_python and (found[2] or "").startswith(" ")):  # PostgreSQL writes no such space
+            raise unfit("a JSON array, or a PostgreSQL array of one dimension", text)
+        at, bare = found.end(), found[2] and found[2].strip(" ")
+        yield re.sub(r"(?s)\\(.)", r"\1", found[1]) if bare is None else None if bare == "NULL" else bare
+
+
+# --- other programs' JSON ---
+
+
+def _member(shape: Shape, style: CellStyle, text: str | None) -> Any:
+    """Read a member of a flat object. A container may be in a string, as SQLite stores it."""
+    if text is None:
+        raise JsonError("is missing, and has no constant default")
+    data = json_form.loads(text, is_exact=True)
+    if type(data) is str and form_of(shape).usual_types <= {"array", "object", "null"}:
+        return _text_reader(_present(shape), style)(data)
+    return _nested(style, shape, data)
+
+
+def _nested(style: CellStyle, shape: Shape, data: Any) -> Any:
+    return _read_scalars(partial(_scalar, style), shape, data, None)
+
+
+def _read_scalars(read: Callable[[Shape, Any], Any], shape: Shape, data: Any, step: str | int | None) -> Any:
+    """Convert JSON data to plain data, with ``read`` for each value that is no container."""
+    try:
+        if shape.parts or isinstance(shape, (Record, Dynamic)):
+            return form_of(shape).read(data, partial(_read_scalars, read))
+        return read(shape, data)
+    except JsonError as error:
+        error.path[:0] = [] if step is None else [step]
+        raise
+
+
+def _scalar(style: CellStyle, shape: Shape, data: Any) -> Any:
+    """Read a scalar in the JSON form, or else in any spelling that a cell may have."""
+    cls = shape.classes[0] if shape.classes and not isinstance(shape, Choice) else None
+    if cls is bytes and type(data) is str:
+        data = _bytes(data, style)
+    if style.is_json and type(data) is Decimal:
+        _check_number(cls, data, style)
+    try:
+        return json_form.plain_from_json(shape, data)
+    except JsonError:
+        is_number = type(data) is Decimal and (cls in (int, bool) or isinstance(shape, (Choice, Bits)))
+        if not (
+            is_number or (type(data) is str and cls in (int, UUID, date, datetime, time, float, Decimal, timedelta))
+        ):
+            raise
+    return _text_reader(shape, CellStyle())(str(data))
+
+
+def _check_number(cls: type | None, number: Decimal, style: CellStyle) -> None:
+    """Refuse a JSON number whose unit is unknown, or that has the stray digits of a binary float."""
+    if cls in (date, datetime) or (cls is timedelta and style.is_suspect):
+        raise JsonError(
+            f"is {shown(number)}, whose unit is unknown; write ISO 8601, as pandas does with date_format='iso' and "
+            f"date_unit='us'{', or pass --verbatim for seconds' if cls is timedelta else ''}"
+        )
+    if cls is Decimal and style.is_suspect and len(number.as_tuple().digits) >= 17 and abs(number.adjusted()) < 300:
+        short, exact = Decimal(f"{float(number):.15g}"), Decimal(float(number))
+        if short != number and float(short) == float(number) and abs(exact - number) < abs(short - number):
+            raise JsonError(f"is {shown(number)}, which may mean {short}; cast it to text, or pass --verbatim")
+
+
+def read_exact_json(shape: Shape, data: Any, subject: str) -> Any:
+    """Do what ``plain_from_json`` does, but refuse bytes whose text looks like another program's spelling of bytes."""
+
+    def read(part: Shape, item: Any) -> Any:
+        if part.classes == (bytes,) and type(item) is str and FOREIGN_BYTES.fullmatch(item):
+            raise JsonError(
+                f"is {shown(item)}, which may spell other bytes; write them as 0x and hex digits, or pass --verbatim "
+                "for the UTF-8 bytes of this text"
+            )
+        return json_form.plain_from_json(part, item)
+
+    try:
+        return _read_scalars(read, shape, data, None)
+    except JsonError as error:
+        error.subject = subject
+        raise

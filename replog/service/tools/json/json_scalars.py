@@ -37,6 +37,8 @@ DIGITS_MAX: Final = 4000
 """A longer integer is written in hexadecimal, because decimal conversion takes quadratic time."""
 _DECIMAL_BOUND: Final[int] = 10**DIGITS_MAX
 LARGE_DIGITS: Final = rf"([1-9][0-9]{{15,{DIGITS_MAX - 1}}}|0x[1-9a-f][0-9a-f]{{15,}})"
+FOREIGN_BYTES: Final = re.compile(r"""\\x(?:[0-9a-fA-F]{2})*+|X'(?:[0-9a-fA-F]{2})*+'|b'.*'|b"[^']*+'.*["]""")
+"""How PostgreSQL, SQLite and Python spell bytes. Bytes with such a text are written in hex, so an import is sure."""
 _ZONE_NAME: Final = re.compile(r"(?!posix|right/|localtime$)[A-Za-z0-9_+-]{1,40}(/[A-Za-z0-9_+-]{1,40}){0,3}")
 """The names that may be looked up as files. It excludes the files that ``zoneinfo`` does not list as zones."""
 _ZONE_NAMES_LIFETIME_S: Final = 2
@@ -421,7 +423,7 @@ def _parsed_rules(name: str, tzif: bytes) -> Any:
 def _write_bytes(data: bytes) -> str:
     with suppress(UnicodeDecodeError):
         if not re.search("^0x|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]", text := data.decode()):
-            return text
+            return f"0x{data.hex()}" if FOREIGN_BYTES.fullmatch(text) else text
     return f"0x{data.hex()}"
 
 

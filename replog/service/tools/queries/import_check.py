@@ -7,8 +7,10 @@ different queries, and submits the rows when the whole file has passed.
 from __future__ import annotations
 
 import typing
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from time import perf_counter
 from typing import Any, Final
 
@@ -21,7 +23,7 @@ from replog.service.table_repair import table_refusal
 from replog.service.tables.down_check import write_refusal
 from replog.service.tables.table import Table
 from replog.service.tools.json import json_form
-from replog.service.tools.json.csv_cells import CellReader, CellStyle, cell_reader, spellings
+from replog.service.tools.json.csv_cells import CellReader, CellStyle, cell_reader, read_exact_json, spellings
 from replog.service.tools.json.json_containers import check_names, form_of
 from replog.service.tools.json.json_scalars import JsonError
 from replog.service.values import constraints, keys
@@ -32,8 +34,8 @@ from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
 from .key_ranges import RowFilter, key_range
 
-Content = str | list[str | None]
-"""A record of a file: a line of JSON Lines, or the cells of a CSV row."""
+Content = str | list[str | None] | dict[int, str]
+"""A record of a file: a line of an export, the cells of a CSV row, or a flat object's JSON texts by column."""
 _ANSWER_BYTES: Final = 2**20
 _ANSWER_S: Final = 0.5
 """An answer ends once its rows have that many bytes, or took that long. A short record can become a large, slow row."""
@@ -61,6 +63,7 @@ class AskImport(msgspec.Struct, frozen=True, tag=True):
     checks_constraints: bool
     columns: Columns | None
     records: list[Content]
+    is_verbatim: bool = True
 
 
 class Claim(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -155,8 +158,8 @@ def _column_of(error: JsonError, columns: Columns | None) -> int | None:
 class _JsonLines:
     """Reads a line as plain data. ``row`` takes the second result of ``key``."""
 
-    def __init__(self, table: Table[Any, Any]) -> None:
-        self._codec = table._codec
+    def __init__(self, table: Table[Any, Any], *, is_verbatim: bool) -> None:
+        self._codec, self._is_verbatim = table._codec, is_verbatim
 
     def key(self, line: Any) -> tuple[Any, Any]:
         try:
@@ -165,14 +168,16 @@ class _JsonLines:
             raise JsonError(error.problem.replace(": line 1 column", " at column"), error.subject) from None
         if type(data) is not dict or data.keys() != {"key", "row"}:
             raise JsonError('must be an object with "key" and "row", and nothing else', "the line")
-        return json_form.plain_from_json(self._codec.key, data["key"], "key"), data["row"]
+        is_plain = self._is_verbatim or not ("\\" in line or "'" in line)
+        read = json_form.plain_from_json if is_plain else read_exact_json
+        return read(self._codec.key, data["key"], "key"), partial(read, self._codec.row, data["row"], "row")
 
-    def row(self, data: Any) -> Any:
-        return json_form.plain_from_json(self._codec.row, data, "row")
+    def row(self, read_row: Any) -> Any:
+        return read_row()
 
 
 class _Cells:
-    """Reads the cells of a CSV row as plain data, with the methods of ``_JsonLines``."""
+    """Reads the cells of a CSV row or a flat object as plain data, with the methods of ``_JsonLines``."""
 
     def __init__(self, table: Table[Any, Any], columns: Columns) -> None:
         key, row, style = table._codec.key, table._codec.row, columns.style
@@ -192,7 +197,7 @@ class _Cells:
         for field, spelling in zip(row.fields, row_spellings, strict=True):
             if field.name in columns.fields:
                 read = cell_reader(field.shape, style, spelling)
-                may_be_missing = isinstance(row, Keyed) and not field.is_required
+                may_be_missing = (style.is_json or isinstance(row, Keyed)) and not field.is_required
                 self._fields.append((field.name, columns.fields[field.name], read, may_be_missing))
             elif field.is_required:
                 raise ConfigError(
@@ -202,6 +207,8 @@ class _Cells:
 
     def key(self, cells: Any) -> tuple[Any, Any]:
         items: list[Any] = []
+        if isinstance(cells, dict):
+            cells = defaultdict(lambda: None, cells)
         try:
             for column, read in zip(self._key_columns, self._key_readers, strict=True):
                 items.append(read(cells[column]))
@@ -237,7 +244,9 @@ class _Checker:
 
     def __init__(self, frame: Frame, table: Table[Any, Any], question: AskImport) -> None:
         self._frame, self._table, columns = frame, table, question.columns
-        self._reader = _JsonLines(table) if columns is None else _Cells(table, columns)
+        self._reader = (
+            _JsonLines(table, is_verbatim=question.is_verbatim) if columns is None else _Cells(table, columns)
+        )
         self._prefix = key_range(frame, table, None, RowFilter(prefix=question.prefix)).prefix
         self._indexes = list(frame.layout.indexes_of(table, frame.version))
         key, row = table._codec.key, table._codec.row

@@ -1,0 +1,1 @@
+"""Imports the files that PostgreSQL, the sqlite3 shell and pandas write."""

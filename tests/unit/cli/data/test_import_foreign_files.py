@@ -1,0 +1,139 @@
+"""``replog table import`` reads other programs' spellings, and asks where a file has two readings."""
+
+import enum
+import shlex
+import tracemalloc
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from typing import Any
+from unittest import mock
+from uuid import UUID
+
+import attrs
+import pytest
+
+from replog.service.tools.json import csv_cells
+
+from .test_table_import import Import, assert_comes_back, record, service, state_of
+from .test_table_import import run_import as run_import
+
+Level = enum.IntEnum("Level", ["LOW", "HIGH"])
+Access = enum.Flag("Access", ["READ", "WRITE"])
+
+
+@pytest.mark.parametrize(
+    ("hint", "cell", "value"),
+    [
+        (int | None, "2.0", 2),
+        (datetime, "2030-01-31", datetime(2030, 1, 31)),
+        (date, "2030-01-31 00:00:00", date(2030, 1, 31)),
+        (timedelta, "P-1DT2H0M0.5S", timedelta(-1, 7200.5)),
+        (Level, "2", Level.HIGH),
+        (Access, "3", Access.READ | Access.WRITE),
+        (UUID, "0" * 31 + "a", UUID(int=10)),
+        (bytes, r"b'\x00a'", b"\0a"),
+        (bytes, "X'00FF'", b"\0\xff"),
+        (list[bytes], r'["\\x00"]', [b"\0"]),
+        (frozenset[str], "{'jam', 'tea'}", frozenset({"jam", "tea"})),
+        (list[str], "{jam, tea}", ["jam", "tea"]),
+        (dict[str, tuple[bool | None, ...]], "{'None': (None,)}", {"None": (None,)}),
+        (str, "NA", "NA"),
+        (str | None, '"NA"', "NA"),
+        (Decimal, "0.125", Decimal("0.125")),
+    ],
+)
+def test_a_spelling_with_one_meaning_needs_no_option(run_import: Import, hint: Any, cell: str, value: Any) -> None:
+    done = run_import(target := service(int, hint), "rows", f"key;row\n1;{cell}\n")
+    assert target.rows(target.table) == {1: value}, done.err
+
+
+@pytest.mark.parametrize(
+    ("hint", "text", "readings"),
+    [
+        (str | None, "key,row\n1,NA", {"--null NA": [None], "--verbatim": ["NA"]}),
+        (int | None, "key,row\n1,NULL", {"--null NULL": [None]}),
+        (str | None, '"key","row"\n"1","NULL"', {"--null '\"NULL\"'": [None]}),
+        (str, "key\trow\n1\ta\\nb", {"--format text": ["a\nb"], "--format csv": ["a\\nb"]}),
+        (str, 'key\trow\n1\t"a\n2\tb"', {"--format text": ['"a', 'b"'], "--format csv": ["a\n2\tb"]}),
+        (str, 'key\trow\n1\t"a" b', {"--format text": ['"a" b']}),
+        (str, r'[{"key":1,"row":"a\\nb"}]', {"--format text": ["a\nb"], "--format jsonl": ["a\\nb"]}),
+        (Decimal, "key;row\n1;1.200", {"--decimal-mark .": [Decimal("1.2")]}),
+        (bytes, r'{"key":1,"row":"\\x00"}', {"--verbatim": [b"\\x00"]}),
+        (bytes, "key,row\n1,00FF00FF", {"--verbatim": [b"00FF00FF"]}),
+        (timedelta, '[{"key":1,"row":5}]', {"--verbatim": [timedelta(seconds=5)]}),
+        (Decimal, '[{"key":1,"row":19.899999999999998578}]', {"--verbatim": [Decimal("19.899999999999998578")]}),
+        (int, "key,row\n1,9007199254740992.0", {}),
+        (date, "key,row\n1,2030-01-31 00:00:01", {}),
+        (frozenset[str], "key,row\n1,{'tea'}", {}),
+        (list[str], "key,row\n1,['a' 'b']", {}),
+        (int, '[{"key":1,"row":1},', {}),
+        (int, '[{"key":1,"row":1},{"key":2,"row":1,"row":2}]', {}),
+        (int, '[{"key":1,"row":1},{"key":2,"row":1,"other":2}]', {}),
+        (int | None, '[{"key":1,"row":1},{"key":2}]', {}),
+    ],
+)
+def test_a_doubtful_file_is_refused_with_the_options_that_decide(
+    run_import: Import, hint: Any, text: str, readings: dict[str, list[Any]]
+) -> None:
+    refusal = run_import(target := service(int, hint), "rows", text)
+    assert (refusal.code, state_of(target)) == (2, {})
+    for option, values in readings.items():
+        assert option in refusal.err
+        run_import(target := service(int, hint), "rows", text, *shlex.split(option))
+        assert list(target.rows(target.table).values()) == values
+
+
+@attrs.frozen
+class Order:
+    customer_id: int
+    note: str | None = "none"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"id":1,"CustomerId":7}\n{"Note":null,"CustomerId":8.0,"id":2}\n',
+        '[\n {\n "id": 1,\n "customer_id":\n 7\n },{"id":2,"customer_id":"8","note":null}]',
+        'id;"Customer\nid";note\n1;7;none\n2;8;\n',
+    ],
+)
+def test_names_find_their_fields(run_import: Import, text: str) -> None:
+    done = run_import(target := service(int, Order), "rows", text, "--key", "id")
+    assert target.rows(target.table) == {1: Order(7), 2: Order(8, None)}, done.err
+
+
+def test_all_unmatched_columns_are_named_at_once(run_import: Import) -> None:
+    done = run_import(service(int, int), "rows", "key,a,row,b\n")
+    assert (done.code, "--ignore a" in done.err, "--ignore b" in done.err) == (2, True, True)
+
+
+def test_an_export_of_foreign_spellings_comes_back(run_import: Import) -> None:
+    row, texts = record(text=str | None, data=list[bytes]), ["NA", "b'a'", "X'00'", "\\x00", "\\x0", "é", "00FF00FF"]
+    assert_comes_back(run_import, bytes, row, {text.encode(): row(text, [text.encode()]) for text in texts})
+
+
+@pytest.mark.parametrize("start", ["", "key,row\n"])
+def test_a_file_without_line_ends_is_refused_in_little_memory(run_import: Import, start: str) -> None:
+    target, content = service(int, int), (start + "12," * 10**6).encode()
+    tracemalloc.start()
+    try:
+        assert run_import(target, "rows", content).code == 2
+        assert tracemalloc.get_traced_memory()[1] < 8 * len(content)
+    finally:
+        tracemalloc.stop()
+
+
+def test_the_node_can_pause_inside_an_array(run_import: Import) -> None:
+    paused_after = [0]
+
+    def steps(items: Any, _view: Any) -> Any:
+        for item in items:
+            paused_after.append(read.call_count)
+            yield item
+
+    with (
+        mock.patch.object(csv_cells, "_integer", wraps=csv_cells._integer) as read,
+        mock.patch("replog.service.context._in_steps", steps),
+    ):
+        assert run_import(service(str, list[int]), "rows", "key;row\na;{1,2,3}").code == 0
+    assert {1, 2} <= set(paused_after)

@@ -81,8 +81,9 @@ def load_with_origins(
     _merge(file, _from_overrides(overrides, origins))
     if path is None and "data_dir" not in file:
         raise ConfigError(
-            "there is no configuration; pass --data-dir to `replog serve`, name a file, like --config replica.toml, or "
-            "set REPLOG_DATA_DIR and the other settings as environment variables (see docs/operate/containers.md)."
+            "there is no configuration; name a file, like --config replica.toml, or set REPLOG_DATA_DIR and the "
+            "other settings as environment variables (see docs/operate/containers.md). `replog serve` also takes "
+            "--data-dir."
         )
     if "members" not in file and not file.get("bootstrap") and isinstance(file.get("data_dir"), str | Path):
         _merge(file, _from_directory(Path(file["data_dir"]), origins, is_required=path is None))

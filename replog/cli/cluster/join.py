@@ -6,6 +6,7 @@ one starts. An interrupted command therefore resumes when it is run again.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -373,6 +374,10 @@ def _print_start_instructions(joined: _Joined, directory: Path, state_machine: s
 
     role = role_of(joined.name, joined.members)
     note(f"{joined.name} belongs to the cluster now, as a {role}. Start it here, in another terminal or as a service:")
+    if not _is_encrypted():
+        flags = ["--data-dir", str(directory), "--state-machine", state_machine or "MODULE:CLASS"]
+        note((f"  replog serve {shlex.join(flags)}", "bold"))
+        note("with the other nodes' flags, or if they have a configuration file:")
     note(("  replog serve --config replica.toml", "bold"))
     note("with this in replica.toml, in addition to the settings that the other nodes have:")
     note(f"  data_dir = {dumps(str(directory.resolve()), ensure_ascii=False)}")

@@ -112,8 +112,11 @@ def _with_stand_in(schema: Schema, *, is_copy: bool) -> Schema:
         for name, item in vars(filled).items():
             object.__setattr__(record, name, item)
         if post_init and is_model:
-            with suppress(*(_WRONG_TYPE if is_copy else ())):  # its argument is the context
+            try:
                 record.model_post_init(None)
+            except SKIPPABLE:
+                if not (is_copy and _uses_context(record.model_post_init)):
+                    raise
         elif post_init:
             record.__post_init__(*filled._post_init_arguments)
         return record
@@ -123,6 +126,22 @@ def _with_stand_in(schema: Schema, *, is_copy: bool) -> Schema:
         inner.pop(key, None)
     core_schema = import_module("pydantic_core").core_schema
     return dict(core_schema.no_info_wrap_validator_function(build, inner, ref=schema.get("ref")))
+
+
+def _uses_context(post_init: Validate) -> bool:
+    """Return whether a ``model_post_init`` looks into its argument, the context, before it fails."""
+    uses: list[object] = []
+
+    class Context:
+        def __getattr__(self, name: object) -> NoReturn:
+            uses.append(name)
+            raise LookupError(name)
+
+        __getitem__ = __getattr__
+
+    with suppress(Exception):
+        post_init(Context())
+    return bool(uses)
 
 
 class _WatchedInfo:

@@ -117,11 +117,12 @@ def format_directory(
     with formatting(path):
         make_empty_folder(path)
         try:
-            if addresses:
-                write_members_file(path, addresses)
-            return create_log_and_identity(
+            identity = create_log_and_identity(
                 path, node=node, cluster=cluster, membership=membership, founding_version=founding_version
             )
+            if addresses:
+                write_members_file(path, addresses)
+            return identity
         except (OSError, ReplogError):  # clean up, so that the command can be retried
             shutil.rmtree(path / LOG_FOLDER, ignore_errors=True)
             for name in (ORIGIN_FILE, IDENTITY_FILE, MEMBERS_FILE):

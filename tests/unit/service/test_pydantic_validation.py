@@ -452,7 +452,7 @@ def test_only_the_validators_that_need_the_context_are_skipped_for_an_instance(v
         sub_transfers: "tuple[Transfer, ...]" = ()
 
         def model_post_init(self, context: Any) -> None:
-            assert context["is_allowed"]
+            assert (context or {})["is_allowed"]
 
         @model_validator(mode="after")
         def allowed(self, info: pydantic.ValidationInfo) -> Any:
@@ -514,3 +514,16 @@ def test_names_replace_aliases_in_parameters_and_behind_a_wrap_validator() -> No
 
     assert echoed(Annotated[int, Field(alias="other", gt=0)], 5) == 5
     assert from_json(Wrapped, {"line_amount": {"unit_count": 7}}).line_amount == Amount(7)
+
+
+def test_code_that_could_read_the_context_and_does_not_is_never_skipped() -> None:
+    class Price(BaseModel):
+        currency: str
+        cents: Annotated[int | None, AfterValidator(lambda cents, info: DIGITS[info.data["currency"]] and cents)]
+
+        def model_post_init(self, context: Any) -> None:
+            abs(self.cents)
+
+    for update in ({"currency": "XXX"}, {"cents": None}):
+        with pytest.raises(ValueError, match="is invalid"):
+            echoed(Price, Price(currency="EUR", cents=5).model_copy(update=update))

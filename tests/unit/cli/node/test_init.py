@@ -74,7 +74,7 @@ def test_the_file_hinders_neither_an_erasure_nor_a_join(data: Path) -> None:
 
 def test_init_can_be_repeated_after_a_full_disk(tmp_path: Path) -> None:
     with (
-        mock.patch.object(layout, "write_origin", side_effect=OSError(errno.ENOSPC, "")),
+        mock.patch.object(layout, "write_members_file", side_effect=OSError(errno.ENOSPC, "")),
         pytest.raises(replog.Refused),
     ):
         initialized(tmp_path)

@@ -144,23 +144,20 @@ class Generation:
         self.late = made.items()
         return self.pairs | made
 
-    def keys_between(self, start: bytes, stop: bytes | None, *, count_max: int, is_reverse: bool) -> list[bytes]:
-        """Return the first ``count_max`` changed keys in ``start <= key < stop``, descending if ``is_reverse``."""
-        self._put_in_order()
-        keys = self._keys
-        first = bisect_left(keys, start) if start else 0
-        last = len(keys) if stop is None else bisect_left(keys, stop)
-        if is_reverse:
-            return keys[max(first, last - count_max) : last][::-1]
-        return keys[first : min(last, first + count_max)]
-
     def between(self, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> tuple[Changes, bytes | None]:
         """Return the first ``count`` buffered changes in a key range, and the last key returned.
 
         That key is None if there are fewer than ``count`` changes, so that the result covers the whole range.
         """
-        keys = self.keys_between(start, stop, count_max=count, is_reverse=is_reverse)
         pairs = self.pairs
+        if len(pairs) != len(self._keys):
+            self._put_in_order()
+        keys = self._keys
+        first = bisect_left(keys, start)
+        if first == len(keys) or (stop is not None and keys[first] >= stop):
+            return {}, None
+        last = len(keys) if stop is None else bisect_left(keys, stop, first)
+        keys = keys[max(first, last - count) : last][::-1] if is_reverse else keys[first : min(last, first + count)]
         return {key: pairs[key] for key in keys}, keys[-1] if len(keys) == count else None
 
     def _put_in_order(self) -> None:
@@ -169,8 +166,6 @@ class Generation:
         The list is detached meanwhile, so that it is rebuilt after an exception that the state machine catches.
         """
         new_count = len(self.pairs) - len(self._keys)
-        if not new_count:
-            return
         keys, self._keys = self._keys, []
         new = list(islice(reversed(self.pairs), new_count))
         if new_count <= max(_INSERT_MIN, len(keys) >> _INSERT_SHIFT):
@@ -274,16 +269,14 @@ def merge_buffered(
 
 
 def _merge(rows: list[Row], changes: Changes, bound: bytes | None, is_reverse: bool) -> list[Row]:
-    merged: Changes = dict(rows)
-    merged |= changes
-    laid: list[Row] = []
-    for key in sorted(merged, reverse=is_reverse):
-        if bound is not None and (key < bound if is_reverse else key > bound):
-            break
-        value = merged[key]
-        if value is not None:
-            laid.append((key, value))
-    return laid
+    """Apply the changes up to ``bound`` to sorted rows. A row that has not changed costs no Python step."""
+    merged = rows[::-1] if is_reverse else rows.copy()
+    for key, value in changes.items():
+        if bound is None or (key >= bound if is_reverse else key <= bound):
+            at = bisect_left(merged, (key,))
+            is_stored = at < len(merged) and merged[at][0] == key
+            merged[at : at + is_stored] = () if value is None else ((key, value),)
+    return merged[::-1] if is_reverse else merged
 
 
 def _passed(start: bytes, stop: bytes | None, bound: bytes, is_reverse: bool) -> tuple[bytes, bytes | None]:

@@ -31,7 +31,7 @@ def test_keys_stay_sorted_after_an_error_during_sorting(old_count: int) -> None:
         Key.failures = is_new
         for _ in range(2):
             try:
-                keys = generation.keys_between(b"", None, count_max=9999, is_reverse=False)
+                keys = list(generation.between(b"", None, 9999, False)[0])
             except RecursionError:
                 assert is_new
         assert keys == sorted(map(bytes, generation.pairs))

@@ -84,7 +84,9 @@ class NodeOptions:
     """
 
     flush_interval_s: float = attrs.field(default=0.25, validator=gt(0.0))
-    """How often the applied state is flushed to disk. Replies never wait for this flush."""
+    """The shortest pause between two flushes of the applied state to disk. After a costly flush, the pause grows to
+    at most eight times this, but not beyond 2 seconds. Replies never wait for this flush.
+    """
     unflushed_keys_max: int = attrs.field(default=250_000, validator=ge(1))
     """With this many changed keys in memory, a flush starts immediately and applying pauses until it has started."""
     log_tail_slots: int = attrs.field(default=100_000, validator=ge(0))

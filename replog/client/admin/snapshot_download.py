@@ -33,7 +33,7 @@ class StateReader:
 
     Args:
         address: The node's ``host:port``.
-        at_least: The slot that the snapshot must include. A node flushes its state several times a second.
+        at_least: The slot that the snapshot must include. A node flushes its state at least every few seconds.
         timeout_s: Give up after this long without receiving any snapshot data.
         tls: TLS credentials, as for ``connect``.
     """

@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 import crc32c
 import msgspec
@@ -54,6 +54,21 @@ from .open_snapshots import OpenSnapshots
 from .snapshot_requests import SAVERS_MAX, SnapshotRequests
 from .space_guard import SpaceGuard
 from .witnesses import floor_chunk
+
+PAUSE_PER_FLUSH_TIME: Final = 50
+"""The pause after a flush is this many times its duration, so that a busy node rewrites its hot pages less often."""
+PAUSE_INTERVALS_MAX: Final = 8
+PAUSE_S_MAX: Final = 2.0
+"""The limits of that pause, in flush intervals and in seconds. They bound the replay after a crash."""
+CHEAP_FLUSH_KEYS: Final = 256
+"""A flush of at most this many keys writes little, however long its fsync takes, so it does not lengthen the pause."""
+
+
+def flush_pause_s(interval_s: float, took_s: float, keys: int) -> float:
+    """Return the time from the end of a flush of ``keys`` keys to the start of the next one."""
+    if keys <= CHEAP_FLUSH_KEYS:
+        return interval_s
+    return max(interval_s, min(PAUSE_PER_FLUSH_TIME * took_s, PAUSE_INTERVALS_MAX * interval_s, PAUSE_S_MAX))
 
 
 class StateJobs:
@@ -117,7 +132,10 @@ class StateJobs:
         """The earliest time to store the next chunk. It is in the future while the disk is full."""
         self._flush_at_s = now_s + options.flush_interval_s
         self._scrub_at_s = now_s + options.scrub_interval_s
-        self._flush_after_s = options.flush_interval_s  # the pause between the end of one flush and the next
+        self._flush_after_s = options.flush_interval_s  # the shortest pause between two flushes
+        self._flush_began_s = now_s
+        self._is_flush_awaited = False
+        """Whether ``flush_soon`` was called since the last flush took the buffered writes."""
         self._scrub_cursor = b""
         self._is_flush_unfinished = False
         """Whether a flush has taken buffered writes that are not durable yet."""
@@ -227,6 +245,7 @@ class StateJobs:
 
     def flush_soon(self) -> None:
         """Make a flush due now, unless the disk is full."""
+        self._is_flush_awaited = True
         if not self.is_full:
             self._flush_at_s = 0.0
 
@@ -282,7 +301,7 @@ class StateJobs:
             if not self._requests.waiting:
                 self._snapshots.close_idle(now_s)
             if self.set_aside() and not self.is_flush_withheld:
-                self._is_flush_refused = False
+                self._is_flush_refused, self._flush_began_s = False, now_s
                 return Flush()
             if not (self._position.applier.is_inside_slot or self._is_flush_unfinished):  # otherwise it stays due
                 self._flush_at_s = now_s + self._options.flush_interval_s
@@ -328,7 +347,7 @@ class StateJobs:
     def _begin_flush(self, keys: int) -> None:
         applier = self._position.applier
         if applier.begin_flush():
-            self._flush_keys = keys
+            self._flush_keys, self._is_flush_awaited = keys, False
             self._is_flush_unfinished, self._flush_through = True, applier.applied_through
             self._on_flush_begun()
 
@@ -417,7 +436,10 @@ class StateJobs:
 
     def _on_flushed(self, now_s: float) -> None:
         self.is_full = self._is_flush_unfinished = self._snapshots.are_harmless = False
-        self._flush_at_s = now_s + self._flush_after_s
+        pause_s = self._flush_after_s
+        if not (self._is_flush_awaited or self.space.is_short or self.space.is_log_full):  # a flush frees space
+            pause_s = flush_pause_s(pause_s, now_s - self._flush_began_s, self._flush_keys)
+        self._flush_at_s = now_s + pause_s
         self._position.applier.end_flush()
         self.flushes += 1
         self.space.measure(now_s)

@@ -1285,7 +1285,7 @@ MUTANTS = (
             ),
             Change(
                 STATE_JOBS,
-                "        self._flush_at_s = now_s + self._flush_after_s\n        self._position.applier.end_flush()",
+                "        self._flush_at_s = now_s + pause_s\n        self._position.applier.end_flush()",
                 "        self._flush_at_s = math.inf\n        self._position.applier.end_flush()",
             ),
         ),

@@ -31,6 +31,8 @@ from .printing import flush_or_discard, note, print_json, ready_streams
 
 GARBAGE_OBJECTS = 50_000
 """The generation 0 threshold that ``tune_gc`` sets: net object allocations between garbage collections."""
+_STARTING_GARBAGE_OBJECTS = 200_000
+"""The threshold until then. A command imports most of its modules when it runs, and they leave little garbage."""
 
 _BUG_ERRNOS = (None, errno.EBADF, errno.EFAULT, errno.EINVAL, errno.ENOTSOCK)
 """The errno values that indicate a bug in this program rather than a problem in its environment."""
@@ -116,7 +118,10 @@ def run(app: Callable[[Sequence[str]], object], tokens: Sequence[str]) -> int:
     try:
         if not __debug__:
             return _report_error("Usage", *_ASSERTIONS_DISABLED, ExitCode.USAGE, is_json=is_json)
-        gc.enable()  # see ``command_start``
+        if not gc.isenabled():  # see ``command_start``
+            gc.freeze()
+            gc.set_threshold(_STARTING_GARBAGE_OBJECTS)
+            gc.enable()
         _restore_sigint_handler()
         code = app(tokens)
         sys.stdout.flush()

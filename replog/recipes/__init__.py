@@ -56,6 +56,8 @@ class Store(Service):
     Values and jobs can be scalars, or built-in containers of them.
     """
 
+    _replog_compiles_on_use = True  # most programs that import this package never use the class
+
     kv = KV()
     locks = Locks()
     queue = Queue()

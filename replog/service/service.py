@@ -206,8 +206,9 @@ class Service(Scheduling, HookedMachine):
         caller_version_check.declare_versions(cls._replog_layout)
         if "violations" in vars(cls):
             cls.violations = _with_tables(cls.violations)  # type: ignore[method-assign]
-        with suppress(Unresolved):  # the module may define the name further down
-            _compile(cls._replog_layout)
+        if not vars(cls).get("_replog_compiles_on_use"):
+            with suppress(Unresolved):  # the module may define the name further down
+                _compile(cls._replog_layout)
 
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         _compile(cls._replog_layout)

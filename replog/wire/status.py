@@ -9,13 +9,15 @@ from __future__ import annotations
 import functools
 import json
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
-import cattrs
 
 from .codec import FrameError
 from .version_negotiation import BASE_PROFILE
+
+if TYPE_CHECKING:
+    from cattrs import Converter
 
 
 @attrs.frozen(kw_only=True)
@@ -417,10 +419,12 @@ def decode_status(report: bytes) -> NodeStatus:
     """Decode a status report, ignoring unknown keys. Raise ``FrameError`` if it is malformed."""
     try:
         return _converter().structure(json.loads(report), NodeStatus)
-    except (ValueError, TypeError, RecursionError, cattrs.BaseValidationError) as error:
+    except (ValueError, TypeError, RecursionError, ExceptionGroup) as error:
         raise FrameError(f"a node's status report can't be decoded: {error}") from error
 
 
 @functools.cache
-def _converter() -> cattrs.Converter:
+def _converter() -> Converter:
+    import cattrs  # it is slow to import, and `replog call` does not need it
+
     return cattrs.Converter()

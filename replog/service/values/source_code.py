@@ -10,7 +10,10 @@ import keyword
 import linecache
 import zlib
 from collections.abc import Callable, Iterable
+from functools import lru_cache
 from typing import Any
+
+_compile = lru_cache(maxsize=256)(compile)  # each method generates the same text for a record
 
 
 def is_plain_name(name: str) -> bool:
@@ -42,5 +45,5 @@ class SourceCode:
         text = "".join(lines)
         file = f"<replog generated {name} of {self._title!a} {zlib.crc32(text.encode()):08x}>"
         linecache.cache[file] = len(text), None, lines, file
-        exec(compile(text, file, "exec"), self._globals)
+        exec(_compile(text, file, "exec"), self._globals)
         return self._globals.pop(name)  # type: ignore[no-any-return]

@@ -55,6 +55,8 @@ def is_extension(path: str) -> bool:
 
 def outer_file(path: str) -> str:
     """Return the path of the archive that contains ``path``, or ``path`` itself if no archive does."""
+    if os.path.exists(path):
+        return path
     outer = path
     while not os.path.exists(outer) and (parent := os.path.dirname(outer)) != outer:
         outer = parent

@@ -92,6 +92,7 @@ BATCH_PAUSE: Final = timedelta(milliseconds=1)
 _MOVED_BACK: Final = "moved back"
 """The index by state lists a ready job under this value if the job was put behind the others, as by ``release``."""
 _EXPIRED: Final = "the lease expired"
+_EXPIRED_AHEAD: Final = "the lease expired after the job was taken ahead"
 _TIMED_OUT: Final = "the time limit was exceeded"
 
 _F = TypeVar("_F", bound=Callable[..., object])
@@ -210,7 +211,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             name: Shown as ``Job.worker``. Defaults to ``HOST:PID``.
             ahead: How many further jobs, up to 100, the command that acknowledges a job may take. That saves a command
                 for each job. ``stop`` and ``break`` give unstarted jobs back. A crash costs them no attempt, so
-                a job that crashes its worker can run more often than ``attempts_max``.
+                a job that crashes its worker may run once more than ``attempts_max``.
 
         Raises:
             ValueError: From the iterator, if ``lease`` or ``time_limit`` is too short for a round trip to the cluster.
@@ -570,7 +571,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         takers, size = idle + ahead[:AHEAD_MAX], 0
         grants: list[Grant] = []
         for (taker, worker), first in zip(takers, self._jobs_in_line(len(takers)), strict=False):
-            is_ahead, is_suspect = len(grants) >= len(idle), first.error in (_EXPIRED, _TIMED_OUT)
+            is_ahead, is_suspect = len(grants) >= len(idle), first.error in (_EXPIRED, _EXPIRED_AHEAD, _TIMED_OUT)
             if is_suspect and (grants or is_ahead):
                 break
             if (grant := self._grant_job(taker, worker, first=first, is_ahead=is_ahead)) is None:
@@ -867,11 +868,15 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         if job.state != "taken":
             self._change(job, "ready")
         elif job._since_ms:  # it was taken ahead, and may never have started
-            self._change(job, "ready", error=_EXPIRED, taker="")
-        elif self._reaches_limit(job):
-            self._count_failure(job, _TIMED_OUT, self._backoff_of(job))
+            self._change(job, "ready", error=_EXPIRED_AHEAD, taker="")
         else:
-            self._count_failure(job, _EXPIRED, None)  # the job has already waited for the whole lease
+            # A job whose next lease runs out too has probably caused both crashes. A guess must not make it dead.
+            is_blamed = job.error == _EXPIRED_AHEAD and job.failures + 2 < self._attempts_max
+            failures = job.failures + 1 + (is_blamed and has_cluster_version(UNCOUNTED_JOBS_AHEAD))
+            if self._reaches_limit(job):
+                self._count_failure(job, _TIMED_OUT, self._backoff_of(job), failures=failures)
+            else:
+                self._count_failure(job, _EXPIRED, None, failures=failures)  # it has already waited for the whole lease
 
     def _backoff_of(self, job: Job[T]) -> timedelta:
         unit = timedelta.resolution  # count microseconds, because the product can exceed the range of timedelta
@@ -880,7 +885,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def _count_failure(
         self, job: Job[T], error: str, delay: timedelta | None, *, may_retry: bool = True, **changes: Any
     ) -> None:
-        changes |= {"failures": job.failures + 1, "error": error}
+        changes = {"failures": job.failures + 1, "error": error, **changes}
         if may_retry and job.failures + 1 < self._attempts_max:
             self._change(job, "delayed" if delay else "ready", self.now + delay if delay else None, **changes)
         elif job.key is None:

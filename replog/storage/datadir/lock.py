@@ -2,12 +2,15 @@
 
 The kernel releases the lock when the process exits, and forked children do not keep it. The lock file contains the
 holder's process id. Read-only tools take the lock only for an instant, to test it.
+
+The holder also locks the directory itself, so deleting the lock file admits no second process.
 """
 
 from __future__ import annotations
 
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -32,6 +35,7 @@ class DirectoryLock:
     def __init__(self, path: Path, *, is_required: bool = True) -> None:
         require_supported()
         lock_path = path / LOCK_FILE
+        self._directory = -1
         self._descriptor = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             is_taken = _try_lock(self._descriptor, lock_path)
@@ -53,18 +57,30 @@ class DirectoryLock:
                 f"{lock_path} is held by another process (id {holder}{heir}); only one process can use the directory "
                 "at a time. Stop that process, or use another directory."
             ).passing()
-        try:  # write before truncating: on a full disk, another process could take the freed block
+        try:
+            self._lock_directory(path)
+            # Write before truncating: on a full disk, another process could take the freed block.
             with naming("pwrite", lock_path):
                 os.ftruncate(self._descriptor, os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0))
-        except OSError:
+        except (OSError, Refused):
             self.release()
             raise
         own(self)
 
+    def _lock_directory(self, path: Path) -> None:
+        self._directory = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        with suppress(OSError):  # some network file systems lock only regular files
+            if not _try_lock(self._directory, path):
+                raise Refused(
+                    f"{path} is in use by process {_directory_holder(self._directory)}, whose lock file was deleted; "
+                    "only one process can use the directory at a time. Stop that process, or use another directory."
+                ).passing()
+
     def release(self) -> None:
         """Close the lock file. The lock is released once no forked child has the file open either."""
+        close_descriptor(self._directory)
         close_descriptor(self._descriptor)
-        self._descriptor = -1
+        self._descriptor = self._directory = -1
 
     on_forked = release
     """Close a forked child's descriptor. The lock belongs to the open file, so the parent keeps it."""
@@ -84,6 +100,11 @@ def _holder(descriptor: int) -> tuple[str, str]:
     taker = os.pread(descriptor, 32, 0).decode(errors="replace").strip() or "unknown"
     holders = _processes_with(os.fstat(descriptor))
     return (taker if taker in holders or not holders else holders[0]), taker
+
+
+def _directory_holder(descriptor: int) -> str:
+    """Return the pid of another process that has the directory open."""
+    return next(iter(_processes_with(os.fstat(descriptor))), "unknown")
 
 
 def _processes_with(file: os.stat_result) -> list[str]:
@@ -109,6 +130,18 @@ def _is_same(descriptor: Path, file: os.stat_result) -> bool:
 
 def holder_of(path: Path) -> str:
     """Return the id of the process that has locked the directory, or ``""``. Briefly takes a shared lock."""
+    if holder := _file_holder(path):
+        return holder
+    with suppress(OSError):
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            return "" if lock_file(descriptor, path, is_shared=True) else _directory_holder(descriptor)
+        finally:
+            os.close(descriptor)
+    return ""
+
+
+def _file_holder(path: Path) -> str:
     try:
         descriptor = os.open(path / LOCK_FILE, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:

@@ -203,7 +203,7 @@ def substitute(words: Sequence[str], value: str) -> tuple[str, ...]:
     """Substitute ``value`` for each ``@``. Attach a value that starts with a dash to its option with ``=``."""
     joined: list[str] = []
     for word in words:
-        if word == "@" and value.startswith("-") and joined and joined[-1].startswith("--"):
+        if word == "@" and value.startswith("-") and joined and joined[-1].startswith("--") and joined[-1] != "--":
             joined[-1] += f"={value}"
         else:
             joined.append(word.replace("@", value))

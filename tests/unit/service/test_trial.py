@@ -5,7 +5,7 @@ import itertools
 import os
 import time
 from dataclasses import dataclass, field
-from datetime import date
+from datetime import date, timedelta
 from random import Random
 from uuid import NAMESPACE_OID, uuid4, uuid5
 
@@ -102,6 +102,32 @@ def test_an_impure_function_is_refused_at_its_line(kind, place):
 
 def test_a_random_default_is_refused():
     assert "uuid4()" in refusal(filled(), new(User))
+
+
+def test_duplicates_are_refused_before_the_log():
+    class Unique(Old, version=2):
+        by_length = Old.users.index(len, unique=True, since=2)
+
+    (sandbox := filled()).call(Old.add, "bob")
+    assert "cannot use 2 rows" in refusal(sandbox, Unique)
+
+
+def test_the_conversion_of_a_timer_argument_is_watched():
+    class Later(replog.Service, version=2):
+        users = replog.Table[str, User]()
+        users.migrate(to=2, old=str, up=lambda name: User(name, str(date.today())[:0]), down=lambda user: user.name)
+
+        @replog.command
+        def start(self) -> None:
+            self.after(timedelta(1), self._greet, plain("ann"))
+
+        @replog.command
+        def _greet(self, user: User) -> None:
+            pass
+
+    with pytest.warns(replog.NondeterminismWarning):
+        (sandbox := Sandbox(Later(), version=1)).call(Later.start)
+    assert "date.today()" in refusal(sandbox, Later)
 
 
 def test_a_cached_time_is_refused_again():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from uuid import uuid4
 
 import pytest
@@ -13,7 +14,7 @@ from replog.apply.offline_replay import replay
 from replog.apply.submission_format import AbortActivation
 from replog.node.deploys.trials import UNASKED_S_MAX
 from replog.wire.upgrade_messages import UpgradeAction, UpgradeRequest, UpgradeState
-from tests.verification.changes.cluster import Cluster, Request
+from tests.verification.changes.cluster import Cluster, Request, version_after_restore
 
 from .test_command_list import deploy, idle
 from .test_deploys_during_preparation import Texts, deployed, numbers
@@ -137,3 +138,19 @@ def test_impure_code_that_is_deployed_during_the_preparation_aborts_it(turns) ->
     for _ in range(20):
         cluster.turn()
     assert (cluster.versions.newest_machine, cluster.versions.aborts) == (1, 1)
+
+
+def test_a_restored_preparation_waits_for_the_operator() -> None:
+    (cluster := Cluster(Events)).restart(Indexed())
+    Request(cluster, UpgradeAction.ACTIVATE, 2).ask()
+    cluster.turn()
+    assert (cluster.versions.newest_machine, version_after_restore(cluster.back_up())) == (2, 1)
+
+
+def test_a_function_that_exits_fails_the_trial_and_not_the_leader() -> None:
+    class Exiting(Events, version=2):
+        by_text = Events.events.index(lambda _: sys.exit(), since=2)
+
+    (cluster := Cluster(Events)).call(Events.append, "a", 0)
+    cluster.restart(Exiting())
+    assert Request(cluster, UpgradeAction.ACTIVATE, 2).ask().state is UpgradeState.REFUSED

@@ -215,7 +215,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         """Return the format version with which rows are tagged when written while service ``version`` is active."""
         for migration in reversed(self._migrations):
             if self._row_version < migration.to <= version:
-                return migration.to
+                return int(migration.to)
         return self._row_version
 
     def _awaits_activation(self, version: int) -> bool:

@@ -159,6 +159,9 @@ openapi-long: .venv/.web  # run schemathesis against the other queues of the typ
 	cd .venv/typescript && npm ci --ignore-scripts --no-audit --no-fund
 	touch $@
 
+writers: .venv/.writers .venv/.postgresql .venv/.sqlite3  # import the files that PostgreSQL, sqlite3 and pandas write; needs Debian
+	$(BIN)/python -m pytest -q --tb=short tests/system/writers/check_writers.py
+
 GATEWAY := tests/system/gateway
 etcd-example: .venv/.tooz .venv/.etcd  # run tooz's tests and random requests against examples/etcd_gateway and against etcd; needs Debian
 	$(BIN)/python -m pytest -q -s --tb=short $(GATEWAY)/check_tooz.py $(GATEWAY)/check_differential.py
@@ -175,7 +178,7 @@ gateway-patroni: etcd-example-patroni
 	.venv/tooz/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints/tooz.txt
 	touch $@
 
-.venv/.etcd .venv/.nginx .venv/.postgresql: .venv/.%: bench/peers/unpack.sh | env
+.venv/.etcd .venv/.nginx .venv/.postgresql .venv/.sqlite3: .venv/.%: bench/peers/unpack.sh | env
 	bench/peers/unpack.sh $* .venv/$*
 	touch $@
 
@@ -185,7 +188,7 @@ mutants: env  # insert known bugs and require that a check catches each
 bench-smoke: env  # check that every benchmark runs
 	BENCH_SMOKE=1 $(BIN)/python -m pytest -q tests/system/bench/test_smoke.py
 
-.venv/.docs .venv/.web: .venv/.%: constraints/%.txt | env
+.venv/.docs .venv/.web .venv/.writers: .venv/.%: constraints/%.txt | env
 	$(INSTALL) --require-hashes -r $<
 	touch $@
 

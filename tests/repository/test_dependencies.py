@@ -13,7 +13,8 @@ from packaging.utils import canonicalize_name
 from .imports import ROOT, files, imported_modules
 from .lowest.requirements import ALL_EXTRAS, CORE, EXTRAS, GROUPS, lowest_pin
 
-OWN = {"replog", "shop_sm", "bench", "examples", "tests"}
+OWN = {"replog", "shop_sm", "bench", "examples", "tests", "changes"}
+"""A program of the compatibility suite imports ``tests.verification.changes`` as ``changes``, beside an old tree."""
 ALL_GROUPS = [requirement for group in GROUPS.values() for requirement in group]
 FASTAPI = [text for text in GROUPS["dev"] if text.startswith("fastapi")]
 

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final
@@ -295,7 +296,7 @@ class JobRequests:
         try:
             if shape is not NONE:
                 self._completion = _encode(self._queue.complete, self.grant.id, self.grant.attempt, result)
-                self._result = result
+                self._result = deepcopy(result)  # a batch encodes it after other workers have run
         except (TypeError, ValueError):
             if result is None:
                 raise TypeError(f"the block has not set job.result, which must be {shape.name}") from None

@@ -568,10 +568,15 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     def _grant_jobs(self, idle: list[tuple[str, str]], ahead: list[tuple[str, str]]) -> list[Grant]:
         """Lease a job to each pair of a new taker and its worker, until none is ready or the next one is a suspect."""
-        takers, size = idle + ahead[:AHEAD_MAX], 0
+        # A crash may repeat a job that was taken ahead, which a queue with a single attempt must never do.
+        takers, size = idle + (ahead[:AHEAD_MAX] if self._attempts_max > 1 else []), 0
         grants: list[Grant] = []
-        for (taker, worker), first in zip(takers, self._jobs_in_line(len(takers)), strict=False):
-            is_ahead, is_suspect = len(grants) >= len(idle), first.error in (_EXPIRED, _EXPIRED_AHEAD, _TIMED_OUT)
+        line = self._jobs_in_line(len(takers))
+        for taker, worker in takers:
+            if (first := next(line, None)) is None and type(self).take is Queue.take:  # a subclass may still find one
+                break
+            is_ahead = len(grants) >= len(idle)
+            is_suspect = first is not None and first.error in (_EXPIRED, _EXPIRED_AHEAD, _TIMED_OUT)
             if is_suspect and (grants or is_ahead):
                 break
             if (grant := self._grant_job(taker, worker, first=first, is_ahead=is_ahead)) is None:

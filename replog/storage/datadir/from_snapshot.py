@@ -108,7 +108,7 @@ def _locked(path: Path) -> Iterator[None]:
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         if not lock_file(descriptor, path):
-            raise Refused(f"another process is restoring into {path}; wait for it, or use another directory.")
+            raise Refused(f"another process is restoring into {path}, or a node runs there; use another directory.")
         yield
     finally:
         os.close(descriptor)

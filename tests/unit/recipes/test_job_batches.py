@@ -70,7 +70,9 @@ def test_workers_share_commands_and_take_no_spare_job(library: str, replies_to_l
     run(library, body)
 
 
-def test_jobs_are_taken_ahead_in_the_same_commands() -> None:
+def test_jobs_are_taken_ahead_in_the_same_commands(monkeypatch: Any) -> None:
+    monkeypatch.setitem(vars(App.mail), "_attempts_max", 2)
+
     async def body(client: SandboxClient, _: object) -> None:
         fill(client.app, 40)
         assert len(set(await run_workers(client, 8, each=3, ahead=1))) == 24
@@ -210,3 +212,43 @@ def test_threads_share_commands() -> None:
         assert sorted(pool.map(work, range(40))) == [(id, False) for id in range(1, 41)]
     assert BATCH in client.sent
     assert states(client.app) == []
+
+
+def test_a_result_is_sent_as_it_was_when_its_block_ended() -> None:
+    class Lists(replog.Service):
+        mail = Queue[str, list[int]](lease=LEASE)
+        results = replog.Table[int, list[int]]()
+
+        @mail.on_done
+        def done(self, job: Job[str], result: list[int]) -> None:
+            self.results[job.id] = result
+
+    shared = [0]
+
+    async def finish(job: Any) -> None:
+        async with job:
+            shared[0], job.result = job.id, shared
+
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(client.app, 2)
+        jobs = [await anext(Lists.mail.jobs(client)) for _ in range(3)]
+        async with anyio.create_task_group() as group:
+            for job in jobs:
+                group.start_soon(finish, job)
+        assert client.app.rows(Lists.results) == {1: [1], 2: [2], 3: [3]}
+
+    run("asyncio", body, lambda _: Sandbox(Lists()))
+
+
+def test_a_subclass_can_refill_an_empty_queue_in_a_batch() -> None:
+    class Refilling(Queue):
+        @replog.command
+        def take(self, taker: str = "") -> Job[Any] | None:
+            self.push("new")
+            return super().take(taker)
+
+    class Endless(replog.Service):
+        mail = Refilling()
+
+    _, grants = Sandbox(Endless()).call(Endless.mail._finish_and_take, [], [("a", ""), ("b", "")], [], [], 0)
+    assert [grant.id for grant in grants] == [1, 2]

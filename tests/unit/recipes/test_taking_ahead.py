@@ -28,6 +28,12 @@ class OwnTake(Queue[int]):
         return super().take(taker)
 
 
+@pytest.fixture(autouse=True)
+def _two_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A queue with a single attempt takes nothing ahead."""
+    monkeypatch.setitem(vars(App.mail), "_attempts_max", 2)
+
+
 def fill(app: Sandbox, jobs: int) -> None:
     for _ in range(jobs):
         app.call(App.mail.push, "more")
@@ -173,10 +179,10 @@ def test_only_the_job_that_crashes_its_worker_dies(attempts_max: int, time_limit
         crashes += job.id == 3
         app.advance(2 * LEASE)
     assert [(job.id, job.state) for job in app.call(mail.scan)] == [(3, "dead")]
-    assert crashes == attempts_max + (attempts_max <= 2)
+    assert crashes == attempts_max + (attempts_max == 2)
 
 
-@pytest.mark.parametrize(("version", "last"), [(12, ("dead", 1)), (13, ("ready", 0))])
+@pytest.mark.parametrize(("version", "last"), [(12, ("ready", 1)), (13, ("ready", 0))])
 def test_a_job_that_was_taken_ahead_counts_as_started_once_it_is_renewed(version: int, last: object) -> None:
     app = unfinalized(App(), cluster_version=version)
     fill(app, 3)
@@ -184,7 +190,7 @@ def test_a_job_that_was_taken_ahead_counts_as_started_once_it_is_renewed(version
     app.call(App.mail._exchange, 1, 1, ["renewed", "waiting"], "")
     app.call(App.mail._renew, 2, 1)
     app.advance(LEASE)
-    assert states(app) == [("dead", 1), last]
+    assert states(app) == [("ready", 1), last]
 
 
 def test_results_and_failures_travel_with_it() -> None:

@@ -30,6 +30,7 @@ def test_every_setting_has_a_description() -> None:
     assert not missing, "put a docstring after each of these fields"
 
 
+@pytest.mark.slow
 def test_every_log_event_has_a_description() -> None:
     missing = [name for name in log_events.logged_events() if not log_events.meanings().get(name)]
     assert not missing, "run `make map`, then fill in the last cell of these rows in docs/reference/log-events.md"

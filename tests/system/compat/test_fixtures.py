@@ -29,7 +29,7 @@ pytestmark = pytest.mark.parametrize(
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("ending", ENDINGS)
+@pytest.mark.parametrize("ending", [pytest.param("stopped", marks=pytest.mark.slow), "killed"])
 def test_a_directory_opens(release: Release, machine: str, ending: str, tmp_path: Path) -> None:
     dataset = unpack(fixture_path(release.commit, machine, ending), tmp_path)
     if ending == "killed":

@@ -33,8 +33,17 @@ def lines_of(*arguments: str) -> list[str]:
 
 
 def test_every_example_is_tested() -> None:
-    """A new example needs a test here or in test_applications.py."""
-    assert EXAMPLES == ["accounts_v1", "accounts_v2", "counter", "feature_flags", "scheduler", "script"]
+    """A new example needs a test here, in test_applications.py or in test_sqlite.py."""
+    assert EXAMPLES == [
+        "accounts_v1",
+        "accounts_v2",
+        "counter",
+        "feature_flags",
+        "scheduler",
+        "script",
+        "sql_reports",
+        "sqlite_store",
+    ]
 
 
 @pytest.mark.slow

@@ -73,6 +73,7 @@ def test_the_migration_keeps_the_promise_and_every_slot(node: Path) -> None:
     assert verify(node).findings == ()
 
 
+@pytest.mark.slow
 def test_reading_commands_leave_the_directory_unchanged(node: Path) -> None:
     before = contents(node)
     assert verify(node).findings == ()
@@ -158,6 +159,7 @@ def test_a_full_disk_at_any_call_loses_nothing(node: Path, call: str, monkeypatc
     assert refused > 0
 
 
+@pytest.mark.slow
 @pytest.mark.power_cut
 def test_a_power_cut_after_any_storage_call_loses_nothing(node: Path, power_cut: PowerCut, quick_path: Path) -> None:
     expected = start_copy(node)

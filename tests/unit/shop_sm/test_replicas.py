@@ -102,6 +102,7 @@ async def test_a_hanging_replica_is_waited_for_and_then_counts_as_down(
     assert "n3 did not answer" in caplog.text
 
 
+@pytest.mark.slow
 async def test_the_survey_treats_another_clusters_node_as_absent(tmp_path: Path) -> None:
     """The survey treats another cluster's node as absent, because it may have taken over a lost member's address."""
     async with running_cluster(tmp_path, machine=lambda _number: OlderShop()) as cluster, cluster.client(1) as log:

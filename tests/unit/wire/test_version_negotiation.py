@@ -33,7 +33,7 @@ def test_the_release_constant_matches_the_package_version() -> None:
 
 
 def test_the_newest_common_wire_version_is_negotiated() -> None:
-    assert [wire_version(CLIENT_PROFILE, other) for other in (BASE_PROFILE, replace(LATER, wire_min=3))] == [2, 5]
+    assert [wire_version(CLIENT_PROFILE, other) for other in (BASE_PROFILE, replace(LATER, wire_min=3))] == [2, 6]
 
 
 def test_a_wire_version_mismatch_names_both_releases() -> None:

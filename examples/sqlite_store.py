@@ -66,4 +66,5 @@ async def main(path: str, item: str, count: str) -> None:
 
 
 if __name__ == "__main__":
-    trio.run(main, *sys.argv[1:])
+    path, item, count = sys.argv[1:]
+    trio.run(main, path, item, count)

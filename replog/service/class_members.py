@@ -42,6 +42,8 @@ class Attachable:
     """The type variable of the values that the part's own ``migrate`` converts, if it has that method."""
     _replog_value_tables: ClassVar[Sequence[str]] = ()
     """The attributes of the tables whose rows hold such a value."""
+    _replog_value_methods: ClassVar[Sequence[str]] = ()
+    """The methods that each migration of such values makes incompatible, even one that keeps their type."""
     _replog_result_table: ClassVar[str] = ""
     """The attribute of the table that keeps the argument ``result`` of the part's command ``complete``, if any."""
     _replog_migrations: Sequence[RowMigration] = ()

@@ -57,10 +57,19 @@ def _find_compatible_since(layout: Layout, name: str, version: int) -> int:
         return start
     if method.earlier is not None and method.earlier.until == start:  # equal types may have another meaning
         return start
+    if _has_migrated_values(method, start):
+        return start
     pairs = [(shape, method.parameters[key]) for key, shape in before.parameters.items() if key in method.parameters]
     if all(is_extension(old, new) for old, new in (*pairs, (before.result, method.result))):
         return max(running.oldest, compatible_since(running, name, start - 1))
     return start
+
+
+def _has_migrated_values(method: Method, version: int) -> bool:
+    part = method.part
+    if part is None or method.name.rpartition(".")[2] not in part._replog_value_methods:
+        return False
+    return any(migration.to == version for migration in part._replog_migrations)
 
 
 def check_caller(layout: Layout, method: Method, request: Request, version: int) -> None:

@@ -360,3 +360,25 @@ def test_an_older_upload_that_finishes_later_is_discarded() -> None:
     for upload in [sandbox.call(NOTES._begin_upload, position) or 0 for position in (3, 2)]:
         sandbox.call(NOTES._finish_upload, upload, 0, 0, 0)
     assert [header.position for header in sandbox.rows(NOTES._checkpoints._headers).values()] == [3]
+
+
+def test_a_migration_that_keeps_the_type_refuses_the_values_of_the_other_version() -> None:
+    class Euros(replog.Service):
+        prices = Log[int]()
+
+    class Cents(replog.Service, version=2, previous=Euros):
+        prices = Log[int]()
+        prices.migrate(to=2, old=int, up=lambda euros: euros * 100)
+
+    def assert_refused(log: Any) -> None:
+        for method, argument in ((log.append, 3), (log.extend, [3]), (log.read, 0)):
+            with pytest.raises(replog.ReplogError, match="did not run"):
+                sandbox.call(method, argument)
+
+    (sandbox := Sandbox(Euros())).restart(Cents())
+    sandbox.call(Euros.prices.append, 1)
+    assert_refused(Cents.prices)
+    sandbox.upgrade()
+    sandbox.call(Cents.prices.append, 450)
+    assert_refused(Euros.prices)
+    assert [record.value for record in sandbox.call(Cents.prices.read)] == [100, 450]

@@ -59,5 +59,6 @@ def after_timers(state: dict[str, Any]) -> dict[str, Any]:
     taken |= {"failures": "1", "error": "'the lease expired'"}
     for job in (taken, failed, delayed):
         job |= {"state": "'ready'", "until": None}
+        job.pop("_since_ms", None)  # it becomes the time at which the timer fires
     catalog["queue"]["counts"] = {"delayed": 0, "ready": 4, "taken": 0, "dead": 0}
     return state

@@ -125,12 +125,15 @@ class Cluster:
 
     def wait_until(self, description: str, condition: Callable[[], object]) -> None:
         """Poll ``condition``. Fail with the logs if a node exits or the condition never holds."""
-        deadline = time.monotonic() + WAIT_S_MAX
+        asked_at = time.monotonic()
+        deadline = asked_at + WAIT_S_MAX
         while not condition():
             exited = {node: process.returncode for node, process in self._nodes.items() if process.poll() is not None}
             assert not exited, f"nodes exited before {description}: {exited}\n{self._logs()}"
             assert time.monotonic() < deadline, f"timed out waiting until {description}\n{self._logs()}"
-            time.sleep(0.2)  # a condition usually runs a command, which competes with the nodes
+            # A condition usually runs a command, which competes with the nodes. Pause for as long as it took.
+            time.sleep(min(0.2 + time.monotonic() - asked_at, 1.0))
+            asked_at = time.monotonic()
 
     def workload(self, *words: object) -> tuple[object, ...]:
         """Return the arguments that run ``programs/workload.py`` against this cluster."""

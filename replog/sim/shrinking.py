@@ -180,6 +180,9 @@ class _StepSandbox(testing.Sandbox):
         self.timers_fired = 0
         super().__init__(new_service(), now=start, command_bytes_max=COMMAND_BYTES_MAX, timer_chain_max=chain_max)
 
+    def _check_attributes(self) -> None:
+        """Give no warning. Under ``-W error`` it would replace the simulator's own report of the divergence."""
+
     def _new_detector(self, machine: StateMachine) -> Detector:
         detector = Detector(machine)
         detector.is_enabled &= self._is_watched

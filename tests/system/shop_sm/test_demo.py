@@ -28,7 +28,7 @@ def test_the_readme_shows_the_output_of_the_demo() -> None:
     printed = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True, timeout=DEADLINE_S)
 
     def shapes(text: str) -> set[str]:
-        return set(re.sub(r" +\w{8}\.\.|[\d, ]+", " ", text).splitlines())
+        return set(re.sub(r"(?:\w{8}\.\.|[\d, ])+", " ", text).splitlines())
 
     assert shapes(shown) <= shapes(printed)
     assert re.search(r"^known .*", shown, re.MULTILINE)[0] in printed

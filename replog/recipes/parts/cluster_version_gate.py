@@ -47,7 +47,7 @@ def added_in(cluster_version: int, keyword: str = "") -> Callable[[_F], _F]:
             return function(*args, **kwargs)
 
         if not keyword:
-            vars(gated)[ADDED_ATTRIBUTE] = True
+            vars(gated)[ADDED_ATTRIBUTE] = cluster_version
         return cast("_F", gated)
 
     return decorate

@@ -63,7 +63,7 @@ OUTDATED_REPLY: Final = pack((_REJECTION, ("replog.OtherVersionActive", ("tuple"
 _ARRAY_OF_THREE: Final = b"\x93"
 MARKER_ATTRIBUTE: Final = "_replog_marker"
 ADDED_ATTRIBUTE: Final = "_replog_is_added"
-"""Marks a method that a release added to a recipe. A subclass may already have a plain method of that name."""
+"""The cluster version that added a method to a recipe. A subclass may already have a plain method of that name."""
 
 
 class Marker(NamedTuple):

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, cast
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_12, Versions
 from replog.errors import SchemaChanged
+from replog.service.calls.methods import ADDED_ATTRIBUTE
 from replog.service.class_members import Layout
 from replog.service.context import Frame
 from replog.service.handlers import handlers_at
@@ -115,6 +116,16 @@ class ChangedCommands:
         changed = changed_forms(methods_at(layout, old), methods_at(layout, new))
         self._forms = {pack((name, None))[:-1]: forms for name, forms in changed.items()}
         self.timer_prefixes = list(self._forms)
+        methods = layout.at(old).methods
+        self._added_in = [getattr(methods[name].function, ADDED_ATTRIBUTE, 0) for name in changed]
+
+    def timer_prefixes_at(self, cluster_version: int) -> list[bytes]:
+        """Return the prefixes without those of the recipe commands that the release of ``cluster_version`` lacks.
+
+        A preparation's key ranges enter the digest, so they must be the ones that such a release computes.
+        """
+        pairs = zip(self.timer_prefixes, self._added_in, strict=True)
+        return [prefix for prefix, added_in in pairs if added_in <= cluster_version]
 
     def timer_problem(self, versions: Versions, name: bytes, payload: bytes) -> str:
         """Return why the newer version would break one timer, or ""."""

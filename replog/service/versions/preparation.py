@@ -118,7 +118,8 @@ class Preparation:
                 is_kept = self._indexes.is_kept(frame, index)
                 ranges.append(KeyRange(index._prefix, partial(self._check_entry, frame, index) if is_kept else None))
         check_timer = partial(self._check_timer, frame)
-        ranges += [KeyRange(prefix, check_timer, has_timers=True) for prefix in self.timer_prefixes]
+        prefixes = self._commands.timer_prefixes_at(frame.state.versions.cluster)
+        ranges += [KeyRange(prefix, check_timer, has_timers=True) for prefix in prefixes]
         return [*ranges, KeyRange(_SUSPECTS, partial(self._count_if_unusable, frame))]
 
     # --- the writes of the old version ---

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from replog.service.calls.methods import Method, Request
-from replog.service.class_members import Layout
+from replog.service.class_members import Attachable, Layout
 from replog.service.schema.facts import is_extension
 from replog.service.values.record_codecs import Record
 from replog.service.values.value_codecs import Choice, Shape
@@ -67,7 +67,7 @@ def _find_compatible_since(layout: Layout, name: str, version: int) -> int:
 
 def _has_migrated_values(method: Method, version: int) -> bool:
     part = method.part
-    if part is None or method.name.rpartition(".")[2] not in part._replog_value_methods:
+    if not isinstance(part, Attachable) or method.name.rpartition(".")[2] not in part._replog_value_methods:
         return False
     return any(migration.to == version for migration in part._replog_migrations)
 

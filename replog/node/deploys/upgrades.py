@@ -95,7 +95,7 @@ _Plan = tuple[UpgradeState, str, _Entry | None]
 
 @attrs.define
 class _Term:
-    """What a leader remembers of its operators' requests. It starts anew with each election and each new state.
+    """What a leader remembers of its operators' requests. Each election and each new state resets it.
 
     Attributes:
         begun: The version of an activation that this leader has proposed and not applied, or 0.

@@ -125,7 +125,7 @@ fuzz: env  # fuzz running drivers and bare replicas (several minutes)
 fuzz-decoders: env  # feed ten million inputs to every decoder of untrusted bytes (ten minutes)
 	$(BIN)/python -m tests.verification.fuzz.decoders
 
-COVERING := tests/unit/paxos tests/unit/apply tests/unit/client tests/verification/scenarios tests/system/migration/test_replay.py \
+COVERING := tests/unit/paxos tests/unit/apply tests/unit/client tests/verification/scenarios tests/system/log_format_3/test_replay.py \
 	tests/unit/backup/test_history.py tests/unit/cli/cluster/test_schema.py \
 	$(addprefix tests/unit/node/,driver/test_driver.py driver/test_repairs.py driver/test_erasure.py clients/test_watchers.py clients/test_long_reads.py monitoring/test_methods.py) \
 	$(addprefix tests/unit/service/,test_rejections.py test_atomic.py test_idempotency.py test_failed_timers.py test_data_queries.py test_table_repair.py) \
@@ -162,12 +162,12 @@ openapi-long: .venv/.web  # run schemathesis against the other queues of the typ
 writers: .venv/.writers .venv/.postgresql .venv/.sqlite3  # import the files that PostgreSQL, sqlite3 and pandas write; needs Debian
 	$(BIN)/python -m pytest -q --tb=short tests/system/writers/check_writers.py
 
-GATEWAY := tests/system/gateway
+ETCD_EXAMPLE := tests/system/etcd_example
 etcd-example: .venv/.tooz .venv/.etcd  # run tooz's tests and random requests against examples/etcd_gateway and against etcd; needs Debian
-	$(BIN)/python -m pytest -q -s --tb=short $(GATEWAY)/check_tooz.py $(GATEWAY)/check_differential.py
+	$(BIN)/python -m pytest -q -s --tb=short $(ETCD_EXAMPLE)/check_tooz.py $(ETCD_EXAMPLE)/check_differential.py
 
 etcd-example-patroni: .venv/.postgresql  # fail over PostgreSQL with Patroni on examples/etcd_gateway; needs Debian
-	$(BIN)/python -m pytest -q -s --tb=short $(GATEWAY)/check_patroni.py
+	$(BIN)/python -m pytest -q -s --tb=short $(ETCD_EXAMPLE)/check_patroni.py
 
 # The earlier names of these two targets
 gateway-test: etcd-example

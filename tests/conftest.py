@@ -22,7 +22,7 @@ FORKED = tuple(
         "system/cli/cluster/",
         "system/cli/data/",
         "system/http_gateway/",
-        "system/migration/",
+        "system/log_format_3/",
         "system/processes/test_activation.py",
         "system/processes/test_blocking_client.py",
         "system/processes/test_faults.py",

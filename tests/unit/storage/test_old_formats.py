@@ -1,6 +1,6 @@
 """A directory in an unknown format is refused with advice, and is not changed.
 
-``old_directory.py`` wrote one in log format 3 and state format 2, which ``tests/system/migration`` migrates. A
+``old_directory.py`` wrote one in log format 3 and state format 2, which ``tests/system/log_format_3`` migrates. A
 directory in log format 4 (``format_4_directory.py``) is read and upgraded.
 """
 

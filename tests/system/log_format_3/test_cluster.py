@@ -18,7 +18,7 @@ from .test_directory import run
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
-TALLY = "tests.system.migration.tally:Tally"
+TALLY = "tests.system.log_format_3.tally:Tally"
 PATIENCE_S = 120
 
 

@@ -1,7 +1,7 @@
 """Writes ``first_release.tar.xz``. It runs with the code of the first release, commit 7792e108:
 
-    PYTHONPATH=<a checkout of it> python tests/system/migration/write_fixtures.py \
-        tests/system/migration/first_release.tar.xz
+    PYTHONPATH=<a checkout of it> python tests/system/log_format_3/write_fixtures.py \
+        tests/system/log_format_3/first_release.tar.xz
 
 The archive holds:
 

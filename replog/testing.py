@@ -18,7 +18,7 @@ from typing import Any, Final, NoReturn, Self, TypeVar, cast, overload
 
 import msgspec
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12, NEWEST_CLUSTER_VERSION
+from replog.apply.deploys.versions import FULL_PREPARATIONS, NEWEST_CLUSTER_VERSION
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.execution.interrupts import repeat_interrupts
 from replog.apply.execution.state_access import Reader, scan_range
@@ -450,7 +450,7 @@ class Sandbox(blocking.Client):
     def _try_version(self, version: int) -> str:
         """Run the trial that a leader runs before an activation. Return its warning, or raise ``CommandFailed``."""
         versions, begin_trial = self._applier.versions, self._observed._replog_hooks().begin_trial
-        if begin_trial is None or version <= versions.machine or versions.cluster < CLUSTER_VERSION_12:
+        if begin_trial is None or version <= versions.machine or versions.cluster < FULL_PREPARATIONS:
             return ""
         trial = begin_trial(versions.machine, version)
         with closing(Reader(self._store)) as view:

@@ -37,9 +37,14 @@ from .deploys.verified_results import CodeState, Refutation, VerifiedResults
 from .deploys.version_gate import VersionGate
 from .deploys.versions import (
     BASE_CLUSTER_VERSION,
-    CLUSTER_VERSION_10,
-    CLUSTER_VERSION_11,
-    CLUSTER_VERSION_12,
+    CONTROL_ENTRIES,
+    ERASURE,
+    ID_FLOORS,
+    IDEMPOTENCY_KEYS,
+    LOGGED_REPAIRS,
+    LOGGED_TIMERS,
+    REVEALED_RECORDS,
+    VERIFIED_RESULTS,
     LocalVersions,
     Versions,
     unsupported_machine,
@@ -218,8 +223,8 @@ class Applier:
     def _follow_gate(self) -> None:
         """Copy the current cluster and state machine versions into attributes, which every driver iteration reads."""
         self.versions, self.local_versions = self._gate.versions, self._gate.local
-        self._timers.is_enabled = self.versions.cluster >= CLUSTER_VERSION_10
-        self._verified.is_record_binding = self.versions.cluster >= CLUSTER_VERSION_11
+        self._timers.is_enabled = self.versions.cluster >= LOGGED_TIMERS
+        self._verified.is_record_binding = self.versions.cluster >= REVEALED_RECORDS
 
     @property
     def has_failed(self) -> bool:
@@ -352,7 +357,7 @@ class Applier:
                         self._first_release.on_switch_entry()
                     continue
                 is_repair = type(submission) is Repairs
-                if is_repair and self.versions.cluster < CLUSTER_VERSION_11:
+                if is_repair and self.versions.cluster < LOGGED_REPAIRS:
                     self.submissions_malformed += 1  # as release 0.2 does
                     continue
                 session = session_handler.resolve_session(submission, run)
@@ -419,7 +424,7 @@ class Applier:
     def _end_slot(self, run: SlotRun, is_first: bool) -> None:
         """Record a finished slot as applied, and advance the last slot whose results may be sent to clients."""
         slot, results, digest = run.slot, self._verified, self._digest
-        if self.is_stateless or (results.state is None and self.versions.cluster < CLUSTER_VERSION_10):
+        if self.is_stateless or (results.state is None and self.versions.cluster < VERIFIED_RESULTS):
             self.verified_through = slot
         else:
             verified = results.end_slot(slot, digest.value, is_effective=digest.was_effective, is_first=is_first)
@@ -449,7 +454,7 @@ class Applier:
         This generator yields False when a migration step needs a fresh interpreter context. ``is_first`` marks the
         first batch of the log.
         """
-        if self.versions.cluster < CLUSTER_VERSION_10 and not isinstance(entry, VersionEntry):
+        if self.versions.cluster < CONTROL_ENTRIES and not isinstance(entry, VersionEntry):
             self.submissions_malformed += 1  # as release 0.1 does
             return
         match entry:
@@ -457,7 +462,7 @@ class Applier:
                 self._verified.entries.append(entry)
             case Tick():
                 pass  # the timers have fired at the start of the batch
-            case Erase() if self.versions.cluster < CLUSTER_VERSION_12:
+            case Erase() if self.versions.cluster < ERASURE:
                 self.submissions_malformed += 1  # as release 0.3 does
             case Erase() if self.versions.migration is None:  # a migration's cursor and error can name a deleted row
                 keys = self._loop.idempotency
@@ -506,7 +511,7 @@ class Applier:
         """
         if self.restored is not None:
             self._sessions.resume(time_ms)
-        resumed_ms = time_ms if self.versions.cluster >= CLUSTER_VERSION_11 else 0
+        resumed_ms = time_ms if self.versions.cluster >= ID_FLOORS else 0
         self.genesis, self.restored = record_genesis(self._store, self.restored, first_batch, resumed_ms)
 
     def counts(self) -> dict[str, int]:
@@ -576,7 +581,7 @@ class Applier:
             self.raise_failure()
         assert self._current_steps is None, "a read inside a slot would see a part of it"
         if request == SUPPORT_QUERY:  # it needs no read role, so the state machine must not answer it
-            has_keys = self._hooks.is_service and self.versions.cluster >= CLUSTER_VERSION_11
+            has_keys = self._hooks.is_service and self.versions.cluster >= IDEMPOTENCY_KEYS
             return NOT_FOUNDED if not self.log_time_ms else SUPPORTED if has_keys else b""
         if request[: inspection.PREFIX_BYTES] == inspection.REQUEST_PREFIX:
             node = inspection.Inspected(self._store, self._timers, self._hooks, self.local_versions.machine)

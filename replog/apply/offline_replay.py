@@ -22,7 +22,7 @@ from replog.paxos.values import stamp_of
 from .applier import Applier
 from .deploys.compatibility_parameters import CLUSTER_VERSION_LABEL, PYTHON_LABEL, python_tag
 from .deploys.verified_results import CodeState, Refutation
-from .deploys.versions import CLUSTER_VERSION_10
+from .deploys.versions import MIXED_PYTHON
 from .execution.command_loop import Outcome
 from .execution.interrupts import defer_interrupts
 from .outcomes import Replies
@@ -62,7 +62,7 @@ def refuse_other_python(terms: Mapping[str, str]) -> None:
     From cluster version 10 on, a cluster may mix Python versions, and the digests verify a replay.
     """
     python = terms.get(PYTHON_LABEL, python_tag())
-    if python != python_tag() and int(terms.get(CLUSTER_VERSION_LABEL, 0)) < CLUSTER_VERSION_10:
+    if python != python_tag() and int(terms.get(CLUSTER_VERSION_LABEL, 0)) < MIXED_PYTHON:
         raise Refused(
             f"cannot replay the log: the cluster applied it with Python {python}, and Python {python_tag()} "
             f"might compute a different state; use {python}."

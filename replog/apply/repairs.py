@@ -15,7 +15,7 @@ import msgspec
 
 from replog.state_machine import KEY_BYTES_MAX, TIMER_NAME_BYTES_MAX, Command
 
-from .deploys.versions import CLUSTER_VERSION_12
+from .deploys.versions import ROW_IMPORTS
 from .submission_format import first_bytes_of
 
 if TYPE_CHECKING:  # a client imports this module, and must not load the stores
@@ -149,7 +149,7 @@ def timer_etag(timer: Timer | None) -> str:
 def apply_repair(repairer: Repairer | None, state: StagedState, command: Command) -> bytes:
     """Run the repair in a command's payload, and return its reply. ``repairer`` is None for a plain state machine."""
     repair = decode_repair(command.payload)
-    if isinstance(repair, RowImport) and state.versions.cluster < CLUSTER_VERSION_12:
+    if isinstance(repair, RowImport) and state.versions.cluster < ROW_IMPORTS:
         raise ValueError(f"the repair is malformed: {_UNKNOWN}")  # as a replica of release 0.3 does
     try:
         if isinstance(repair, TimerRepair):

@@ -14,7 +14,7 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_10, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import FULL_PREPARATIONS, MACHINE_VERSIONS
 from replog.apply.execution.command_loop import Writes
 from replog.apply.execution.state_access import Reader
 from replog.apply.machine_hooks import TrialReport
@@ -92,7 +92,7 @@ class _Migration:
     def activate(self, version: int) -> str:
         """Activate ``version``, or resume its migration, and run that to the end. Return why it failed, or ""."""
         applier = self._replay.applier
-        if applier.versions.cluster < CLUSTER_VERSION_10:
+        if applier.versions.cluster < MACHINE_VERSIONS:
             return "the cluster version has no state machine versions; run `replog upgrade finalize` first"
         if problem := applier.activation_problem(version):
             return f"the cluster would refuse the activation: {problem}"
@@ -104,7 +104,7 @@ class _Migration:
     def _trial_refusal(self, version: int) -> str:
         """Run the trial that a leader would run. Return why it refuses the version, or ""."""
         applier, report = self._replay.applier, TrialReport()
-        if applier.is_service and applier.versions.machine < version and applier.versions.cluster >= CLUSTER_VERSION_12:
+        if applier.is_service and applier.versions.machine < version and applier.versions.cluster >= FULL_PREPARATIONS:
             while not report.is_done:
                 report = applier.resume_trial(0, version)
             applier.end_trial(0)

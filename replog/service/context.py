@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import ID_FLOORS, POSTPONED_TIMERS
 from replog.errors import error_text
 
 if TYPE_CHECKING:
@@ -97,13 +97,13 @@ def has_cluster_version(version: int) -> bool:
 def note_failed_conversion(to: int, what: str, error: Exception) -> None:
     """Remember that ``what``, the ``up`` or ``down`` of version ``to``, has failed before that version is active."""
     frame = running.get(None)
-    if frame is not None and frame.version < to <= frame.layout.version and has_cluster_version(CLUSTER_VERSION_12):
+    if frame is not None and frame.version < to <= frame.layout.version and has_cluster_version(POSTPONED_TIMERS):
         frame.failed_conversion = frame.failed_conversion or f"{what} has failed: {error_text(error).decode()}"
 
 
 def next_id(last: int) -> int:
     """Return the id that follows ``last``. After a restore, it is above all ids that the original cluster gave out."""
-    floor: int = running.get().staged.id_floor if has_cluster_version(CLUSTER_VERSION_11) else 0
+    floor: int = running.get().staged.id_floor if has_cluster_version(ID_FLOORS) else 0
     return max(last, floor) + 1
 
 

@@ -27,7 +27,7 @@ from typing import Any, Final
 
 import msgspec
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import IDEMPOTENCY_KEYS, ZONES_IN_KEYED_CALLS
 from replog.apply.execution.state_access import StagedState
 from replog.apply.idempotency_table import CONFLICT_REPLY, FULL_REPLY, OTHER_VERSION_REPLY, KeyRecord
 from replog.apply.limits import IDEMPOTENCY_LIFETIME_MS
@@ -65,10 +65,10 @@ def run_once(
     request: KeyedRequest, state: StagedState, layout: Layout, version: int, time_ms: int, run: Callable[[], bytes]
 ) -> bytes:
     """Return the recorded reply of the request's key, or call ``run`` and record its reply with its writes."""
-    if state.versions.cluster < CLUSTER_VERSION_11:  # the command must fail, as it does in the previous release
+    if state.versions.cluster < IDEMPOTENCY_KEYS:  # the command must fail, as it does in the previous release
         raise ValueError("idempotency keys are not available until you run `replog upgrade finalize`")
     key, as_sent = _hash(request.scope, request.key), _hash(request.method, request.arguments)
-    has_zone_names = state.versions.cluster >= CLUSTER_VERSION_12
+    has_zone_names = state.versions.cluster >= ZONES_IN_KEYED_CALLS
     arguments = _argument_hashes(request, layout, version, has_zone_names)
     call = _Fingerprint(as_sent, request.method, arguments, request.version or version, request.compatible_since)
     first: KeyRecord | None = state.find_key_record(key, time_ms)

@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from time import time_ns
 from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self, cast
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import INTERNAL_COMMANDS, RECORDED_TIMER_FAILURES, VERSION_BOUND_CALLS
 from replog.apply.execution.method_counters import BUILT_IN_QUERY, REPAIR_METHOD, UNKNOWN_METHOD
 from replog.apply.execution.state_access import Reader, StagedState
 from replog.apply.machine_hooks import DEFAULT_HOOKS, HookedMachine, MachineHooks, ScrubCursor
@@ -333,7 +333,7 @@ def _method_for(layout: Layout, request: Request, state: Reader, version: int, i
         return layout.timer_method(request, version)
     method = layout.form(request.method, version, request.version)
     # Below cluster version 11, a replica of release 0.2 may run the command. It cannot have activated later code.
-    if 0 < method.internal <= version and (method.internal > 1 or state.versions.cluster >= CLUSTER_VERSION_11):
+    if 0 < method.internal <= version and (method.internal > 1 or state.versions.cluster >= INTERNAL_COMMANDS):
         raise LookupError(method.internal_text())
     return method
 
@@ -344,7 +344,7 @@ def _dispatch(
     """Run a command or query, and return its result or rejection as a reply. ``time_ms`` is None for a query."""
     state.method = UNKNOWN_METHOD
     request, layout, upcoming = decode_request(data), service._replog_layout, None
-    if type(request.only_in) is int and request.only_in != version and state.versions.cluster >= CLUSTER_VERSION_12:
+    if type(request.only_in) is int and request.only_in != version and state.versions.cluster >= VERSION_BOUND_CALLS:
         return OUTDATED_REPLY  # before the idempotency record, which would keep this reply
     if type(request) is KeyedRequest and time_ms is not None:
         if request.method in layout.methods:  # a repeat is counted without running it
@@ -386,7 +386,7 @@ def _dispatch(
     except Rejected as rejection:
         if postpone_timer(frame, method, data, rejection):
             return NO_RESULT
-        if is_timer and state.versions.cluster >= CLUSTER_VERSION_11:
+        if is_timer and state.versions.cluster >= RECORDED_TIMER_FAILURES:
             raise  # no caller could receive the rejection, so it is reported like any other failure
         if is_logged:
             frame.staged.reject()

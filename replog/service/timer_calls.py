@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from typing import Any, Final
 
-from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, VERSIONED_TIMERS, WIDENED_TIMERS
 
 from .calls.method_lookup import method_of
 from .calls.methods import Method, decode_request, with_version
@@ -59,11 +59,11 @@ def prepare_timer(frame: Frame, target: object, args: tuple[Any, ...], kwargs: d
     for form in older:
         if isinstance(form, ConvertedMethod):
             _cancel_earlier(frame, form.converting, args, kwargs, method, name)
-    if frame.state.versions.cluster >= CLUSTER_VERSION_12:
+    if frame.state.versions.cluster >= WIDENED_TIMERS:
         for earlier_name in map(_shortened, names_with_ints(method, name)):
             if frame.staged.has_timer(earlier_name):
                 frame.state.cancel(earlier_name)
-    if version > 1 and (older or frame.state.versions.cluster >= CLUSTER_VERSION_11):
+    if version > 1 and (older or frame.state.versions.cluster >= VERSIONED_TIMERS):
         payload = with_version(payload, version)
     return name if len(name) <= _NAME_BYTES_MAX else _shortened(name), payload
 

@@ -20,7 +20,7 @@ from itertools import takewhile
 
 import msgspec
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_10, waiting_commands
+from replog.apply.deploys.versions import VERIFIED_RESULTS, waiting_commands
 from replog.apply.execution.interrupts import repeat_interrupts
 from replog.apply.timers.timer_table import scan_timers
 from replog.errors import ConfigError, Lacking
@@ -159,7 +159,7 @@ class Simulation:
         self.sandbox_findings = Findings()
         self.hosts = {node: self._host(node, options) for node, options in drawn.hosts.items()}
         # Safe deploys begin with cluster version 10, and a change of behaviour before that is not survivable.
-        self._codes = releases(workload, deployed, may_change_behaviour=shared.founding_version >= CLUSTER_VERSION_10)
+        self._codes = releases(workload, deployed, may_change_behaviour=shared.founding_version >= VERIFIED_RESULTS)
         for host in self.hosts.values():
             host.code, host.newest_code = self._codes[0], self._codes[-1]
             host.peers = {node: other for node, other in self.hosts.items() if node != host.node}

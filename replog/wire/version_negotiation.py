@@ -14,7 +14,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, describe_range
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, MIXED_PYTHON, describe_range
 
 RELEASE: Final = "0.5.0.dev0"
 """This release. It repeats the version in ``pyproject.toml``, because reading a package's metadata is slow."""
@@ -123,4 +123,4 @@ def _cluster_refusal(newer: str, requires: Profile, older: str, has: Profile) ->
 def allows_mixed_python(own: Profile, theirs: Profile) -> bool:
     """Return whether two nodes may run different Python versions, which cluster version 10 allows."""
     version = max(own.cluster_version, theirs.cluster_version) or min(own.founding_version, theirs.founding_version)
-    return version >= CLUSTER_VERSION_10
+    return version >= MIXED_PYTHON

@@ -58,11 +58,14 @@ from replog.storage.state.interface import StateStore
 
 from .versions import (
     BASE_CLUSTER_VERSION,
-    CLUSTER_VERSION_10,
-    CLUSTER_VERSION_11,
-    CLUSTER_VERSION_12,
+    CHECKED_ACTIVATIONS,
+    COMMAND_LISTS,
     COUNTED_EARLY_ABORTS,
+    FULL_PREPARATIONS,
+    MACHINE_VERSIONS,
     NEWEST_CLUSTER_VERSION,
+    PREPARED_INDEXES,
+    REINDEXING,
     VERSIONS_KEY,
     LocalVersions,
     MigrationProgress,
@@ -110,7 +113,7 @@ class VersionGate:
         A preparation that can be aborted makes the state ``is_outdated`` instead.
         """
         _check_cluster_version(slot, versions.cluster)
-        needed = versions.machine if versions.cluster >= CLUSTER_VERSION_12 else versions.newest_machine
+        needed = versions.machine if versions.cluster >= FULL_PREPARATIONS else versions.newest_machine
         if needed > self.local.machine_max:
             raise unsupported_machine(self.local, versions, slot)
 
@@ -169,7 +172,7 @@ class VersionGate:
                 # The leader checked the members of that membership only.
                 after = self._activated(entry.version) if entry.membership_version == membership_version else before
             case BeginActivation() | AbortActivation() if (
-                before.cluster < CLUSTER_VERSION_12 or entry.aborts != before.aborts
+                before.cluster < FULL_PREPARATIONS or entry.aborts != before.aborts
             ):
                 return
             case BeginActivation():
@@ -178,12 +181,12 @@ class VersionGate:
             case AbortActivation():
                 after = _aborted(before, entry)
             case Reindex(version, reindexes):
-                is_possible = before.cluster >= CLUSTER_VERSION_12 and self._hooks.is_service and not before.migration
+                is_possible = before.cluster >= REINDEXING and self._hooks.is_service and not before.migration
                 if not is_possible or (version, reindexes) != (before.machine, before.reindexes):
                     return
                 after = replace(before, migration=MigrationProgress(version), reindexes=reindexes + 1)
             case ListCommands():
-                if before.cluster >= CLUSTER_VERSION_12:  # the result does not depend on the code, so needs no digest
+                if before.cluster >= COMMAND_LISTS:  # the result does not depend on the code, so needs no digest
                     self._set(replace(before, commands=commands_after(entry, before.commands, membership_version)))
                 return
             case RestartableStep() if not before.has_restartable_steps:
@@ -247,14 +250,14 @@ class VersionGate:
             cursor = b"" if versions.is_preparing else progress.cursor
             resumed = replace(progress, error="", cursor=cursor, is_dry_run=is_dry_run, has_passed=False)
             return replace(versions, migration=resumed)
-        if versions.cluster < CLUSTER_VERSION_10 or version <= versions.machine:
+        if versions.cluster < MACHINE_VERSIONS or version <= versions.machine:
             return versions
-        if versions.cluster >= CLUSTER_VERSION_11 and self.activation_problem(version):
+        if versions.cluster >= CHECKED_ACTIVATIONS and self.activation_problem(version):
             return versions  # the state has changed since the leader checked it
-        if versions.cluster >= CLUSTER_VERSION_12 and self._hooks.is_service:
+        if versions.cluster >= FULL_PREPARATIONS and self._hooks.is_service:
             prepared = MigrationProgress(versions.machine, prepared_for=version, is_dry_run=is_dry_run)
             return replace(versions, migration=prepared)
-        if versions.cluster >= CLUSTER_VERSION_11 and self._hooks.needs_preparation(versions.machine, version):
+        if versions.cluster >= PREPARED_INDEXES and self._hooks.needs_preparation(versions.machine, version):
             return replace(versions, migration=MigrationProgress(versions.machine, prepared_for=version))
         return replace(versions, machine=version, migration=MigrationProgress(versions.machine))
 

@@ -28,9 +28,82 @@ CLUSTER_VERSION_12: Final = 12
 """Adds the changed results of release 0.4. A preparation covers all data of a service, and can be aborted. The log
 lists a service's commands, so that adding one needs no version."""
 CLUSTER_VERSION_13: Final = 13
-"""Adds the changed results of release 0.5. Code asks for each of them by one of the names below."""
+"""Adds the changed results of release 0.5."""
 NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_13
 """Add a version whenever a change could make the same slot produce a different state or reply."""
+
+# Code asks for a behaviour by one of these names.
+
+CONTROL_ENTRIES: Final = CLUSTER_VERSION_10
+"""The log may hold control entries other than those that change a version."""
+MACHINE_VERSIONS: Final = CLUSTER_VERSION_10
+"""The application's state machine has versions, which an operator activates."""
+LOGGED_TIMERS: Final = CLUSTER_VERSION_10
+"""A command can set timers."""
+VERIFIED_RESULTS: Final = CLUSTER_VERSION_10
+"""Members compare the results of changed code before they rely on them."""
+MIXED_PYTHON: Final = CLUSTER_VERSION_10
+"""Members may run different versions of Python."""
+
+REVEALED_RECORDS: Final = CLUSTER_VERSION_11
+"""Each member records how far it may have sent replies, and a leader with new code waits for it."""
+LOGGED_REPAIRS: Final = CLUSTER_VERSION_11
+"""An operator can repair rows and timers through the log."""
+ID_FLOORS: Final = CLUSTER_VERSION_11
+"""After a restore, new ids are above all that the original cluster gave out."""
+IDEMPOTENCY_KEYS: Final = CLUSTER_VERSION_11
+"""A call of a service may carry an idempotency key."""
+CHECKED_ACTIVATIONS: Final = CLUSTER_VERSION_11
+"""The entry that activates a version has no effect if that version would break a pending timer."""
+PREPARED_INDEXES: Final = CLUSTER_VERSION_11
+"""A version's indexes are built before it takes effect."""
+MARKED_REJECTIONS: Final = CLUSTER_VERSION_11
+"""The applier knows which replies of a service are rejections."""
+RECORDED_TIMER_FAILURES: Final = CLUSTER_VERSION_11
+"""The state records the timers that have failed or were rejected."""
+INTERNAL_COMMANDS: Final = CLUSTER_VERSION_11
+"""Clients cannot call a command that is internal since version 1."""
+VERSIONED_TIMERS: Final = CLUSTER_VERSION_11
+"""Every timer of a service names the version that has set it."""
+LOST_FIELD_CHECKS: Final = CLUSTER_VERSION_11
+"""A command fails if it resets a field that its caller's classes lack."""
+OWN_DEFAULTS: Final = CLUSTER_VERSION_11
+"""Each decoded record gets its own copy of an omitted field's default."""
+ORDERED_SETS: Final = CLUSTER_VERSION_11
+"""A decoded set has the same order on every replica."""
+CODECS_OF_RELEASE_0_3: Final = CLUSTER_VERSION_11
+"""Values are encoded and validated by the rules of release 0.3 (``codec_rules``)."""
+
+FULL_PREPARATIONS: Final = CLUSTER_VERSION_12
+"""A preparation tries all rows and timers of a service. It can be restarted and aborted."""
+CHECKED_STEPS: Final = CLUSTER_VERSION_12
+"""The steps of a migration are smaller, check their cursor, and delete only replog's own keys."""
+REINDEXING: Final = CLUSTER_VERSION_12
+"""An operator can have the index entries corrected."""
+COMMAND_LISTS: Final = CLUSTER_VERSION_12
+"""The log lists the commands of a service that may run."""
+ERASURE: Final = CLUSTER_VERSION_12
+"""An operator can erase deleted data from the members' files."""
+ROW_IMPORTS: Final = CLUSTER_VERSION_12
+"""One repair can store many rows."""
+QUEUE_HANDLERS: Final = CLUSTER_VERSION_12
+"""A queue may have handlers."""
+JOB_READY_TIMES: Final = CLUSTER_VERSION_12
+"""A queue stores since when a job is ready."""
+ROUND_TRIP_CHECKS: Final = CLUSTER_VERSION_12
+"""Before an activation, a command fails if ``down`` does not restore a row that it uses."""
+POSTPONED_TIMERS: Final = CLUSTER_VERSION_12
+"""Before an activation, a timer whose conversion fails is postponed."""
+WIDENED_TIMERS: Final = CLUSTER_VERSION_12
+"""A timer keeps its identity when an ``int`` parameter becomes a ``float``."""
+CHECKED_ROW_VERSIONS: Final = CLUSTER_VERSION_12
+"""Reading a row fails if the code does not have its row type."""
+VERSION_BOUND_CALLS: Final = CLUSTER_VERSION_12
+"""A request with ``only_in`` runs only while that version is active."""
+ZONES_IN_KEYED_CALLS: Final = CLUSTER_VERSION_12
+"""The arguments of a call with an idempotency key are compared with their time zones' names."""
+CODECS_OF_RELEASE_0_4: Final = CLUSTER_VERSION_12
+"""Values are encoded and validated by the rules of release 0.4 (``codec_rules``)."""
 
 CHECKED_DOWN_WRITES: Final = CLUSTER_VERSION_13
 """Each write through a migration's ``down`` is checked when it is made, and the written row must read back."""
@@ -157,7 +230,7 @@ class Versions(msgspec.Struct, array_like=True, frozen=True, dict=True):
     def has_restartable_steps(self) -> bool:
         """Whether the steps belong to a preparation or a reindex, which one code must do from start to end."""
         is_checking = self.is_reindexing or (self.is_preparing and not self.is_aborting)
-        return is_checking and self.cluster >= CLUSTER_VERSION_12
+        return is_checking and self.cluster >= FULL_PREPARATIONS
 
     @property
     def activation_phase(self) -> str:

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, ClassVar, Final, NamedTuple, NoReturn, TypeVar, overload
 from weakref import ref
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, Versions, read_versions
+from replog.apply.deploys.versions import MARKED_REJECTIONS, Versions, read_versions
 from replog.apply.idempotency_table import KeyRecord, find_record, has_room
 from replog.apply.limits import NUMBER_MAX
 from replog.apply.metadata import read_restored
@@ -500,7 +500,7 @@ class StagedState(Reader):
         """
         self.discard_writes()
         self.has_method_rejected = True
-        self.needs_cleanup = self.is_rejected = self.versions.cluster >= CLUSTER_VERSION_11
+        self.needs_cleanup = self.is_rejected = self.versions.cluster >= MARKED_REJECTIONS
 
     @overload
     def get(self, key: bytes) -> bytes | None: ...

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import RECORDED_TIMER_FAILURES
 from replog.apply.execution.command_loop import CommandLoop, SlotRun
 from replog.apply.execution.time_slice import TimeSlice
 from replog.apply.limits import TIMERS_PER_SLOT_MAX
@@ -68,7 +68,7 @@ class TimerRunner:
     def _on_failed(self, timer: Timer, run: SlotRun, time_ms: int) -> None:
         """Count and record a timer whose error is the pending reply of ``run``."""
         self._failed += 1
-        if self._loop.state.versions.cluster >= CLUSTER_VERSION_11:  # otherwise only some replicas would record it
+        if self._loop.state.versions.cluster >= RECORDED_TIMER_FAILURES:  # otherwise only some replicas would record it
             payload, error = timer.payload[:PAYLOAD_BYTES_KEPT], run.replies[0].decode(errors="replace")
             failed = FailedTimer(run.slot, run.offset, time_ms, run.timer, timer.name, payload, error)
             record_failure(self._store, failed)

@@ -22,7 +22,7 @@ import anyio
 import anyio.lowlevel
 import attrs
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.deploys.versions import ERASURE
 from replog.apply.erasure_mark import ErasureMark
 from replog.errors import Refused, Unavailable
 from replog.wire.erasure_messages import EraseRequest
@@ -197,7 +197,7 @@ class _Erasure:
         return _Wait([*self._absent(self._members), reason], sum(filter(None, steps)))
 
     async def _find_highest_slot(self) -> _Wait:
-        old = [status for status in self._statuses if status.versions.cluster_max < CLUSTER_VERSION_12]
+        old = [status for status in self._statuses if status.versions.cluster_max < ERASURE]
         if old:
             names = ", ".join(sorted(f"{status.node} (replog {status.version})" for status in old))
             raise Refused(
@@ -259,9 +259,9 @@ class _Erasure:
 
 def _refuse_unfinished_upgrade(leader: NodeStatus) -> None:
     """Raise ``Refused`` if an ``Erase`` entry would have no effect."""
-    if leader.versions.cluster_version < CLUSTER_VERSION_12:
+    if leader.versions.cluster_version < ERASURE:
         raise Refused(
-            f"nothing was erased, because erasure needs cluster version {CLUSTER_VERSION_12}, and the cluster has "
+            f"nothing was erased, because erasure needs cluster version {ERASURE}, and the cluster has "
             f"version {leader.versions.cluster_version}. Run `replog upgrade finalize` first."
         )
     if leader.versions.migrating_from is not None:

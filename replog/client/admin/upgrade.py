@@ -11,7 +11,7 @@ import anyio
 import attrs
 from msgspec.structs import replace
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12, NEWEST_CLUSTER_VERSION, describe_range
+from replog.apply.deploys.versions import FULL_PREPARATIONS, NEWEST_CLUSTER_VERSION, describe_range
 from replog.errors import NotAllowed, OutcomeUnknown, Refused, Unavailable
 from replog.net.rpc import RpcResult, ask
 from replog.net.tls.credentials import Credentials, TlsChoice, read_once
@@ -182,7 +182,7 @@ def _next_steps(status: UpgradeStatus, full: Sequence[MemberVersions]) -> Iterat
             yield "finalizing was interrupted, and nodes cannot be rolled back; run `replog upgrade finalize` again."
         else:
             yield "when you no longer need to roll replog back, run `replog upgrade finalize`."
-    can_abort = status.activating_version and status.cluster_version >= CLUSTER_VERSION_12
+    can_abort = status.activating_version and status.cluster_version >= FULL_PREPARATIONS
     if status.activation_phase == "aborting":
         yield "run `replog upgrade abort`, which returns when the old code can run again."
     elif status.activation_phase == "passed":

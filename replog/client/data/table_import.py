@@ -15,7 +15,7 @@ import anyio.to_thread
 import attrs
 import msgspec
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.deploys.versions import ROW_IMPORTS
 from replog.apply.repairs import ABSENT_ETAG, NO_TABLES, RowImport, refused_row
 from replog.client.client import Client
 from replog.errors import CommandFailed, CommandTooLarge, NotAllowed, Overloaded, Refused, StorageFull, Unavailable
@@ -100,7 +100,7 @@ async def importable_table(reader: DataReader, name: str) -> TableInfo:
     summary = await reader.summary()
     if not summary.is_service:
         raise Refused(f"{NO_TABLES}.")
-    if summary.cluster_version < CLUSTER_VERSION_12:
+    if summary.cluster_version < ROW_IMPORTS:
         raise Refused("an import needs cluster version 12: upgrade every node, then run `replog upgrade finalize`.")
     if (table := await reader.table(name)).internal:
         raise Refused(f"{table.internal}.")

@@ -22,7 +22,7 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_64_digest
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12, commands_after
+from replog.apply.deploys.versions import COMMAND_LISTS, commands_after
 from replog.apply.submission_format import CommandTable, ListCommands
 from replog.node.clients.position import NodePosition
 from replog.paxos.ballot import Ballot, NodeId, node_name
@@ -58,7 +58,7 @@ class CommandList:
     def follow(self) -> None:
         """Make ``step`` due if the list differs from this node's commands. Call this when the versions change."""
         versions, is_witness = self._position.applier.versions, self._position.applier.is_stateless
-        has_list = versions.cluster >= CLUSTER_VERSION_12 and not is_witness
+        has_list = versions.cluster >= COMMAND_LISTS and not is_witness
         self.due_s = -math.inf if has_list and versions.commands != self._table else math.inf
         if self.due_s == math.inf:
             self._proposed = None

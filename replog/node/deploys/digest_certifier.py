@@ -19,7 +19,7 @@ import attrs
 import msgspec
 
 from replog.apply.deploys.verified_results import Basis, CodeState
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import REVEALED_RECORDS
 from replog.apply.submission_format import Certificate, CodeInForce, Guard, VerificationEntry
 from replog.node.interface.applier_port import ApplierPort
 from replog.node.settings import NodeOptions
@@ -318,7 +318,7 @@ class DigestCertifier:
         assert state is not None
         newest = self.newest_effective = max(own.digests, default=BEFORE_LOG)
         self.halt = None
-        has_records = applier.versions.cluster >= CLUSTER_VERSION_11
+        has_records = applier.versions.cluster >= REVEALED_RECORDS
         is_untrusted = state.is_guarded and own.unguarded_through > max(base.slot, own.trusted_through)
         self._hold_through = own.unguarded_through if has_records and is_untrusted else BEFORE_LOG
         if self._awaited_slot <= base.slot or census.needed is None:

@@ -34,9 +34,10 @@ import msgspec
 from replog.apply.deploys.versions import (
     BASE_CLUSTER_VERSION,
     BOUNDED_STEP_RANGES,
-    CLUSTER_VERSION_10,
-    CLUSTER_VERSION_12,
+    FULL_PREPARATIONS,
+    MACHINE_VERSIONS,
     NEWEST_CLUSTER_VERSION,
+    REINDEXING,
     MigrationProgress,
     Versions,
     describe_range,
@@ -461,7 +462,7 @@ class Upgrades:
             return UpgradeState.WAITING, "the log does not list the new commands yet", None
         if reason := self._position.applier.activation_problem(target):
             return UpgradeState.REFUSED, reason, None
-        if versions.cluster < CLUSTER_VERSION_12:
+        if versions.cluster < FULL_PREPARATIONS:
             return UpgradeState.PROPOSED, _NOT_APPLIED, ActivateMachine(target, membership.version)
         if self._term.awaits_abort:
             return UpgradeState.WAITING, "an abort is not applied yet", None
@@ -494,7 +495,7 @@ class Upgrades:
         progress = versions.migration
         if target <= versions.machine:
             return f"version {versions.machine} is already in force"
-        if versions.cluster < CLUSTER_VERSION_12:
+        if versions.cluster < FULL_PREPARATIONS:
             return f"cluster version {versions.cluster} has no dry runs; run `replog upgrade finalize` first"
         if not self._position.applier.is_service:
             return "only a replog.Service has a preparation; use `replog upgrade rehearse --activate` on a backup"
@@ -515,7 +516,7 @@ class Upgrades:
         if not versions.is_preparing:
             reason = f"version {versions.machine} has taken effect, and a version cannot be taken back"
             return UpgradeState.REFUSED, reason, None
-        if versions.cluster < CLUSTER_VERSION_12:
+        if versions.cluster < FULL_PREPARATIONS:
             reason = f"cluster version {versions.cluster} has no aborts; run `replog upgrade finalize` first"
             return UpgradeState.REFUSED, reason, None
         if progress.is_aborting and not progress.error:
@@ -529,7 +530,7 @@ class Upgrades:
     def _plan_early_abort(self, versions: Versions, now_s: float, asker: dict[str, str]) -> _Plan:
         """Stop an activation that is still in its trial or in the log. The abort's entry directly follows that one."""
         term = self._term
-        if versions.cluster < CLUSTER_VERSION_12:
+        if versions.cluster < FULL_PREPARATIONS:
             return self._await_flushed_abort(versions)
         is_stale = not term.is_cancelled or now_s > term.abort_asked_at_s + UNASKED_S_MAX
         if term.abort_entries is None or (is_stale and not term.awaits_abort):
@@ -569,7 +570,7 @@ class Upgrades:
         progress = versions.migration
         if not self._position.applier.is_service:
             return UpgradeState.REFUSED, "only a replog.Service has indexes", None
-        if versions.cluster < CLUSTER_VERSION_12:
+        if versions.cluster < REINDEXING:
             reason = f"cluster version {versions.cluster} cannot do that; run `replog upgrade finalize` first"
             return UpgradeState.REFUSED, reason, None
         if progress is not None and progress.error and versions.is_reindexing:
@@ -622,7 +623,7 @@ class Upgrades:
 def _why_paused(versions: Versions, progress: MigrationProgress) -> str:
     """Return why a migration has paused, and what the operator can do."""
     target = versions.newest_machine
-    if versions.is_preparing and versions.cluster >= CLUSTER_VERSION_12:
+    if versions.is_preparing and versions.cluster >= FULL_PREPARATIONS:
         problem = f"{progress.error.removeprefix('SchemaChanged: ')}. Version {versions.machine} stays in force."
         advice = (
             f" Repair the data or deploy corrected code, then run `replog upgrade activate {target}` again. To go back "
@@ -642,7 +643,7 @@ def _why_impossible(target: int, versions: Versions) -> str:
     """Return why the log does not allow a switch to machine version ``target``, or an empty string."""
     if target < versions.machine:
         return f"version {versions.machine} is in force, and a version cannot be taken back; activate a newer one"
-    if versions.cluster < CLUSTER_VERSION_10:
+    if versions.cluster < MACHINE_VERSIONS:
         return f"cluster version {versions.cluster} has no state machine versions; run `replog upgrade finalize` first"
     if versions.migration is not None:
         return f"the migration to version {versions.newest_machine} is unfinished; see `replog upgrade status`"

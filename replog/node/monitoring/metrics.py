@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.deploys.versions import JOB_READY_TIMES
 from replog.apply.execution.method_counters import MethodCounts
 from replog.net.link import Link
 from replog.net.tls.credentials import Credentials
@@ -124,7 +124,7 @@ def _ready_ages(scrape: Scrape) -> dict[str, One]:
     A job that became ready below cluster version 12 has no time. It has waited at least since this node started or last
     saw a version activated.
     """
-    now_ms, has_times = scrape.driver.times.time_ms, scrape.applier.versions.cluster >= CLUSTER_VERSION_12
+    now_ms, has_times = scrape.driver.times.time_ms, scrape.applier.versions.cluster >= JOB_READY_TIMES
     activated_ms = scrape.event_times_ms.get("versions_activated", now_ms - int(scrape.uptime_s * 1000))
     ages: dict[str, One] = {}
     for name, one in scrape.queues.items():

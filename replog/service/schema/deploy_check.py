@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Final, NamedTuple, cast
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12, Versions
+from replog.apply.deploys.versions import FULL_PREPARATIONS, QUEUE_HANDLERS, Versions
 from replog.errors import SchemaChanged
 from replog.service.calls.methods import ADDED_ATTRIBUTE
 from replog.service.class_members import Layout
@@ -138,7 +138,7 @@ class ChangedCommands:
 
 def timers_broken_by(view: CheckedState, layout: Layout, old: int, new: int) -> Iterator[BrokenTimers]:
     """Yield each command whose pending timers would keep version ``new`` from replacing version ``old``."""
-    if view.versions.cluster < CLUSTER_VERSION_12:
+    if view.versions.cluster < FULL_PREPARATIONS:
         return broken_by_activation(view, layout, old, new)
     return broken_timers(view, methods_at(layout, old), methods_at(layout, new))
 
@@ -149,10 +149,10 @@ def activation_problem(view: CheckedState, layout: Layout, old: int, new: int) -
     This blocks a running node, so it reads only the first timers of each command. From cluster version 12 on, the
     preparation checks all of them later. Below that version, a command with more timers counts as broken.
     """
-    if view.versions.cluster < CLUSTER_VERSION_12 and any(handlers_at(layout.at(new), new)):
+    if view.versions.cluster < QUEUE_HANDLERS and any(handlers_at(layout.at(new), new)):
         return f"version {new} has a queue with handlers, which need `replog upgrade finalize` first"
     state, count_max = view, timer_check.ACTIVATION_TIMERS_MAX
-    if view.versions.cluster >= CLUSTER_VERSION_12:
+    if view.versions.cluster >= FULL_PREPARATIONS:
         view = cast(CheckedState, _SomeTimers(view.versions, lambda at: islice(state.timer_payloads(at), count_max)))
     timers = "; ".join(map(str, timers_broken_by(view, layout, old, new)))
     return timers and (

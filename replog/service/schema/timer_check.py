@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 import attrs
 import msgspec
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.deploys.versions import FULL_PREPARATIONS
 from replog.service.calls.methods import decode_request
 from replog.service.class_members import Layout
 from replog.service.values.value_codecs import INT, pack
@@ -107,7 +107,7 @@ def broken_by_activation(view: CheckedState, layout: Layout, old: int, new: int)
     before, after, is_strict = (
         methods_at(layout, old),
         methods_at(layout, new),
-        view.versions.cluster >= CLUSTER_VERSION_12,
+        view.versions.cluster >= FULL_PREPARATIONS,
     )
     return broken_timers(view, before, after, ACTIVATION_TIMERS_MAX, is_strict=is_strict)
 

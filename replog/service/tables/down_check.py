@@ -15,7 +15,7 @@ from collections.abc import Callable
 from itertools import cycle
 from typing import Any, Literal, NoReturn
 
-from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, ROUND_TRIP_CHECKS
 from replog.service.context import Frame
 from replog.service.values.record_codecs import LOCAL_ERRORS, Keyed, Record
 from replog.service.values.value_codecs import Fixed, Items, Nullable, Pairs, Shape, pack
@@ -77,7 +77,7 @@ def write_refusal(frame: Frame, table: Any, replaced: bytes | None, data: bytes,
     if not table._awaits_activation(frame.version):
         return ""
     # No command can have used a row that ``up`` refuses. Overwriting it is how an application repairs it.
-    is_checked = replaced is not None and frame.state.versions.cluster >= CLUSTER_VERSION_12
+    is_checked = replaced is not None and frame.state.versions.cluster >= ROUND_TRIP_CHECKS
     if is_checked and round_trip(table, replaced or b"", frame.version) == "changed":
         return (
             f"the stored row has a value that down= does not restore, so a rollback from version "

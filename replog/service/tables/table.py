@@ -13,7 +13,7 @@ from functools import cached_property
 from operator import itemgetter
 from typing import Any, Generic, NamedTuple, TypeVar, overload
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12, EXACT_MIGRATIONS
+from replog.apply.deploys.versions import CHECKED_ROW_VERSIONS, EXACT_MIGRATIONS
 from replog.service.context import Frame, current_frame, has_cluster_version, note_failed_conversion, running
 from replog.service.values import keys
 from replog.service.values.annotations import Resolver
@@ -273,7 +273,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         """Raise ``TypeError`` for a row whose type this table does not declare. Its fields may have another meaning."""
         newest = max(self._row_version, self._migrations[-1].to if self._migrations else 1)
         oldest = 1 if self._migrations and self._migrations[0].to <= self._row_version else self._oldest_row_version
-        if not oldest <= version <= newest and has_cluster_version(CLUSTER_VERSION_12):
+        if not oldest <= version <= newest and has_cluster_version(CHECKED_ROW_VERSIONS):
             raise TypeError(
                 f"a row of the table {self.name} has the row type of version {version}, which this code cannot read; "
                 f"deploy code that has the table's migrate(to={oldest if version < oldest else version}, ...) line"

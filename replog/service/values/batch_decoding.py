@@ -19,7 +19,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 
 import msgspec
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import OWN_DEFAULTS
 from replog.service.context import has_cluster_version
 
 from .ordered_sets import OrderedSet
@@ -185,7 +185,7 @@ def _default_and_converter(
         decode, packed = msgspec.msgpack.Decoder(plan.hint).decode, field.default or b""
 
         def with_own_default(column: Iterable[Any]) -> Iterable[Any]:
-            if is_own or has_cluster_version(CLUSTER_VERSION_11):  # as in ``Record.structure``
+            if is_own or has_cluster_version(OWN_DEFAULTS):  # as in ``Record.structure``
                 return plan.values([decode(packed) if one is _OMITTED else one for one in column])
             return with_shared_default(column)
 

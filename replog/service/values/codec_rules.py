@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import CODECS_OF_RELEASE_0_3, CODECS_OF_RELEASE_0_4
 from replog.service.context import running
 
 _T = TypeVar("_T")
@@ -58,10 +58,10 @@ def in_mode(wanted: Mode, convert: Callable[[Any], _T], value: Any) -> _T:
 def has_current_rules() -> bool:
     """Return whether the codecs follow the rules of cluster version 11: in a client, or once it is active."""
     frame = running.get(None)
-    return (frame is None or frame.state.versions.cluster >= CLUSTER_VERSION_11) and mode.get() is not Mode.RELEASED
+    return (frame is None or frame.state.versions.cluster >= CODECS_OF_RELEASE_0_3) and mode.get() is not Mode.RELEASED
 
 
 def has_rules_of_version_12() -> bool:
     """Return whether the codecs follow the rules of cluster version 12: in a client, or once it is active."""
     frame = running.get(None)
-    return mode.get() is not Mode.VERSION_11 if frame is None else frame.state.versions.cluster >= CLUSTER_VERSION_12
+    return mode.get() is not Mode.VERSION_11 if frame is None else frame.state.versions.cluster >= CODECS_OF_RELEASE_0_4

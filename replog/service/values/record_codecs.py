@@ -15,7 +15,7 @@ from operator import itemgetter
 from types import FunctionType
 from typing import Any, Final, NamedTuple, Self
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import OWN_DEFAULTS
 from replog.service.context import has_cluster_version, running
 
 from .codec_rules import Mode, has_current_rules, mode
@@ -391,7 +391,7 @@ def _optional_field_lines(field: Field, variable: str, target: str, code: Source
     if field.is_default_mutable:
         lines.append("else:")
     elif may_hold_sets(field.shape):
-        lines.append(f"elif {code.name_of(has_cluster_version, 'has_cluster_version')}({CLUSTER_VERSION_11}):")
+        lines.append(f"elif {code.name_of(has_cluster_version, 'has_cluster_version')}({OWN_DEFAULTS}):")
     else:
         return lines
     return [*lines, f"    {variable} = {code.name_of(unpack(field.default), 'default')}", *conversion]

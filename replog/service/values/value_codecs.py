@@ -25,7 +25,7 @@ from uuid import UUID
 
 import msgspec
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import ORDERED_SETS
 from replog.service.context import ITEMS_PER_CHECKPOINT, has_cluster_version, with_checkpoints
 
 from .codec_rules import Mode, has_current_rules, has_rules_of_version_12, in_mode, is_field_default, mode
@@ -486,7 +486,7 @@ class Items(Shape):
 
     def structure(self, plain: Any) -> Any:
         cls = self.classes[0]
-        if cls in ORDERED and has_cluster_version(CLUSTER_VERSION_11):
+        if cls in ORDERED and has_cluster_version(ORDERED_SETS):
             cls = ORDERED[cls]
         return cls(map(self.parts[0].structure, _as_list(plain, self.name)))
 

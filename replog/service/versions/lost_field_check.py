@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import LOST_FIELD_CHECKS
 from replog.service.calls.methods import Method, Request
 from replog.service.calls.optional_fields import fields_not_in
 from replog.service.context import Frame
@@ -28,7 +28,7 @@ from .converted_methods import ConvertedMethod
 
 def check_lost_fields(frame: Frame, method: Method, request: Request) -> None:
     """Raise ``TypeError`` if the command that has just run has reset a field that its caller's classes lack."""
-    if not method.is_command or frame.state.versions.cluster < CLUSTER_VERSION_11:
+    if not method.is_command or frame.state.versions.cluster < LOST_FIELD_CHECKS:
         return
     if isinstance(method, ConvertedMethod) and frame.version >= method.until:
         for table in method.argument_tables:

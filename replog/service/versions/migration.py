@@ -21,10 +21,10 @@ from typing import Any, Final, NamedTuple
 
 from replog.apply.deploys.versions import (
     BOUNDED_STEP_RANGES,
-    CLUSTER_VERSION_11,
-    CLUSTER_VERSION_12,
+    CHECKED_STEPS,
     COUNTED_CURSOR,
     EXACT_MIGRATIONS,
+    PREPARED_INDEXES,
 )
 from replog.apply.execution.state_access import Reader
 from replog.service.class_members import Layout
@@ -127,7 +127,7 @@ def migrate_step(frame: Frame, old: int, cursor: bytes) -> bytes | None:
     """Run one step of the migration from service version ``old``. Return the next cursor, or None after the last."""
     progress = frame.state.versions.migration
     is_prepared = progress is not None and progress.prepared_for
-    step = checked_step if frame.state.versions.cluster >= CLUSTER_VERSION_12 else _step
+    step = checked_step if frame.state.versions.cluster >= CHECKED_STEPS else _step
     return step(frame, _prepared_ranges(frame, old) if is_prepared else _unprepared_ranges(frame, old), cursor)
 
 
@@ -174,7 +174,7 @@ def _step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes | None:
 
 def _process(frame: Frame, keys: KeyRange, start: bytes) -> tuple[int, bytes | None]:
     """Process one step's keys of a range. Return their number, and the next key or None at the end of the range."""
-    count, size, is_12 = 0, 0, frame.state.versions.cluster >= CLUSTER_VERSION_12
+    count, size, is_12 = 0, 0, frame.state.versions.cluster >= CHECKED_STEPS
     if keys.process is not None:
         keys_max = min(STEP_KEYS_MAX, STEP_ROWS_MAX) if is_12 and not keys.is_deletion else STEP_KEYS_MAX
         for key, value in islice(keys.scan(frame, start), keys_max + 1):
@@ -196,7 +196,7 @@ def cleanups(frame: Frame, prefixes: Iterable[bytes]) -> list[KeyRange]:
 
     Other keys belong to a plain state machine that the service has replaced. They stay, from cluster version 12 on.
     """
-    if frame.state.versions.cluster < CLUSTER_VERSION_12:
+    if frame.state.versions.cluster < CHECKED_STEPS:
         return deletions(frame, prefixes)
     return [KeyRange(prefix, partial(_delete_if_prepared, frame), is_deletion=True) for prefix in prefixes]
 
@@ -206,7 +206,7 @@ def lost_keys(view: Reader, layout: Layout, old: int, new: int) -> str:
 
     No migration may be running, so that no key under these prefixes is the service's.
     """
-    deletes_all = view.versions.cluster == CLUSTER_VERSION_11 and layout.at(new).rebuilt_indexes(old, new)
+    deletes_all = view.versions.cluster == PREPARED_INDEXES and layout.at(new).rebuilt_indexes(old, new)
     if deletes_all and (any(view.scan(COPY)) or any(view.scan(CHANGED))):
         return (
             "the state has keys that start with + or ! from a plain state machine, and at cluster version 11 the "

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.deploys.versions import POSTPONED_TIMERS
 from replog.service.calls.methods import Method
 from replog.service.context import Frame
 
@@ -30,7 +30,7 @@ def postpone_timer(frame: Frame, method: Method, request: bytes, error: Exceptio
     if not frame.is_timer or frame.time_ms is None or frame.version == frame.layout.version:
         return False
     state = frame.staged
-    if state.versions.cluster < CLUSTER_VERSION_12 or isinstance(error, _TRANSIENT_ERRORS):
+    if state.versions.cluster < POSTPONED_TIMERS or isinstance(error, _TRANSIENT_ERRORS):
         return False
     if not (problem := frame.failed_conversion or _lossy_conversion(frame, method, request)):
         return False

@@ -22,7 +22,7 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12, IDLE_WHILE_PAUSED, VERSIONED_JOB_RESULTS, Versions
+from replog.apply.deploys.versions import FULL_PREPARATIONS, IDLE_WHILE_PAUSED, VERSIONED_JOB_RESULTS, Versions
 from replog.apply.repairs import timer_etag
 from replog.apply.timers.timer_table import Timer
 from replog.errors import SchemaChanged, error_text
@@ -328,5 +328,5 @@ def running_preparation(layout: Layout, versions: Versions) -> Preparation | Upc
         return None
     if versions.cluster >= IDLE_WHILE_PAUSED and versions.migration and versions.migration.is_stopped:
         return None  # it starts from the beginning when it is resumed
-    create = _preparation if versions.cluster >= CLUSTER_VERSION_12 else _upcoming_indexes
+    create = _preparation if versions.cluster >= FULL_PREPARATIONS else _upcoming_indexes
     return create(layout, versions.machine, versions.newest_machine)

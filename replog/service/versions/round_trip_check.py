@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, ROUND_TRIP_CHECKS
 from replog.service.calls.methods import Method, decode_request
 from replog.service.context import Frame
 from replog.service.tables.down_check import check_sources, reads_back, refuse, round_trip, unstorable
@@ -40,7 +40,7 @@ def check_round_trips(frame: Frame, method: Method, request: bytes) -> None:
 
     Also raise it for a timer that has caught the exception of a conversion. See ``postponed_timers``.
     """
-    if frame.state.versions.cluster < CLUSTER_VERSION_12:
+    if frame.state.versions.cluster < ROUND_TRIP_CHECKS:
         return
     if frame.is_timer and frame.failed_conversion:
         raise TypeError(frame.failed_conversion)

@@ -23,7 +23,7 @@ from __future__ import annotations
 import zlib
 from typing import Any, Final
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.deploys.versions import FULL_PREPARATIONS
 from replog.service.class_members import Layout
 from replog.service.context import Frame
 from replog.service.tables.index import CHANGED, COPY, Index, shortened
@@ -39,7 +39,7 @@ REFUSED: Final = COPY + b"?"
 
 def _restart_key(frame: Frame) -> bytes:
     """Return the key that exists if rows that the steps have already visited may lack an entry."""
-    return CHANGED + OWN + b"restart" if frame.state.versions.cluster >= CLUSTER_VERSION_12 else CHANGED
+    return CHANGED + OWN + b"restart" if frame.state.versions.cluster >= FULL_PREPARATIONS else CHANGED
 
 
 class UpcomingIndexes:

@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from replog.apply.deploys.verified_results import Basis, CodeState
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import REVEALED_RECORDS
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
 from replog.sim.code_versions import Behaviour
 
@@ -113,7 +113,7 @@ class DeployChecker:
             self._unrevealed[slot] = slots
             self._excuse_lost_holds()
         elif after.basis is Basis.UNVERIFIED:
-            if cluster_version >= CLUSTER_VERSION_11 and slots.start > self._doubt_through:
+            if cluster_version >= REVEALED_RECORDS and slots.start > self._doubt_through:
                 raise violation(
                     "no false alert",
                     f"slot {slot} declares slots {slots.start} to {after.certified_slot} unverified, although every "

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, read_versions
+from replog.apply.deploys.versions import LOGGED_REPAIRS, read_versions
 from replog.apply.execution.state_access import scan_range
 from replog.apply.repairs import Repair, RowRepair, TimerRepair, etag_of, timer_etag
 from replog.apply.submission_format import Repairs
@@ -34,7 +34,7 @@ class Repairer(SimulatedClient):
 
     def _ask_commands(self) -> None:
         stores = [host.store for host in self._hosts.values() if host.is_up]
-        stores = [store for store in stores if read_versions(store).cluster >= CLUSTER_VERSION_11]
+        stores = [store for store in stores if read_versions(store).cluster >= LOGGED_REPAIRS]
         self._planned = self._possible_repairs(self._random.choice(stores)) if stores else []
         if self._planned:
             super()._ask_commands()

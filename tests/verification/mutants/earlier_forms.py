@@ -21,7 +21,7 @@ MUTANTS = (
     _mutant(
         "a timer carries its version only while the code has an earlier form",
         "service/timer_calls.py",
-        "(older or frame.state.versions.cluster >= CLUSTER_VERSION_11)",
+        "(older or frame.state.versions.cluster >= VERSIONED_TIMERS)",
         "older",
     ),
     _mutant(
@@ -40,7 +40,7 @@ MUTANTS = (
     _mutant(
         "a lost field fails a command below cluster version 11",
         "service/versions/lost_field_check.py",
-        " or frame.state.versions.cluster < CLUSTER_VERSION_11",
+        " or frame.state.versions.cluster < LOST_FIELD_CHECKS",
         "",
         ("tests/unit/service/test_lost_fields.py",),
     ),

@@ -58,13 +58,13 @@ MUTANTS = (
     _mutant(
         "a migration has no preparation",
         GATE,
-        "versions.cluster >= CLUSTER_VERSION_11 and self._hooks",
+        "versions.cluster >= PREPARED_INDEXES and self._hooks",
         "False and self._hooks",
     ),
     _mutant(
         "a migration has a preparation below cluster version 11",
         GATE,
-        "versions.cluster >= CLUSTER_VERSION_11 and self._hooks",
+        "versions.cluster >= PREPARED_INDEXES and self._hooks",
         "self._hooks",
     ),
     _mutant("a write skips the second copy of an index", INDEX, "self._source(frame) == COPY", "False"),
@@ -165,7 +165,7 @@ MUTANTS = (
     _mutant(
         "a lossy down is refused below cluster version 12",
         "service/versions/round_trip_check.py",
-        "if frame.state.versions.cluster < CLUSTER_VERSION_12:",
+        "if frame.state.versions.cluster < CHECKED_STEPS:",
         "if False:",
         ("tests/unit/service/test_round_trips.py",),
     ),

@@ -22,7 +22,7 @@ MUTANTS = (
     _mutant(
         "a repair runs before the upgrade is finalized",
         "apply/applier.py",
-        "is_repair and self.versions.cluster < CLUSTER_VERSION_11",
+        "is_repair and self.versions.cluster < LOGGED_REPAIRS",
         "False",
         REPAIR_TESTS,
     ),

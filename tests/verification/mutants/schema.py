@@ -30,8 +30,8 @@ MUTANTS = (
     _mutant(
         "a timer that is set after the leader's check is not noticed",
         "apply/deploys/version_gate.py",
-        "CLUSTER_VERSION_11 and self.activation_problem(version)",
-        "CLUSTER_VERSION_11 and False",
+        "CHECKED_ACTIVATIONS and self.activation_problem(version)",
+        "CHECKED_ACTIVATIONS and False",
     ),
     _mutant(
         "a timer that is set during the preparation is not noticed",
@@ -43,7 +43,7 @@ MUTANTS = (
     _mutant(
         "a timer names its service version below cluster version 11",
         "service/timer_calls.py",
-        "version > 1 and (older or frame.state.versions.cluster >= CLUSTER_VERSION_11)",
+        "version > 1 and (older or frame.state.versions.cluster >= VERSIONED_TIMERS)",
         "version > 1",
         ("tests/unit/service/test_earlier_forms.py",),
     ),

@@ -112,7 +112,7 @@ MUTANTS = (
     _mutant(
         "rejections leave the digest below cluster version 11",
         STATE,
-        "self.versions.cluster >= CLUSTER_VERSION_11",
+        "self.versions.cluster >= MARKED_REJECTIONS",
         "True",
     ),
     _mutant(
@@ -280,7 +280,7 @@ MUTANTS = (
     _mutant(
         "an idempotency key compares zones by name below cluster version 12",
         "service/idempotency.py",
-        "has_zone_names = state.versions.cluster >= CLUSTER_VERSION_12",
+        "has_zone_names = state.versions.cluster >= ZONES_IN_KEYED_CALLS",
         "has_zone_names = True",
         ("tests/unit/service/test_idempotency.py",),
     ),

@@ -74,7 +74,7 @@ MUTANTS = (
     _mutant(
         "a timer's rejection is a failure below cluster version 11",
         "service/service.py",
-        "if is_timer and state.versions.cluster >= CLUSTER_VERSION_11:",
+        "if is_timer and state.versions.cluster >= RECORDED_TIMER_FAILURES:",
         "if is_timer:",
         FAILED,
     ),
@@ -125,7 +125,7 @@ MUTANTS = (
     _mutant(
         "ids jump below cluster version 11",
         "service/context.py",
-        "id_floor if has_cluster_version(CLUSTER_VERSION_11) else 0",
+        "id_floor if has_cluster_version(ID_FLOORS) else 0",
         "id_floor",
         RESTORED,
     ),

@@ -23,7 +23,7 @@ MUTANTS = (
         "a flush stores the release's newest cluster version instead of the prepared one",
         "apply/applier.py",
         "version = self._gate.local.prepared\n",
-        "version = CLUSTER_VERSION_10\n",
+        "version = CONTROL_ENTRIES\n",
         APPLIER_TESTS,
     ),
     _mutant(
@@ -95,7 +95,7 @@ MUTANTS = (
     _mutant(
         "different Python versions may connect before the upgrade is finalized",
         PROFILE,
-        "version >= CLUSTER_VERSION_10",
+        "version >= MIXED_PYTHON",
         "version >= BASE_CLUSTER_VERSION",
         PROFILE_TESTS,
     ),

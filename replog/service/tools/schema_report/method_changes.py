@@ -9,7 +9,7 @@ import textwrap
 from collections.abc import Mapping
 from typing import Any
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.deploys.versions import COMMAND_LISTS
 from replog.service.calls.parameter_defaults import as_written
 from replog.service.schema.description import INTERNAL, UNTIL, form_for, key_for, serves
 from replog.service.schema.facts import REMOVED, Facts, differences, type_at
@@ -109,7 +109,7 @@ def _why_version_is_needed(comparison: Comparison, name: str) -> str:
         return f"Its timers change what {' and '.join(setters)} did so far, and a change of behaviour needs a version."
     if _is_already_listed(comparison, name):
         return "The cluster still runs a command of this name, so it would not wait until every member has this one."
-    if state is not None and state.versions.cluster < CLUSTER_VERSION_12:
+    if state is not None and state.versions.cluster < COMMAND_LISTS:
         return (
             "A call during the deploy would run on some nodes and fail on others. since= refuses it until all have it. "
             "After `replog upgrade finalize`, the cluster does that without a declaration."

@@ -71,6 +71,24 @@ OWN_DEFAULTS: Final = CLUSTER_VERSION_11
 """Each decoded record gets its own copy of an omitted field's default."""
 ORDERED_SETS: Final = CLUSTER_VERSION_11
 """A decoded set has the same order on every replica."""
+LOCK_TURNS: Final = CLUSTER_VERSION_11
+"""A claim on a lock says whether it waits or was granted."""
+SCHEDULES: Final = CLUSTER_VERSION_11
+"""A queue can push jobs on a cron schedule."""
+JOB_KEYS: Final = CLUSTER_VERSION_11
+"""A job may have a key, which no other unfinished job has."""
+JOB_SIZE_LIMIT: Final = CLUSTER_VERSION_11
+"""A queue refuses a job that would not fit in a reply."""
+JOB_GRANTS: Final = CLUSTER_VERSION_11
+"""A worker learns the length of its lease from the reply, and waits among the idle workers."""
+JOB_TIME_LIMITS: Final = CLUSTER_VERSION_11
+"""A job records when its attempt began, and a renewal never shortens its lease."""
+JOB_ADMINISTRATION: Final = CLUSTER_VERSION_11
+"""A caller can list jobs by state, pass any limit to ``dead``, and requeue a delayed job."""
+MOVED_BACK_JOBS: Final = CLUSTER_VERSION_11
+"""A released job goes behind the ready ones, and only its first releases are free."""
+UNDECODABLE_JOBS: Final = CLUSTER_VERSION_11
+"""A job whose value cannot be decoded does not fail the commands that read it."""
 CODECS_OF_RELEASE_0_3: Final = CLUSTER_VERSION_11
 """Values are encoded and validated by the rules of release 0.3 (``codec_rules``)."""
 
@@ -86,6 +104,18 @@ ERASURE: Final = CLUSTER_VERSION_12
 """An operator can erase deleted data from the members' files."""
 ROW_IMPORTS: Final = CLUSTER_VERSION_12
 """One repair can store many rows."""
+ISOLATED_RECIPE_TIMERS: Final = CLUSTER_VERSION_12
+"""A lease still expires, and a schedule goes on, if the application's code fails in their timer."""
+SCHEDULE_OVERLAP: Final = CLUSTER_VERSION_12
+"""A schedule can skip its turn while its last job is unfinished."""
+RETRY_OPTIONS: Final = CLUSTER_VERSION_12
+"""A worker can choose the delay of a retry, or forbid the retry."""
+DEAD_JOB_BATCHES: Final = CLUSTER_VERSION_12
+"""One call requeues or discards all dead jobs."""
+JOBS_AHEAD: Final = CLUSTER_VERSION_12
+"""The command that acknowledges a job can take the next ones."""
+FEWER_JOB_DECODINGS: Final = CLUSTER_VERSION_12
+"""A queue skips the lookups and decodings that it does not need."""
 QUEUE_HANDLERS: Final = CLUSTER_VERSION_12
 """A queue may have handlers."""
 JOB_READY_TIMES: Final = CLUSTER_VERSION_12

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, Final, TypeVar, cast
 
-from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, ISOLATED_RECIPE_TIMERS
 from replog.service.context import current_frame, has_cluster_version
 from replog.service.tables.atomic import savepoint
 from replog.service.tables.row_loans import check_loans
@@ -65,7 +65,7 @@ def retried(function: _F) -> _F:
     def wrapper(part: Any, *args: Any, **kwargs: Any) -> None:
         call = functools.partial(function, part, *args, **kwargs)
         arguments = dict(zip(names, args, strict=False)) | kwargs
-        if not has_cluster_version(CLUSTER_VERSION_12):
+        if not has_cluster_version(ISOLATED_RECIPE_TIMERS):
             call()
         elif run_isolated(call, part._replog_path + function.__name__, **arguments):
             part.after(TIMER_RETRY, getattr(part, function.__name__), **arguments)

@@ -17,7 +17,7 @@ from typing import ClassVar, Final, Literal
 import attrs
 
 from replog import blocking
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import ISOLATED_RECIPE_TIMERS, LOCK_TURNS
 from replog.client import Client
 from replog.recipes.clients.lease_link import Link
 from replog.recipes.clients.locks_client import Campaign, Lease
@@ -136,7 +136,7 @@ class Locks(Part):
         allow_on_full_disk()
         ttl = duration_checked("ttl", ttl)
         holder = self.holders.get(name)
-        if holder is not None and holder.owner != owner and has_cluster_version(CLUSTER_VERSION_12):
+        if holder is not None and holder.owner != owner and has_cluster_version(ISOLATED_RECIPE_TIMERS):
             self._expire(name, holder.owner)  # below version 12, a failure may have ended the holder's timer
             holder = self.holders.get(name)
         claim = self._claims.get((name, owner))
@@ -149,9 +149,7 @@ class Locks(Part):
             return None
         is_granted = holder is None or holder == claimant
         turn: Literal["waiting", "granted"] = "granted" if is_granted else "waiting"
-        self._claims[name, owner] = Claim(
-            claimant, self.now + ttl, turn if has_cluster_version(CLUSTER_VERSION_11) else ""
-        )
+        self._claims[name, owner] = Claim(claimant, self.now + ttl, turn if has_cluster_version(LOCK_TURNS) else "")
         self.after(ttl, self._expire, name, owner)
         if holder is None:
             self.holders[name] = claimant
@@ -187,7 +185,7 @@ class Locks(Part):
         claim = self._claims.get((name, owner))
         if claim is None or claim.expires > self.now:
             return
-        if type(self).release is Locks.release or not has_cluster_version(CLUSTER_VERSION_12):
+        if type(self).release is Locks.release or not has_cluster_version(ISOLATED_RECIPE_TIMERS):
             self.release(name, owner)
         elif run_isolated(partial(self.release, name, owner), f"{self._replog_path}release", name=name, owner=owner):
             Locks.release(self, name, owner)  # a subclass cannot make a lease outlast its time

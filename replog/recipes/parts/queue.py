@@ -32,10 +32,20 @@ import attrs
 
 from replog import blocking
 from replog.apply.deploys.versions import (
-    CLUSTER_VERSION_11,
-    CLUSTER_VERSION_12,
+    DEAD_JOB_BATCHES,
+    FEWER_JOB_DECODINGS,
+    JOB_ADMINISTRATION,
     JOB_BATCHES,
+    JOB_GRANTS,
+    JOB_KEYS,
+    JOB_READY_TIMES,
+    JOB_SIZE_LIMIT,
+    JOB_TIME_LIMITS,
+    JOBS_AHEAD,
+    MOVED_BACK_JOBS,
     POSTPONED_JOBS,
+    QUEUE_HANDLERS,
+    RETRY_OPTIONS,
     UNCOUNTED_JOBS_AHEAD,
     VERSIONED_JOB_RESULTS,
 )
@@ -219,7 +229,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return Deliveries(self, Link(client), name, ahead)
 
     @command
-    @added_in(CLUSTER_VERSION_11, "key")
+    @added_in(JOB_KEYS, "key")
     def push(self, value: T, delay: timedelta | None = None, *, key: str | None = None) -> int:
         """Add a job, and return its id.
 
@@ -231,24 +241,24 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         Raises:
             Rejected: The job has more than about 8 MiB.
         """
-        has_version_12 = has_cluster_version(CLUSTER_VERSION_12)
-        if not has_version_12 and (self._active_handler("on_done") or self._active_handler("on_dead")):
+        allows_handlers = has_cluster_version(QUEUE_HANDLERS)
+        if not allows_handlers and (self._active_handler("on_done") or self._active_handler("on_dead")):
             raise LookupError(not_finalized("a queue with handlers"))
         if key is not None and (existing := self._ids_by_key_hash.get(_hashed(key))) is not None:
             return existing
         job_id = self._last_id[None] = next_id(self._last_id.get(None, 0))
         delay = min(delay, DURATION_MAX) if delay is not None and delay > timedelta(0) else None
         until = None if delay is None else self.now + delay
-        since_ms = _time_ms() if has_version_12 and not delay else 0
+        since_ms = _time_ms() if has_cluster_version(JOB_READY_TIMES) and not delay else 0
         job = Job(job_id, value, "delayed" if delay else "ready", until=until, key=key, since_ms=since_ms)
         self._store(None, job)
-        if (size := len(self._stored(job_id))) > JOB_BYTES_MAX and has_cluster_version(CLUSTER_VERSION_11):
+        if (size := len(self._stored(job_id))) > JOB_BYTES_MAX and has_cluster_version(JOB_SIZE_LIMIT):
             self._store(job, None)  # a calling command may catch the exception
             raise Rejected(f"value must encode to at most {JOB_BYTES_MAX:,} bytes, not {size:,}; store it elsewhere")
         return job_id
 
     @command
-    @added_in(CLUSTER_VERSION_12, "has_result")
+    @added_in(QUEUE_HANDLERS, "has_result")
     def take(self, taker: str = "", *, has_result: bool = False) -> Job[T] | None:
         """Lease the first ready job, or return None if there is none.
 
@@ -305,7 +315,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return job is not None
 
     @command
-    @added_in(CLUSTER_VERSION_12)
+    @added_in(QUEUE_HANDLERS)
     def complete(self, id: int, attempt: int, result: R) -> bool:
         """Acknowledge a job like ``ack``, and pass its result to ``on_done``."""
         allow_on_full_disk()
@@ -314,8 +324,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return job is not None
 
     @command
-    @added_in(CLUSTER_VERSION_12, "retry")
-    @added_in(CLUSTER_VERSION_12, "delay")
+    @added_in(RETRY_OPTIONS, "retry")
+    @added_in(RETRY_OPTIONS, "delay")
     @added_in(POSTPONED_JOBS, "is_failure")
     def fail(
         self,
@@ -359,7 +369,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         if (job := self._taken(id, attempt)) is None:
             return False
         releases = job.releases + 1
-        if not has_cluster_version(CLUSTER_VERSION_11):
+        if not has_cluster_version(MOVED_BACK_JOBS):
             self._change(job, "ready", taker="")
         elif releases <= FREE_RELEASES:
             self._change(job, "ready", taker="", releases=releases, place=self._last_place())
@@ -387,7 +397,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             if job.key is not None and (other := self._ids_by_key_hash.get(_hashed(job.key))) is not None:
                 raise Rejected(f"job {id} has the same key as job {other}, which is unfinished; discard one of them")
             self._change(job, "ready", failures=0, releases=0, taker="")
-        elif job is not None and job.state == "delayed" and has_cluster_version(CLUSTER_VERSION_11):
+        elif job is not None and job.state == "delayed" and has_cluster_version(JOB_ADMINISTRATION):
             self._change(job, "ready")
         else:
             return False
@@ -405,7 +415,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return job is not None
 
     @command
-    @added_in(CLUSTER_VERSION_12)
+    @added_in(DEAD_JOB_BATCHES)
     def requeue_dead(self) -> dict[Literal["done", "skipped", "pending"], int]:
         """Requeue every job that is dead now. The call does the first 100, and timers do the others in batches.
 
@@ -416,13 +426,13 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return self._start_batches("requeue")
 
     @command
-    @added_in(CLUSTER_VERSION_12)
+    @added_in(DEAD_JOB_BATCHES)
     def discard_dead(self) -> dict[Literal["done", "skipped", "pending"], int]:
         """Discard every job that is dead now, also those with a ``failed_handler``. It works like ``requeue_dead``."""
         return self._start_batches("discard")
 
     @query
-    @added_in(CLUSTER_VERSION_12)
+    @added_in(QUEUE_HANDLERS)
     def result_of(self, id: int) -> R | None:
         """Return the result of a job whose ``on_done`` has failed, or None for any other job."""
         stored = self._unhandled_results.get(id)
@@ -444,12 +454,12 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def dead(self, limit: int = 100) -> list[Job[T]]:
         """Return the oldest ``limit`` jobs of the dead-letter list."""
         # A command may call this query, so below version 11 a huge limit must still fail, as it does on older nodes.
-        if has_cluster_version(CLUSTER_VERSION_11):
+        if has_cluster_version(JOB_ADMINISTRATION):
             limit = min(limit, sys.maxsize)
         return [self._for_reply(job) for _, job in islice(self._by_state.find("dead"), max(0, limit))]
 
     @query
-    @added_in(CLUSTER_VERSION_11)
+    @added_in(JOB_ADMINISTRATION)
     def scan(self, state: JobState | None = None, after: int | None = None, limit: int = 100) -> list[Job[T]]:
         """Return jobs in the order of their ids.
 
@@ -472,8 +482,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     # --- the protocol of ``jobs`` ---
 
     @command
-    @added_in(CLUSTER_VERSION_11)
-    @added_in(CLUSTER_VERSION_12, "result_since")
+    @added_in(JOB_GRANTS)
+    @added_in(QUEUE_HANDLERS, "result_since")
     def _next(self, taker: str, worker: str, *, result_since: int = 0) -> Grant | None:
         """Lease a job like ``take``, or return None.
 
@@ -488,7 +498,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return grant
 
     @command
-    @added_in(CLUSTER_VERSION_12)
+    @added_in(JOBS_AHEAD)
     def _exchange(
         self, id: int, attempt: int, takers: list[str], worker: str, *, result_since: int = 0, result: R | None = None
     ) -> tuple[bool, list[Grant]]:
@@ -606,7 +616,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return Grant(job.id, job.attempt, self._term(job), self._row_for_worker(job))
 
     @command
-    @added_in(CLUSTER_VERSION_11)
+    @added_in(JOB_GRANTS)
     def _renew(self, id: int, attempt: int) -> LeasePeriod | None:
         """Renew a lease like ``extend``, and return its length."""
         allow_on_full_disk()
@@ -773,7 +783,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return {"done": done, "skipped": skipped, "pending": max(0, dead - done - skipped)}
 
     @command(internal=True)
-    @added_in(CLUSTER_VERSION_12)
+    @added_in(DEAD_JOB_BATCHES)
     @retried
     def _continue_batches(self, action: Literal["requeue", "discard"], after: int, until_ms: int) -> None:
         self._run_dead_batch(action, after, until_ms)
@@ -824,7 +834,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return None if job is None else self._begin_attempt(job, taker, worker)
 
     def _begin_attempt(self, job: Job[T], taker: str, worker: str, since_ms: int = 0) -> Job[T]:
-        started = self.now if has_cluster_version(CLUSTER_VERSION_11) else None
+        started = self.now if has_cluster_version(JOB_TIME_LIMITS) else None
         until, attempt = self._lease_end(started), job.attempt + 1
         return self._change(
             job, "taken", until, attempt=attempt, taker=taker, worker=worker, started=started, since_ms=since_ms
@@ -835,13 +845,13 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         error = job.error if failures or job.state == "taken" else ""
         # A worker of an earlier release withdraws a job that it cannot decode, and then takes it again. Moving the job
         # back keeps it from blocking the queue.
-        moves_back = job.attempt > FREE_RELEASES and has_cluster_version(CLUSTER_VERSION_11)
+        moves_back = job.attempt > FREE_RELEASES and has_cluster_version(MOVED_BACK_JOBS)
         place = self._last_place() if moves_back else None
         self._change(job, "ready", failures=failures, error=error, taker="", place=place)
 
     def _prolong(self, job: Job[T], started: datetime | None) -> Job[T]:
         """Renew the lease of a taken job. Without ``started``, its time limit counts from now."""
-        if not has_cluster_version(CLUSTER_VERSION_11):
+        if not has_cluster_version(JOB_TIME_LIMITS):
             return self._change(job, "taken", self._lease_end(None))
         assert job.until is not None
         started = started or self.now
@@ -952,7 +962,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def _first_ready(self) -> Job[T] | None:
         if not self._counts.get("ready"):
             return None
-        if has_cluster_version(CLUSTER_VERSION_12):
+        if has_cluster_version(FEWER_JOB_DECODINGS):
             # The index lists the moved jobs just before the other ready ones, so one lookup shows that there are none.
             first = self._by_state._first(*self._by_state._range(_MOVED_BACK, "taken", None))
             if first is None or first._place is None:
@@ -983,7 +993,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         **changes: Any,
     ) -> Job[T]:
         """Store and return a changed job. ``until`` and ``place`` replace its timer and its place in line."""
-        if state != job.state and has_cluster_version(CLUSTER_VERSION_12):
+        if state != job.state and has_cluster_version(JOB_READY_TIMES):
             changes.setdefault("since_ms", _time_ms() if state in ("ready", "dead") else 0)
         changed = attrs.evolve(job, state=state, until=until, place=place, **changes)
         self._store(job, changed)

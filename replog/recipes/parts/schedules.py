@@ -13,7 +13,7 @@ from typing import Annotated, ClassVar, Final, Generic
 
 import attrs
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import ISOLATED_RECIPE_TIMERS, SCHEDULE_OVERLAP, SCHEDULES
 from replog.errors import Rejected
 from replog.recipes.job import T
 from replog.service.calls.methods import command, query
@@ -83,8 +83,8 @@ class Schedules(Part, Generic[T], ABC):
         """Return whether a job is delayed, ready or taken."""
 
     @command
-    @added_in(CLUSTER_VERSION_11)
-    @added_in(CLUSTER_VERSION_12, "overlap")
+    @added_in(SCHEDULES)
+    @added_in(SCHEDULE_OVERLAP, "overlap")
     def schedule(
         self, name: str, cron: CronExpression, value: T, zone: tzinfo = UTC, *, overlap: bool = True
     ) -> datetime:
@@ -115,7 +115,7 @@ class Schedules(Part, Generic[T], ABC):
         return self._plan_schedule(name, _Row(cron, value, zone, self.now, overlap, last_job))
 
     @command
-    @added_in(CLUSTER_VERSION_11)
+    @added_in(SCHEDULES)
     def unschedule(self, name: str) -> bool:
         """Remove a schedule, and keep the jobs that it has pushed. Return False if there is no such schedule."""
         allow_on_full_disk()  # removing frees space, so it is allowed even if this schedule is already gone
@@ -123,7 +123,7 @@ class Schedules(Part, Generic[T], ABC):
         return self._cron_schedules.pop(name, None) is not None
 
     @query
-    @added_in(CLUSTER_VERSION_11)
+    @added_in(SCHEDULES)
     def schedules(self) -> list[Schedule[T]]:
         """Return the schedules, ordered by name."""
         rows = list(self._cron_schedules.scan())
@@ -133,14 +133,14 @@ class Schedules(Part, Generic[T], ABC):
         return [Schedule(name, row.cron, row.value, str(row.zone), row.due, row.overlap) for name, row in rows]
 
     @command
-    @added_in(CLUSTER_VERSION_11)
+    @added_in(SCHEDULES)
     @retried
     def _push_scheduled(self, name: str) -> None:
         row = self._cron_schedules.get(name)
         if row is None or row.due > self.now:
             return
         self._plan_schedule(name, row)
-        if not has_cluster_version(CLUSTER_VERSION_12):
+        if not has_cluster_version(ISOLATED_RECIPE_TIMERS):
             try:
                 self.push(row.value)
             except Rejected:  # a separate timer repeats the push, so that its failure is reported

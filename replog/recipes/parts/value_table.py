@@ -13,7 +13,7 @@ from typing import Any
 
 import attrs
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import FEWER_JOB_DECODINGS, UNDECODABLE_JOBS
 from replog.service.context import Frame, current_frame, has_cluster_version
 from replog.service.tables.down_check import checks_writes, round_trip
 from replog.service.tables.table import K, Table, V
@@ -52,7 +52,7 @@ class ValueTable(Table[K, V]):
         except LOCAL_ERRORS:
             raise
         except Exception:
-            if not has_cluster_version(CLUSTER_VERSION_11):
+            if not has_cluster_version(UNDECODABLE_JOBS):
                 raise
         finally:
             mode.reset(token)
@@ -109,7 +109,7 @@ class ValueTable(Table[K, V]):
                 self._store_with_value(key, new, plain["value"], row_version)
             else:
                 self[key] = new
-        elif self._is_simple and is_decoded and frame.state.versions.cluster >= CLUSTER_VERSION_12:
+        elif self._is_simple and is_decoded and frame.state.versions.cluster >= FEWER_JOB_DECODINGS:
             data = None if new is None else self._encode_row(new, frame.version)
             self._write(frame, self._stored_key(key), data, old, new)
         elif new is None:

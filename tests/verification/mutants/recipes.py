@@ -58,7 +58,7 @@ MUTANTS = (
     _mutant(
         "a job gets a start time below cluster version 11",
         QUEUE,
-        "self.now if has_cluster_version(CLUSTER_VERSION_11) else None",
+        "self.now if has_cluster_version(JOB_TIME_LIMITS) else None",
         "self.now",
     ),
     _mutant(

@@ -46,8 +46,8 @@ def open_replica(
     own. If another worker of the same server holds the data directory, as during a reload, this waits up to 40 seconds.
 
     A forked child cannot use the replica, and holds neither its data directory lock nor its port. The child must exec
-    or call ``os._exit`` without returning to the event loop. docs/guide/embedding.md lists the other rules for the
-    embedding program.
+    or call ``os._exit`` without returning to the event loop. docs/reference/embedding-rules.md lists the other rules
+    for the embedding program.
 
     Args:
         config: The replica's settings, or the path of a TOML file with them. The data directory must already be

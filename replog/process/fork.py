@@ -6,7 +6,7 @@ releases every object that is registered here. The handlers must not take a lock
 threads do not exist in the child.
 
 The child still shares trio's epoll instance with its parent, and trio has no public way to separate them. The child
-must therefore exec or call ``os._exit`` without returning to the event loop (docs/guide/embedding.md).
+must therefore exec or call ``os._exit`` without returning to the event loop (docs/reference/embedding-rules.md).
 """
 
 from __future__ import annotations

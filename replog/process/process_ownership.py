@@ -1,7 +1,7 @@
 """Records whether replog owns this process or runs inside a host program.
 
 ``replog serve`` owns its process and may tune it, for example by raising the limit of open files. An embedded replica
-leaves such settings to its host (docs/guide/embedding.md).
+leaves such settings to its host (docs/reference/embedding-rules.md).
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ class RetryAfter(Exception):
         delay: Replaces the queue's backoff, and may exceed ``backoff_max``. Zero or less means no delay.
         reason: Becomes part of ``Job.error``.
         is_failure: With False, the attempt does not count towards ``attempts_max``, so the job can be postponed any
-            number of times. Use it to wait out a rate limit. It needs cluster version 13.
+            number of times. Use it to wait out a rate limit.
     """
 
     def __init__(self, delay: timedelta, reason: str = "", *, is_failure: bool = True) -> None:

@@ -1,4 +1,4 @@
-"""The client page lists every exception that a client raises."""
+"""The client page and its table of rare outcomes list every exception that a client raises."""
 
 from __future__ import annotations
 
@@ -29,7 +29,9 @@ from replog.errors import (
 
 def test_every_client_error_is_documented() -> None:
     """The page names exactly the errors that a client raises on purpose, and the client's docstrings name them too."""
-    page = (Path(__file__).parents[2] / "docs" / "guide" / "client.md").read_text()
+    docs = Path(__file__).parents[2] / "docs"
+    rules = (docs / "reference/client-rules.md").read_text()
+    page = (docs / "guide/client.md").read_text() + rules.partition("## Rare outcomes")[2].partition("\n## ")[0]
     raised = {
         Unavailable,
         Overloaded,

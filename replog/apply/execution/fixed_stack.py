@@ -20,7 +20,7 @@ The limit on the digits of integer-string conversion is also fixed, at Python's 
 
 Both limits belong to the whole process, so other threads see them during a call. The previous values are restored when
 the call returns, which discards whatever the call or another thread set in the meantime. Calls from several threads run
-one at a time. docs/guide/embedding.md lists the resulting rules for a host program.
+one at a time. docs/reference/embedding-rules.md lists the resulting rules for a host program.
 
 Each call also gets an empty ``contextvars`` context, so that it cannot see a decimal precision or other variable set by
 the host program or by an earlier call.

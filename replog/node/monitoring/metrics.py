@@ -464,7 +464,7 @@ METRICS: Final = (
     ),
     Metric(
         "replog_queue_oldest_ready_seconds",
-        "How long the oldest ready job has waited for a worker; 0 if none is ready. It needs cluster version 12.",
+        "How long the oldest ready job has waited for a worker; 0 if none is ready.",
         _ready_ages,
         "queue",
     ),

@@ -4,8 +4,7 @@
 
 A block has one of these kinds:
 
-- ``python``, ``toml`` and ``nginx`` start with ``# NAME``, and are written to that file.
-- ``js`` is for a browser, in which ``make web`` runs it.
+- ``python`` and ``toml`` start with ``# NAME``, and are written to that file.
 - ``text`` is the demo's output in the README, which the test of the demo compares.
 - ``console`` has shell commands after ``$``, each followed by its output, including stderr. ``...`` matches anything,
   and so does an empty output. Each command must exit with 0.
@@ -137,9 +136,9 @@ class PageRunner:
 
     def _do(self, block: Block) -> None:
         match block.kind:
-            case "python" | "toml" | "nginx":
+            case "python" | "toml":
                 self._write(block)
-            case "js" | "text":
+            case "text":
                 pass
             case "console":
                 for command, expected in commands(block.text):

@@ -52,7 +52,7 @@ def test_a_page_has_only_supported_kinds_of_code_block(page: str) -> None:
     """A block of another kind would never be tried."""
     found = list(blocks((ROOT / page).read_text()))
     assert len(found) * 2 == (ROOT / page).read_text().count("```")
-    elsewhere = {"docs/guide/gateway.md": {"nginx", "js"}, README: {"text"}}.get(page, set())  # see ``page_runner``
+    elsewhere = {"text"} if page == README else set()  # see ``page_runner``
     assert {block.kind for block in found} - elsewhere <= {"python", "toml", "console", "terminal", "pycon", "sh"}
 
 

@@ -1,6 +1,6 @@
 """Chromium uses two gateways behind nginx, under a path prefix. ``make web`` unpacks nginx and runs this file.
 
-The nginx configuration and the page's ``watch`` function are those of the guide. Only ports and file names differ.
+The nginx configuration and the page's ``watch`` function are those of the manual. Only ports and file names differ.
 """
 
 from __future__ import annotations
@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
 NGINX = ROOT / ".venv" / "nginx"
-GUIDE = {block.kind: block.text for block in blocks((ROOT / "docs/guide/gateway.md").read_text())}
+PAGES = ("docs/operate/proxy.md", "docs/reference/gateway-rules.md")
+EXAMPLES = {block.kind: block.text for page in PAGES for block in blocks((ROOT / page).read_text())}
 TOKEN = "0123456789abcdef"
 FLAGS = ["--no-proxy-server", "--host-resolver-rules=MAP *.example.com 127.0.0.1, MAP * ~NOTFOUND", "--disable-quic"]
 MAIN_CONFIG = """
@@ -97,7 +98,7 @@ class Site:
         (folder / "tokens.toml").write_text(f'[page]\ntoken = "{TOKEN}"\nroles = ["read", "write"]\n')
         (folder / "pages").mkdir()
         (folder / "pages/index.html").write_text(PAGE)
-        (folder / "pages/watch.js").write_text(GUIDE["js"])
+        (folder / "pages/watch.js").write_text(EXAMPLES["js"])
 
     def start_gateways(self) -> None:
         options = ["--tokens", str(self._folder / "tokens.toml"), "--behind-tls-proxy", "--timeout", "2"]
@@ -107,7 +108,7 @@ class Site:
 
     @contextmanager
     def nginx(self, host: str = "$http_host") -> Iterator[None]:
-        config = GUIDE["nginx"]
+        config = EXAMPLES["nginx"]
         for old, new in {
             "127.0.0.1:8080 ": f"127.0.0.1:{self._gateway_ports[0]} ",
             "127.0.0.1:8081 ": f"127.0.0.1:{self._gateway_ports[1]} ",

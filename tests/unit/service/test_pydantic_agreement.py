@@ -1,7 +1,7 @@
 """A property test: replog and ``pydantic.validate_call`` both refuse a call, or give the method equal values.
 
 Each generated call takes four routes: the sandbox, a client, ``replog call`` and the gateway. The generator avoids the
-deliberate differences, which docs/guide/types.md lists. To try more signatures, set ``PYDANTIC_SEED``.
+deliberate differences, which docs/reference/service-rules.md lists. For more signatures, set ``PYDANTIC_SEED``.
 """
 
 from __future__ import annotations

@@ -304,20 +304,23 @@ class Simulation:
         """
         leases.are_callers_idle = lambda: self._is_idle
         leases.heal(self.checker.members.newest, self._healed.intersection(self._members))
-        self._run_until(leases.is_done, DRAIN_LIMIT_S + self._founder_wait_s(), leases.is_done)
-        if not leases.is_done() and (leases.is_cluster_too_slow() or self._fetched_bytes()):
+        awaits_snapshot = self._run_until(leases.is_done, DRAIN_LIMIT_S + self._founder_wait_s(), leases.is_done)
+        if not leases.is_done() and (leases.is_cluster_too_slow() or awaits_snapshot):
             self.faults.speed_up(self._healed)
             leases.speed_up()
             self._run_until(leases.is_done, DRAIN_LIMIT_S, leases.is_done)
         leases.check_done()
 
-    def _run_until(self, is_done: Callable[[], bool], limit_s: float, is_served: Callable[[], bool]) -> None:
+    def _run_until(self, is_done: Callable[[], bool], limit_s: float, is_served: Callable[[], bool]) -> bool:
         """Run until ``is_done``, or for ``limit_s``.
 
         A snapshot of 50 KB in chunks of 64 bytes outlasts that limit. It therefore starts again, a few times at most,
         if bytes of a snapshot have moved in its second half. That excuses only the replica that is fetching. The other
         voters must have a leader, and if they are a quorum, the clients must be done (``is_served``). If all their
         disks are full, they rightly refuse commands until the fetching replica can lead.
+
+        Returns:
+            Whether the time ran out while a snapshot was arriving for which the cluster may rightly wait.
         """
 
         def run_half() -> None:
@@ -327,12 +330,12 @@ class Simulation:
         for _ in range(1 + SNAPSHOT_EXTENSIONS_MAX):
             run_half()
             if is_done():
-                return
+                return False
             before, had_leader = self._fetched_bytes(), self._has_leader()
             run_half()
             after = self._fetched_bytes()
             if is_done() or all(before.get(node, 0) == after.get(node, 0) for node in self._healed):
-                return
+                return False
             members = self.checker.members.newest
             others = [self.hosts[node] for node in self._healed - before.keys() - after.keys()]
             voters = [host for host in others if host.replica is not None and host.replica.local_state.is_voting]
@@ -341,7 +344,8 @@ class Simulation:
                 raise ViolationFound(Violation("progress", "the cluster has no leader while a node fetches a snapshot"))
             is_quorum = members.is_quorum({host.node for host in voters if not host.faults.is_state_full})
             if not is_served() and is_quorum and not all(host.faults.is_full for host in voters):
-                return
+                return self.faults.may_wait_for_any_member
+        return True
 
     def _fetched_bytes(self) -> dict[NodeId, int]:
         """Return how much of its snapshot each healed node has received, if it is fetching one."""

@@ -158,17 +158,23 @@ class FaultInjector:
             self._upgrades.watch(healed)
         return healed
 
-    def speed_up(self, healed: set[NodeId]) -> None:
-        """Remove every delay and fault that ``end`` has left in the network and the healed nodes, also a full disk.
+    @property
+    def may_wait_for_any_member(self) -> bool:
+        """Whether the simulation has deploys or upgrades, which can rightly wait for a member outside the quorum."""
+        return self._deploys is not None or self._upgrades is not None
 
-        The nodes keep their settings and clocks, and the other nodes stay broken.
+    def speed_up(self, healed: set[NodeId]) -> None:
+        """Remove every delay and message loss that ``end`` has left in the network and the healed nodes.
+
+        The nodes keep their settings, clocks and full disks, and the other nodes stay broken.
         """
         self._scheduler.trace_line("-- the cluster is sped up")
         self.count["sped_up"] += 1
         self._network.faults = NetworkFaultParameters()
         for node in sorted(healed):
             host = self._hosts[node]
-            host.faults, old = DiskFaultParameters(), host.options
+            host.faults = DiskFaultParameters(is_full=host.faults.is_full, is_state_full=host.faults.is_state_full)
+            old = host.options
             host.options = HostOptions(
                 paxos=old.paxos,
                 sessions=old.sessions,
@@ -187,7 +193,7 @@ class FaultInjector:
         rightly wait for that voter, so this does nothing in a simulation that has one.
         """
         hosts = [self._hosts[node] for node in sorted(healed)]
-        if self._deploys is None and self._upgrades is None and any(host.faults.is_full for host in hosts):
+        if not self.may_wait_for_any_member and any(host.faults.is_full for host in hosts):
             for host in hosts:
                 host.faults.store_chunk_s = SLOW_CHUNK_S
                 self._scheduler.after(duration_s, setattr, host.faults, "store_chunk_s", 0.0)

@@ -20,6 +20,10 @@ SETTINGS = {"paxos": {"election_rounds": 8}}
 """With the default of three rounds, a busy machine causes elections of its own."""
 CUT_S_MIN = 8.0
 """Ten election timeouts, so that repeated elections exceed the limit."""
+CUT_WITH_DEFAULTS = "the leader hears nobody"
+"""The partition that runs with the default settings."""
+DEFAULT_LEADER_CHANGES_MAX = 8
+"""The same limit for each election timeout, of which the cut then lasts 27."""
 
 BOTH_WAYS_LEADER_ONE = (("leader", "one"), ("one", "leader"))
 BOTH_WAYS_LEADER_OTHER = (("leader", "other"), ("other", "leader"))
@@ -48,10 +52,12 @@ async def elections(cluster: LocalCluster) -> int:
 @pytest.mark.slow
 @pytest.mark.parametrize("cut", [pytest.param(cut, marks=() if cut in FIRST else pytest.mark.long) for cut in CUTS])
 def test_commands_commit_while_a_quorum_is_reachable(tmp_path: Path, network: Network, cut: str) -> None:
-    """No command is lost or applied twice, the leader changes at most three times, and the replicas converge."""
+    """No command is lost or applied twice, the leader changes only a few times, and the replicas converge."""
+    has_defaults = cut == CUT_WITH_DEFAULTS
+    settings, changes_max = ({}, DEFAULT_LEADER_CHANGES_MAX) if has_defaults else (SETTINGS, LEADER_CHANGES_MAX)
 
     async def program() -> None:
-        async with namespace_cluster(tmp_path, network, SETTINGS) as cluster:
+        async with namespace_cluster(tmp_path, network, settings) as cluster:
             async with load(cluster) as the_load:
                 leader = int((await cluster.leader())[1:])
                 one, other = (number for number in network.numbers if number != leader)
@@ -64,7 +70,7 @@ def test_commands_commit_while_a_quorum_is_reachable(tmp_path: Path, network: Ne
                 await trio.sleep_until(heals_at_s)
                 network.heal()
                 await the_load.goes_on(200)
-                assert await elections(cluster) - before <= LEADER_CHANGES_MAX
+                assert await elections(cluster) - before <= changes_max
             await check(cluster, the_load)
 
     run_inside(network, program)

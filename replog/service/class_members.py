@@ -46,11 +46,21 @@ class Attachable:
     """The methods that each migration of such values makes incompatible, even one that keeps their type."""
     _replog_result_table: ClassVar[str] = ""
     """The attribute of the table that keeps the argument ``result`` of the part's command ``complete``, if any."""
+    _replog_result_methods: ClassVar[Sequence[str]] = ()
+    """The commands that accept an ``UnconvertedResult`` as their argument ``result``."""
     _replog_migrations: Sequence[RowMigration] = ()
     """The migrations of those values."""
 
     def _replog_attach(self, attribute: str, resolver: Resolver) -> None:
         """Finish the part's own tables. ``resolver`` evaluates the annotations of the class that includes the part."""
+
+
+def has_migrated_values(method: Method, old: int, new: int) -> bool:
+    """Return whether a part's method takes or returns values that are migrated between two versions."""
+    part = method.part
+    if not isinstance(part, Attachable) or method.name.rpartition(".")[2] not in part._replog_value_methods:
+        return False
+    return any(old < migration.to <= new for migration in part._replog_migrations)
 
 
 def scope_of(cls: type) -> Mapping[str, Any]:
@@ -183,8 +193,8 @@ class Layout:
         self.parts: list[Attachable] = []
         self.invariants: list[tuple[str, Callable[[Any], Any], Attachable | None]] = []
         """Each invariant's name and function, and its part if it belongs to one."""
-        self.compatible_versions: dict[tuple[str, int], int] = {}
-        """Caches ``caller_version_check.compatible_since``, by method name and version."""
+        self.compatible_versions: dict[tuple[str, int, bool], int] = {}
+        """Caches ``caller_version_check.compatible_since``, by its arguments."""
         self.has_converted_methods = False
         """Whether ``converted_methods`` has added its forms."""
         self._collect(cls, None, _resolver)

@@ -361,7 +361,7 @@ def _dispatch(
         service = _instance(service, layout)
     state.method = method.name
     if caller != version and caller and not is_timer:
-        caller_version_check.check_caller(layout, method, request, version)
+        caller_version_check.check_caller(layout, method, request, version, state.versions.cluster)
     is_logged = time_ms is not None  # a query that was submitted as a command is in the log too
     if not method.is_command:
         time_ms = None

@@ -147,6 +147,10 @@ COUNTED_EARLY_ABORTS: Final = CLUSTER_VERSION_13
 """The abort of an activation that is still in its trial counts in ``Versions.aborts``, so later leaders know of it."""
 VERSIONED_JOB_RESULTS: Final = CLUSTER_VERSION_13
 """A queue keeps a job's result in the type of the active version. A version that would misread it does not start."""
+UNCONVERTED_JOB_RESULTS: Final = CLUSTER_VERSION_13
+"""A result for which ``up`` raises fails the job's handler, and not its acknowledgement."""
+MIGRATED_VALUE_CHECKS: Final = CLUSTER_VERSION_13
+"""A migration of a part's values makes its calls and timers incompatible, even if the values keep their type."""
 POSTPONED_JOBS: Final = CLUSTER_VERSION_13
 """A worker can postpone a job without counting a failure."""
 UNCOUNTED_JOBS_AHEAD: Final = CLUSTER_VERSION_13

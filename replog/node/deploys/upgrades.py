@@ -105,6 +105,7 @@ class _Term:
             a migration, or None. The abort is applied once that number has changed.
         has_stopped_activation: Whether that abort has met a trial or a proposed activation.
         abort_asked_at_s: When a client last asked for that abort.
+        dry_run_version: The version of the last dry run that has ended, or 0.
     """
 
     established_at: int | None
@@ -114,6 +115,7 @@ class _Term:
     abort_entries: int | None = None
     has_stopped_activation: bool = False
     abort_asked_at_s: float = 0.0
+    dry_run_version: int = 0
 
     @property
     def awaits_abort(self) -> bool:
@@ -485,6 +487,7 @@ class Upgrades:
         self._trials.end(key)
         problem = report.problem and f"{report.problem}. Version {applier.versions.machine} stays in force"
         if key.is_dry_run:
+            self._term.dry_run_version = key.version
             self._log.info("audit_done", **asker, version=key.version)
             state = UpgradeState.PAUSED if problem else UpgradeState.PASSED
             return (state, problem and f"{problem}.", None), report.warning
@@ -508,7 +511,8 @@ class Upgrades:
         if request.aborts not in (None, versions.aborts):  # a later activation is someone else's
             return self._await_flushed_abort(versions)
         if is_dry_run and (progress is None or not progress.is_dry_run):  # only release 0.4 has logged its dry runs
-            if progress is None or progress.is_stopped:
+            tried = self._term.dry_run_version or self._position.applier.local_versions.machine_max
+            if versions.machine < tried and (progress is None or progress.is_stopped):
                 return UpgradeState.DONE, "", None
             return UpgradeState.REFUSED, "an activation has replaced the dry run; see `replog upgrade status`", None
         if progress is None:

@@ -54,6 +54,7 @@ class KV(ValuePart, Generic[ValueT]):
 
     _replog_value_variable: ClassVar = ValueT  # type: ignore[misc]
     _replog_value_tables = ("_entries",)
+    _replog_value_methods = ("get", "entry", "scan", "put", "compare_and_set")
     _replog_repair_with = ("put", "delete")
 
     _entries = Table[str, Entry[ValueT]](name="entries")

@@ -29,6 +29,7 @@ from itertools import islice
 from typing import Any, ClassVar, Final, Generic, Literal, TypeVar, cast, overload
 
 import attrs
+import msgspec
 
 from replog import blocking
 from replog.apply.deploys.versions import (
@@ -69,7 +70,7 @@ from replog.service.tables.table import Table, row_version_checked
 from replog.service.values import keys
 from replog.service.values.value_codecs import NONE, Mismatch, Shape, pack, unpack
 from replog.service.versions.caller_version_check import compatible_since
-from replog.service.versions.converted_methods import ConvertedMethod
+from replog.service.versions.converted_methods import ConvertedMethod, UnconvertedResult
 from replog.service.versions.postponed_timers import POSTPONED_MS
 from replog.service.versions.round_trip_check import lossy_argument
 
@@ -104,6 +105,8 @@ _MOVED_BACK: Final = "moved back"
 _EXPIRED: Final = "the lease expired"
 _EXPIRED_AHEAD: Final = "the lease expired after the job was taken ahead"
 _TIMED_OUT: Final = "the time limit was exceeded"
+_EARLIER_RESULT: Final = 1
+"""The MessagePack extension type of a stored ``UnconvertedResult`` from a worker of an earlier version."""
 
 _F = TypeVar("_F", bound=Callable[..., object])
 _Event = Literal["on_done", "on_dead"]
@@ -130,7 +133,9 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     _replog_value_variable: ClassVar = T  # type: ignore[misc]
     _replog_value_tables = ("_jobs", "_cron_schedules")
+    _replog_value_methods = ("push", "take", "get", "dead", "scan", "schedule", "schedules")
     _replog_result_table = "_unhandled_results"
+    _replog_result_methods = ("complete", "_exchange")
     _replog_repair_with = ("requeue", "release", "fail", "discard")
 
     _jobs = ValueTable[int, Job[T]](name="jobs")
@@ -668,8 +673,14 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     def _decode_result(self, plain: Any) -> R:
         """Decode a stored result. Cluster version 12 may have stored it in the type of a version that is not active."""
+        frame = current_frame("a queue")
+        if type(plain) is msgspec.msgpack.Ext and plain.code == _EARLIER_RESULT:
+            kept = UnconvertedResult(*unpack(plain.data))
+            form = frame.layout.form(f"{self._replog_path}complete", frame.version, kept.version)
+            if not isinstance(form, ConvertedMethod) or form.until != kept.version + 1:
+                raise TypeError(f"the result has the type of version {kept.version}; deploy code that converts it")
+            return cast("R", form.converting.parameters["result"].structure(kept.plain))
         if (shape := self._kept_result_shape()) is not self._replog_result_shape():
-            frame = current_frame("a queue")
             try:
                 frame.layout.form(f"{self._replog_path}complete", frame.version).parameters["result"].structure(plain)
             except (TypeError, Mismatch):
@@ -679,6 +690,9 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def _encode_result(self, result: R) -> bytes:
         """Encode a result for ``_end_done``. Raise ``TypeError`` if ``down`` would lose a part of it."""
         frame, shape = current_frame("a queue"), self._kept_result_shape()
+        if isinstance(result, UnconvertedResult):
+            is_earlier = result.version < frame.version
+            return pack(msgspec.msgpack.Ext(_EARLIER_RESULT, pack(tuple(result))) if is_earlier else result.plain)
         if not frame.request or shape is self._replog_result_shape():
             return pack(shape.unstructure(result))
         # What the worker has sent comes first, because ``down`` may not restore it.

@@ -206,6 +206,10 @@ def with_version(request: bytes, version: int) -> bytes:
     return _ARRAY_OF_THREE + request[1:] + pack(version)
 
 
+def encode_result(plain: Any) -> bytes:
+    return pack((_RESULT, plain))
+
+
 def encode_rejection(rejection: Rejected, version: int) -> bytes:
     return pack((_REJECTION, rejections.unstructure(rejection, version)))
 

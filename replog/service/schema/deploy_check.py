@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Final, NamedTuple, cast
 
-from replog.apply.deploys.versions import FULL_PREPARATIONS, QUEUE_HANDLERS, Versions
+from replog.apply.deploys.versions import FULL_PREPARATIONS, MIGRATED_VALUE_CHECKS, QUEUE_HANDLERS, Versions
 from replog.errors import SchemaChanged
-from replog.service.calls.methods import ADDED_ATTRIBUTE
-from replog.service.class_members import Layout
+from replog.service.calls.methods import ADDED_ATTRIBUTE, Method
+from replog.service.class_members import Layout, has_migrated_values
 from replog.service.context import Frame
 from replog.service.handlers import handlers_at
 from replog.service.values.value_codecs import pack
@@ -106,7 +106,7 @@ class _SomeTimers(NamedTuple):
 
 
 class ChangedCommands:
-    """The commands whose parameters or forms differ between two versions. Only their timers can break.
+    """The commands whose parameters, values or forms differ between two versions. Only their timers can break.
 
     Attributes:
         timer_prefixes: For each of these commands, the bytes with which the names of its timers start.
@@ -118,6 +118,18 @@ class ChangedCommands:
         self.timer_prefixes = list(self._forms)
         methods = layout.at(old).methods
         self._added_in = [getattr(methods[name].function, ADDED_ATTRIBUTE, 0) for name in changed]
+        self._unconverted = {
+            pack((name, None))[:-1]: name
+            for name, method in sorted(layout.at(new).methods.items())
+            if method.is_command
+            and name in methods
+            and has_migrated_values(method, old, new)
+            and not _converts(method, old, new)
+        }
+        """The commands that would take a value of the old version for a migrated one, by their timer prefix."""
+        others = [prefix for prefix in self._unconverted if prefix not in self._forms]
+        self.timer_prefixes += others
+        self._added_in += [MIGRATED_VALUE_CHECKS] * len(others)
 
     def timer_prefixes_at(self, cluster_version: int) -> list[bytes]:
         """Return the prefixes without those of the recipe commands that the release of ``cluster_version`` lacks.
@@ -129,11 +141,20 @@ class ChangedCommands:
 
     def timer_problem(self, versions: Versions, name: bytes, payload: bytes) -> str:
         """Return why the newer version would break one timer, or ""."""
+        for prefix, command in self._unconverted.items():
+            if name.startswith(prefix) and versions.cluster >= MIGRATED_VALUE_CHECKS:
+                return f"it calls {command}, and the migration would not convert the value in its arguments"
         for prefix, (before, after) in self._forms.items():
             if name.startswith(prefix):
                 view = cast(CheckedState, _SomeTimers(versions, lambda _: [payload]))
                 return "".join(f"it calls {one.command}, {one.problem}" for one in broken_timers(view, before, after))
         return ""
+
+
+def _converts(method: Method, old: int, new: int) -> bool:
+    """Return whether a method has an old form for the first migration of its values after version ``old``."""
+    untils = (form.until for form in method.forms() if old < form.until <= new)
+    return any(not has_migrated_values(method, old, until - 1) for until in untils)
 
 
 def timers_broken_by(view: CheckedState, layout: Layout, old: int, new: int) -> Iterator[BrokenTimers]:

@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
+from replog.apply.deploys.versions import MIGRATED_VALUE_CHECKS
 from replog.service.calls.methods import Method, Request
-from replog.service.class_members import Attachable, Layout
+from replog.service.class_members import Layout, has_migrated_values
 from replog.service.schema.facts import is_extension
 from replog.service.values.record_codecs import Record
 from replog.service.values.value_codecs import Choice, Shape
@@ -34,17 +35,18 @@ def declare_versions(layout: Layout) -> None:
                 form.declared_in.append((version, partial(compatible_since, layout, name, version)))
 
 
-def compatible_since(layout: Layout, name: str, version: int) -> int:
+def compatible_since(layout: Layout, name: str, version: int, *, only_types: bool = False) -> int:
     """Return the oldest version whose callers can use the method ``name`` as ``version`` defines it.
 
     Between the two versions, the method's types have only gained fields with defaults, or enum and union members.
+    Unless ``only_types`` is set, the values of its part have not been migrated either.
     """
-    if (name, version) not in layout.compatible_versions:
-        layout.compatible_versions[name, version] = _find_compatible_since(layout, name, version)
-    return layout.compatible_versions[name, version]
+    if (key := (name, version, only_types)) not in layout.compatible_versions:
+        layout.compatible_versions[key] = _find_compatible_since(layout, *key)
+    return layout.compatible_versions[key]
 
 
-def _find_compatible_since(layout: Layout, name: str, version: int) -> int:
+def _find_compatible_since(layout: Layout, name: str, version: int, only_types: bool) -> int:
     running = layout.at(version)
     add_converted_methods(running)
     method = running.form(name, version)
@@ -57,22 +59,15 @@ def _find_compatible_since(layout: Layout, name: str, version: int) -> int:
         return start
     if method.earlier is not None and method.earlier.until == start:  # equal types may have another meaning
         return start
-    if _has_migrated_values(method, start):
+    if not only_types and has_migrated_values(method, start - 1, start):
         return start
     pairs = [(shape, method.parameters[key]) for key, shape in before.parameters.items() if key in method.parameters]
     if all(is_extension(old, new) for old, new in (*pairs, (before.result, method.result))):
-        return max(running.oldest, compatible_since(running, name, start - 1))
+        return max(running.oldest, compatible_since(running, name, start - 1, only_types=only_types))
     return start
 
 
-def _has_migrated_values(method: Method, version: int) -> bool:
-    part = method.part
-    if not isinstance(part, Attachable) or method.name.rpartition(".")[2] not in part._replog_value_methods:
-        return False
-    return any(migration.to == version for migration in part._replog_migrations)
-
-
-def check_caller(layout: Layout, method: Method, request: Request, version: int) -> None:
+def check_caller(layout: Layout, method: Method, request: Request, version: int, cluster_version: int) -> None:
     """Raise ``TypeError`` if the caller's types differ from those of ``method``, which is about to run for it."""
     service = layout.cls.__name__
     if version < request.compatible_since:
@@ -84,7 +79,9 @@ def check_caller(layout: Layout, method: Method, request: Request, version: int)
     if request.version > version:
         return
     last = min(version, method.until - 1) if method.until else version
-    if request.version < (since := max(layout.oldest, compatible_since(layout, method.name, last))):
+    only_types = cluster_version < MIGRATED_VALUE_CHECKS
+    since = max(layout.oldest, compatible_since(layout, method.name, last, only_types=only_types))
+    if request.version < since:
         raise TypeError(
             f"the client has version {request.version} of {service}, and {request.method} needs at least version "
             f"{since} now that version {version} is active. The call did not run. Upgrade the client"

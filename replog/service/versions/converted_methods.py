@@ -14,9 +14,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from replog.service.calls.methods import Marker, Method
+from replog.apply.deploys.versions import UNCONVERTED_JOB_RESULTS
+from replog.service.calls.methods import Marker, Method, encode_result
 from replog.service.class_members import Attachable, Layout
-from replog.service.context import note_failed_conversion
+from replog.service.context import current_frame, has_cluster_version, note_failed_conversion
 from replog.service.tables.table import RowMigration, Table
 from replog.service.values.annotations import Replacement
 from replog.service.values.record_codecs import Record
@@ -83,6 +84,13 @@ class _Migrated(Shape):
         return value
 
 
+class UnconvertedResult(NamedTuple):
+    """A worker's result for which ``up`` has raised. ``plain`` has the type of the service version ``version``."""
+
+    plain: Any
+    version: int
+
+
 class ConvertedMethod(Method):
     """A derived form of a method, which serves the callers of the versions below ``until``.
 
@@ -126,7 +134,27 @@ class ConvertedMethod(Method):
         return self.converting.default_of(parameter)
 
     def run(self, service: object, given: dict[str, Any]) -> bytes:
-        return self.converting.run(service, given)
+        if "result" not in given or not self._is_unconvertible_result(given["result"]):
+            return self.converting.run(service, given)
+        # A failure of the command would make the finished job run again.
+        result = UnconvertedResult(given.pop("result"), self.until - 1)
+        current_frame("a queue").find_lossy_argument = None
+        self.converting.structure(given)
+        return encode_result(self.converting.result.unstructure(self.function(self.part, result=result, **given)))
+
+    def _is_unconvertible_result(self, plain: Any) -> bool:
+        """Return whether this call delivers a job's result that fits its old type, and for which ``up`` raises."""
+        names = self.part._replog_result_methods if isinstance(self.part, Attachable) else ()
+        if self.name.rpartition(".")[2] not in names or not has_cluster_version(UNCONVERTED_JOB_RESULTS):
+            return False
+        self.structure({"result": plain})
+        try:
+            self.converting.structure({"result": plain})
+        except (MemoryError, RecursionError):
+            raise
+        except Exception:
+            return True
+        return False
 
 
 def _union_members(method: Method) -> set[str]:

@@ -27,7 +27,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from replog.apply.deploys.versions import VERSION_BOUND_CALLS, describe_range
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION, VERSION_BOUND_CALLS, describe_range
 from replog.errors import ConfigError, Rejected
 from replog.service.calls.methods import Method, Request, decode_request, is_rejection
 from replog.service.calls.rejections import attributes_of
@@ -324,7 +324,7 @@ def _version_problem(layout: Layout, name: str, caller: int, active: int) -> str
         return ""  # it is reported as unknown
     request = Request(name, {}, caller, compatible_since(layout, name, caller))
     try:
-        check_caller(layout.at(active), layout.method(name, active, caller), request, active)
+        check_caller(layout.at(active), layout.method(name, active, caller), request, active, NEWEST_CLUSTER_VERSION)
     except (LookupError, TypeError) as error:
         return str(error)
     return ""

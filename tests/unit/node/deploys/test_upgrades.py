@@ -279,7 +279,7 @@ def test_the_end_of_a_dry_run_does_not_abort_the_activation_that_has_replaced_it
     ask(cluster, leader, action=UpgradeAction.ABORT_DRY_RUN, aborts=0)
     cluster.until(lambda: leader.driver.applier.versions.migration is None)
     answer = ask(cluster, leader, action=UpgradeAction.ABORT_DRY_RUN, aborts=0)
-    assert (answer.machine_version, answer.aborts) == (2, 0)
+    assert (answer.state, answer.machine_version, answer.aborts) == (UpgradeState.REFUSED, 2, 0)
 
 
 def test_a_request_that_was_waiting_does_not_start_an_aborted_activation_again() -> None:

@@ -10,7 +10,12 @@ from datetime import UTC, datetime, timedelta
 from time import time_ns
 from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self, cast
 
-from replog.apply.deploys.versions import INTERNAL_COMMANDS, RECORDED_TIMER_FAILURES, VERSION_BOUND_CALLS
+from replog.apply.deploys.versions import (
+    INTERNAL_COMMANDS,
+    PUBLIC_METHOD_LIST,
+    RECORDED_TIMER_FAILURES,
+    VERSION_BOUND_CALLS,
+)
 from replog.apply.execution.method_counters import BUILT_IN_QUERY, REPAIR_METHOD, UNKNOWN_METHOD
 from replog.apply.execution.state_access import Reader, StagedState
 from replog.apply.machine_hooks import DEFAULT_HOOKS, HookedMachine, MachineHooks, ScrubCursor
@@ -329,6 +334,9 @@ def _instance(service: Service, layout: Layout) -> Any:
 
 def _method_for(layout: Layout, request: Request, state: Reader, version: int, is_timer: bool) -> Method:
     """Return the form of the method that runs for this caller."""
+    is_known = request.method in layout.methods or request.method in layout.at(version).methods
+    if not is_known and (state.is_local or state.versions.cluster >= PUBLIC_METHOD_LIST):
+        raise layout.unknown_method(request.method, lists_private=False)
     if is_timer:
         return layout.timer_method(request, version)
     method = layout.form(request.method, version, request.version)

@@ -18,8 +18,9 @@ from itertools import chain, compress, islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
+from replog.apply.deploys.versions import CURSORS_IN_RANGE
 from replog.errors import Rejected
-from replog.service.context import ITEMS_PER_CHECKPOINT, running
+from replog.service.context import ITEMS_PER_CHECKPOINT, current_frame, running
 from replog.service.values.record_codecs import Field, Record
 from replog.service.values.value_codecs import Shape
 
@@ -139,6 +140,7 @@ class PageRequest:
         prefix, start, stop = key_range
         if cursor:
             last = _position(source, cursor)
+            _check_range(last, key_range, is_reverse)
             if is_reverse:
                 stop = min(last, stop or last)
             else:
@@ -186,6 +188,19 @@ def _matching(found: list[_Found], table: Any, where: Callable[[Any], object]) -
     for one, (_, row) in zip(found, table._decode_batch(list(map(_SECOND, found))), strict=True):
         if where(row):
             yield one
+
+
+def _check_range(last: bytes, key_range: KeyRange, is_reverse: bool) -> None:
+    """Reject the position of a cursor that has another prefix, or lies beyond the end of the range.
+
+    A position before ``start`` is allowed, because a caller may move that bound forward between two pages.
+    """
+    prefix, start, stop = key_range
+    is_beyond = (start is not None and last < start) if is_reverse else (stop is not None and last >= stop)
+    if is_beyond or not last.startswith(prefix):
+        state = current_frame("a table").state
+        if state.is_local or state.versions.cluster >= CURSORS_IN_RANGE:
+            raise Rejected("the cursor is from a page with another filter; after changing a filter, pass None")
 
 
 def _cursor(source: bytes, position: bytes) -> str:

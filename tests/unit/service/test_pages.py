@@ -10,6 +10,8 @@ import pytest
 import replog
 from replog.testing import Sandbox
 
+from .cluster_versions import unfinalized
+
 LONG = "x" * 300
 ROWS = {f"{LONG if number % 5 == 0 else ''}{number:02}": ["a", "ab", None, LONG][number % 4] for number in range(24)}
 
@@ -31,6 +33,10 @@ class Paged(replog.Service):
         self, source: str, limit: int, cursor: str | None, options: dict[str, Any]
     ) -> replog.Page[str, str | None]:
         return getattr(self, source).page(limit, cursor, **options)
+
+    @replog.command
+    def count_after(self, cursor: str, value: str) -> int:
+        return len(self.by_value.page(99, cursor, value=value).rows)
 
     @replog.query
     def whole(self, source: str, options: dict[str, Any]) -> list[tuple[str, str | None]]:
@@ -94,3 +100,30 @@ def test_a_damaged_or_foreign_cursor_and_a_bad_limit_are_rejected(sandbox):
         sandbox.call(Paged.page, "rows", 0, None, {})
     with pytest.raises(replog.CommandFailed, match="not both"):
         sandbox.call(Paged.page, "by_value", 1, None, {"value": "a", "prefix": "a"})
+
+
+@pytest.mark.parametrize(
+    ("source", "first", "second"),
+    [
+        ("by_value", {"value": "ab"}, {"value": "a"}),
+        ("by_value", {"value": "a"}, {"value": "ab"}),
+        ("by_value", {"value": LONG}, {"value": LONG + "y"}),
+        ("rows", {"prefix": "1"}, {"prefix": "0"}),
+        ("rows", {"start": "11"}, {"stop": "11"}),
+        ("rows", {"stop": "11", "reverse": True}, {"start": "11", "reverse": True}),
+    ],
+)
+def test_the_cursor_of_another_filter_is_rejected(sandbox, source, first, second):
+    cursor = sandbox.call(Paged.page, source, 1, None, first).cursor
+    with pytest.raises(replog.Rejected, match="cursor"):
+        sandbox.call(Paged.page, source, 1, cursor, second)
+
+
+def test_a_command_rejects_it_only_from_cluster_version_13(sandbox):
+    cursor, old = sandbox.call(Paged.page, "by_value", 1, None, {"value": "ab"}).cursor, unfinalized(Paged(), 12)
+    old.call(Paged.put, ROWS)
+    assert old.call(Paged.count_after, cursor, "a") == 0
+    with pytest.raises(replog.Rejected):
+        old.call(Paged.page, "by_value", 1, cursor, {"value": "a"})
+    with pytest.raises(replog.Rejected):
+        sandbox.call(Paged.count_after, cursor, "a")

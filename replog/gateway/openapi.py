@@ -62,9 +62,10 @@ def openapi_document(service: Description, root_path: str, *, has_tokens: bool) 
     """
     schemas = {**service.schemas, _PROBLEM_NAME: _PROBLEM}
     calls = {f"/call/{method.name}": {"post": _call(method, schemas, service.version)} for method in service.methods}
-    watches = {f"/watch/{table.name}": {"get": _watch(table)} for table in service.tables}
+    watches = {f"/watch/{table.name}": {"get": _watch(table)} for table in service.tables if not table.is_internal}
+    used = {_PROBLEM_NAME, *_referenced([calls, watches], schemas)}
     components: dict[str, Any] = {
-        "schemas": schemas,
+        "schemas": {name: schema for name, schema in schemas.items() if name in used},
         "responses": {f"Status{status}": _problem_response(status) for status in sorted({*_COMMAND_STATUSES, 429})},
     }
     _name_enum_values([schemas, calls, watches])
@@ -78,6 +79,17 @@ def openapi_document(service: Description, root_path: str, *, has_tokens: bool) 
         "paths": calls | watches,
         "components": components,
     }
+
+
+def _referenced(parts: list[Any], schemas: dict[str, Any]) -> set[str]:
+    """Return the names of the schemas that some parts of the document refer to, at any depth."""
+    unseen = {SCHEMA_PATH + name: schema for name, schema in schemas.items()}
+    for part in parts:
+        if isinstance(part, dict | list | tuple):
+            parts += part.values() if isinstance(part, dict) else part
+        elif isinstance(part, str) and part in unseen:
+            parts.append(unseen.pop(part))
+    return {name for name in schemas if SCHEMA_PATH + name not in unseen}
 
 
 def _name_enum_values(parts: list[Any]) -> None:

@@ -29,7 +29,7 @@ from replog.gateway.problems import Kind, Problem, problem_of
 from replog.gateway.request_parsing import read_version
 from replog.gateway.streams import Streams
 from replog.gateway.url_parameters import UrlParameters
-from replog.recipes import Queue
+from replog.recipes import KV, Locks, Queue
 from replog.service.schema.description import schema_at
 from replog.service.tools.queries import gateway_queries, routes
 from replog.service.tools.schema_report.report import compare
@@ -432,6 +432,21 @@ def test_the_result_of_a_queue_without_one_is_just_null() -> None:
 
     description = asyncio.run(Cluster(Mailer())._calls._connection.describe())
     assert [one.result for one in description.methods if one.name == "mails.result_of"] == [{"type": "null"}]
+
+
+def test_the_document_leaves_out_the_internal_tables_of_parts_which_still_answer() -> None:
+    class Office(replog.Service):
+        notes = replog.Table[int, str]()
+        mails, locks, kv = Queue[str](), Locks(), KV[str]()
+
+    connection = Cluster(Office())._calls._connection
+    document = openapi_document(asyncio.run(connection.describe()), "", has_tokens=False)
+    watches = {path for path in document["paths"] if path.startswith("/watch/")}
+    assert watches == {"/watch/notes", "/watch/locks.holders", "/watch/kv.entries"}
+    assert set(re.findall('#/components/schemas/([^"]+)', json.dumps(document))) == set(
+        document["components"]["schemas"]
+    )
+    assert asyncio.run(connection.convert("rows", {"table": "mails.jobs", "changes": []}, 0)).prefix == b"mails.jobs/"
 
 
 def test_enum_values_that_would_share_a_name_in_a_generated_client_are_named() -> None:

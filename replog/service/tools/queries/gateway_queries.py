@@ -79,11 +79,12 @@ class MethodDescription(msgspec.Struct, frozen=True):
 
 
 class TableDescription(msgspec.Struct, frozen=True):
-    """A table, with the JSON Schemas of its keys and rows."""
+    """A table, with the JSON Schemas of its keys and rows. The OpenAPI document leaves out an internal one."""
 
     name: str
     key: dict[str, Any]
     row: dict[str, Any]
+    is_internal: bool = False
 
 
 class Description(_Answer, frozen=True):
@@ -239,6 +240,17 @@ def _private_tables(layout: Layout) -> Names:
     return Names(sorted({name for name, _ in declared} - public))
 
 
+def _internal_tables(layout: Layout) -> set[str]:
+    """Return the tables that parts declare only with an underscore. A watchable part, such as KV, offers its table."""
+    declared = [
+        (table.name, name.startswith("_") and table.watch_prefix != getattr(part, "watch_prefix", None))
+        for part in layout.parts
+        for name, table in vars(part).items()
+        if isinstance(table, Table)
+    ]
+    return {name for name, _ in declared} - {name for name, is_internal in declared if not is_internal}
+
+
 class _Schemas(json_form.Schemas):
     """Writes the simplified JSON Schemas of the OpenAPI document.
 
@@ -271,8 +283,9 @@ def _describe(layout: Layout, version: int) -> Description:
         )
         for one in _reachable_methods(layout, version)
     ]
+    internal = _internal_tables(active)
     tables = [
-        TableDescription(name, schemas.of(table._codec.key), schemas.of(table._codec.row))
+        TableDescription(name, schemas.of(table._codec.key), schemas.of(table._codec.row), name in internal)
         for name, table in _reachable_tables(active).items()
     ]
     doc = inspect.cleandoc(active.cls.__doc__ or "")

@@ -9,6 +9,7 @@ import os
 import subprocess
 import sys
 import traceback
+from collections.abc import Sequence
 from contextlib import closing, suppress
 
 import msgspec
@@ -21,10 +22,29 @@ from replog.errors import ConfigError
 
 
 class ImportResult(msgspec.Struct, frozen=True):
-    """The source files of a state machine, as far as they are known, and why it cannot be loaded, or ""."""
+    """The source files of a state machine, as far as they are known, and why it cannot be loaded, or "".
+
+    Attributes:
+        missing: The absent files and folders that would provide a module which an import has not found.
+    """
 
     files: list[str]
     problem: str = ""
+    missing: list[str] = []
+
+
+class _MissingModules:
+    """The last finder of ``sys.meta_path``. It records where the application could create each missing module."""
+
+    def __init__(self) -> None:
+        self.paths: set[str] = set()
+
+    def find_spec(self, name: str, folders: Sequence[str] | None, _target: object = None) -> None:
+        for folder in filter(os.path.isdir, map(os.path.abspath, sys.path if folders is None else folders)):
+            stem = os.path.join(folder, name.rpartition(".")[2])
+            self.paths.update(
+                one for one in (stem, f"{stem}.py") if is_application_file(one) and not os.path.exists(one)
+            )
 
 
 async def try_import(state_machine: str) -> ImportResult:
@@ -50,6 +70,7 @@ async def try_import(state_machine: str) -> ImportResult:
 def _load(state_machine: str) -> ImportResult:
     files: list[object] = []
     problem = ""
+    sys.meta_path.append(missing := _MissingModules())
     try:
         load_machine(state_machine)
     except ConfigError as error:
@@ -60,7 +81,7 @@ def _load(state_machine: str) -> ImportResult:
     files = [file for file in files if isinstance(file, str) and is_application_file(file)]
     with suppress(Exception), closing(FileReader()) as reader:  # it adds the modules that only a command imports
         files += [file.path for file in Survey([state_machine.partition(":")[0]], reader).all_files() if file.is_own]
-    return ImportResult(sorted({os.path.abspath(str(file)) for file in files}), problem)
+    return ImportResult(sorted({os.path.abspath(str(file)) for file in files}), problem, sorted(missing.paths))
 
 
 def _main() -> None:

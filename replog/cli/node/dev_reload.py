@@ -33,16 +33,18 @@ class SourceFiles:
         self._stamps: dict[str, Stamp] = {}
         self._folders: set[Path] = set()
 
-    def watch(self, files: Iterable[str], *, is_complete: bool) -> None:
+    def watch(self, files: Iterable[str], *, is_complete: bool, missing: Iterable[str] = ()) -> None:
         """Watch these files from now on.
 
         Args:
             is_complete: False after a failed import, whose cause may be in a file that is not known yet. The earlier
                 files then stay, and every Python file beside one of them counts too.
+            missing: The files and folders that the import has looked for in vain. They may exist by now.
         """
         paths = {*files} if is_complete else {*files, *self._stamps}
         self._folders = set() if is_complete else {Path(path).parent for path in paths}
         self._stamps = {path: self._stamps.get(path, stamp) for path, stamp in self._read(paths).items()}
+        self._stamps |= dict.fromkeys(missing)
 
     def take_changes(self) -> list[str]:
         """Return the files that were changed, created or deleted since the last call, and delete their bytecode.
@@ -111,7 +113,7 @@ class Reloader:
 
     async def _imports(self) -> bool:
         result = await try_import(self._state_machine)
-        self._sources.watch(result.files, is_complete=not result.problem)
+        self._sources.watch(result.files, is_complete=not result.problem, missing=result.missing)
         self.remark = "the new code does not import, so the replicas run the previous code" if result.problem else ""
         if result.problem:
             self._say(f"not reloaded: {result.problem}\nwaiting for the next change")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import py_compile
+import sys
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ import trio
 import trio.testing
 
 from replog import Command, State, StateMachine, StateView
-from replog.cli.node.dev_import import ImportResult
+from replog.cli.node.dev_import import ImportResult, _load
 from replog.cli.node.dev_node import watch_commands
 from replog.cli.node.dev_reload import Reloader, SourceFiles
 from replog.local_cluster.workdir import set_aside
@@ -48,6 +49,25 @@ def test_after_a_failed_import_a_new_module_is_a_change(tmp_path: Path) -> None:
     sources.watch([], is_complete=False)
     (tmp_path / "missing.py").touch()
     assert sources.take_changes() == [str(tmp_path / "missing.py")]
+
+
+@pytest.mark.parametrize("existing", ["", "tax_rules/eu"])
+@pytest.mark.parametrize("statement", ["import tax_rules.eu.vat", "from tax_rules.eu import vat"])
+def test_a_missing_module_is_a_change_in_whichever_folder_it_appears(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statement: str, existing: str
+) -> None:
+    (tmp_path / "taxed_app.py").write_text(statement)
+    (tmp_path / existing).mkdir(parents=True, exist_ok=True)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "meta_path", list(sys.meta_path))
+    result, sources = _load("taxed_app:App"), SourceFiles()
+    for name in ("tax_rules", "tax_rules.eu"):
+        sys.modules.pop(name, None)
+    sources.watch([], is_complete=False, missing=result.missing)
+    assert sources.take_changes() == []
+    (tmp_path / "tax_rules/eu").mkdir(parents=True, exist_ok=True)
+    (tmp_path / "tax_rules/eu/vat.py").touch()
+    assert sources.take_changes()
 
 
 def test_emptying_keeps_the_old_data_and_touches_no_other_file(tmp_path: Path) -> None:

@@ -47,7 +47,7 @@ _SHARED_GENERATOR: Final = next(one.__self__ for one in vars(random).values() if
 """The generator behind ``random.random``. The whole process draws from it, so a seed does not make it safe."""
 _ADVICE: Final = {
     Kind.ENVIRONMENT: "pass the value as an argument",
-    Kind.TIME_ZONE: "use UTC, or pass the time zone as an argument",
+    Kind.TIME_ZONE: "use datetime.timezone.utc, or pass the time zone as an argument",
     Kind.CLOCK: "use {now}",
     Kind.RANDOMNESS: "pass it as an argument",
     Kind.SLEEP: "set a timer with {after}",

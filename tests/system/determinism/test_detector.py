@@ -109,6 +109,7 @@ MISTAKES = [
     (lambda: MOMENT.astimezone(), "calls datetime.astimezone()", ZONE),
     (lambda: datetime(2030, 1, 1).timestamp(), "calls datetime.timestamp()", ZONE),
     (lambda: ZoneInfo.no_cache("Europe/Oslo"), "calls ZoneInfo()", ZONE),
+    (lambda: ZoneInfo.no_cache("UTC"), "calls ZoneInfo()", "use datetime.timezone.utc"),
     (lambda: uuid.uuid4(), "calls uuid4()", ARGUMENT),
     (lambda: Keyed(), "calls Keyed(), which calls uuid4(),", ARGUMENT),
     (lambda: random.random(), "calls random.random()", ARGUMENT),

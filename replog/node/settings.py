@@ -303,7 +303,7 @@ class ReplicaConfig:
         members: The nodes to contact first, as ``{"n1": "host:port", ...}``; a key may also be a ``NodeId``. Peers and
             clients use these addresses unless the log records others. A founding member must list all founders.
             It is required unless ``bootstrap`` is set. ``replog serve`` and ``load_config`` default to ``members.toml``
-            in the data directory, which ``replog init``, ``join`` and ``restore`` write.
+            in the data directory, which ``replog init``, ``join``, ``rejoin``, ``restore`` and ``recover`` write.
         bind: The ``host:port`` to listen on. The default is this node's address in ``members``, or else in the log.
         state_machine: The state machine as ``module:Class``. Only ``replog serve`` needs it.
         code_fingerprint: Identifies this node's code, such as a commit hash or an image digest. It must change whenever

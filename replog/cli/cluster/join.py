@@ -92,8 +92,10 @@ def rejoin(
     """Re-add a node whose log is corrupt or rolled back. It gets a new name and keeps its state.
 
     Use this for a node that has stopped voting (abstains), whose log is corrupt, or whose directory is a copy of a lost
-    one. Stop the node first, and restart it when prompted. This command waits until it has caught up and then makes it
-    a voter. If interrupted, run the same command again to resume.
+    one. Stop the node first, and restart it when prompted. If interrupted, run the same command again to resume.
+
+    If the node is a voter, this command waits until it has caught up and then makes it a voter again. A learner, or a
+    node that was removed, returns as a learner. To make it a voter, run `replog member promote` or this command again.
 
     Example: `replog rejoin data --endpoints 10.0.0.1:7101`
 
@@ -249,6 +251,8 @@ async def _rejoin(wanted: _JoinRequest, is_learner: bool) -> _Joined:
         if joined is not None:
             note(f"{joined.name} has an intact log and keeps its name.")
             was = _predecessor(joined)
+            if wanted.address not in ("", members.addresses.get(joined.name)):
+                note(f"it also keeps its address; see `replog member set-address {joined.name}={wanted.address}`.")
         else:
             if _is_encrypted() and not (wanted.directory / REJOIN_FILE).exists():  # a rerun has printed this already
                 _print_certificate_hint(members.next_node)
@@ -259,9 +263,13 @@ async def _rejoin(wanted: _JoinRequest, is_learner: bool) -> _Joined:
             is_learner = is_learner or not found.was_voter
             was = found.was if found.was in found.members.voters else ""
             note(f"{found.was} is now {joined.name}, and continues from its existing state.")
+            if not found.was_voter:
+                note(f"{found.was} was not among the current voters, so {joined.name} is a learner.")
+        if joined.name in joined.members.learners:  # also in a rerun
+            keep_addresses(wanted.directory, _seeds(joined))
         if not await _is_running(joined, deadline):
             own = f" and {joined.name}'s certificate under [tls]" if _is_encrypted() else ""
-            note(f"Start it, with the configuration file that it had{own}; its name is {joined.name}.")
+            note(f"Start it, with the flags or the configuration file that it had{own}; its name is {joined.name}.")
         if is_learner:
             return joined
         voting = await _promote(client, joined, attrs.evolve(wanted, replaced=was), deadline)

@@ -225,7 +225,7 @@ async def _check_reachable(name: str, address: str, deadline: Deadline) -> None:
     if why_not:
         raise Refused(
             f"node {name} does not answer at its new address {address}: {why_not} Start it there first, with this "
-            "address in its own configuration; or pass --unchecked, if only this machine can't reach it."
+            "address in its configuration or members.toml; or pass --unchecked, if only this machine can't reach it."
         )
 
 

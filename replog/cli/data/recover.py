@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from cyclopts import Parameter
 
+from replog.cli.node.init import keep_addresses
 from replog.cli.support.machine_loader import machine_maker, print_replayed
 from replog.cli_kit.options import AsJson
 from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text, typed
@@ -17,6 +18,7 @@ from replog.wire.status import format_moment
 
 if TYPE_CHECKING:
     from replog.backup.disaster_recovery import RecoveryPlan
+    from replog.node.settings import ReplicaConfig
 
 PlanFile = Annotated[Path, Parameter(metavar="PLAN")]
 ConfigFile = Annotated[
@@ -67,6 +69,7 @@ def survey(
     if made.through:
         command = typed("replog", "recover", "apply", plan, "NEW_DIRECTORY", "--config", "replica.toml")
         note(("next:", "bold"), f"  read {plan}, then: {command}")
+        note("without a configuration file, set REPLOG_STATE_MACHINE, and REPLOG_DATA_DIR to a surviving directory")
 
 
 @cleaning_up_on_termination()
@@ -92,9 +95,12 @@ def apply(
     """
     from replog.backup.disaster_recovery import read_plan, recover
 
-    identity, stood, replayed = recover(read_plan(plan), directory, archive=archive, tell=note, **_machine(config))
+    planned, (loaded, machine) = read_plan(plan), _load(config)
+    identity, stood, replayed = recover(planned, directory, archive=archive, tell=note, **machine)
     with done("the directory was created"):
         name = node_name(NodeId(identity.node))
+        if address := loaded.members.get(identity.node):
+            keep_addresses(directory, {identity.node: address})
         if json:
             print_json(
                 {
@@ -116,6 +122,8 @@ def apply(
         configured = ("--config", config) if config else ()
         command = typed("replog", "recover", "verify", plan, directory, *configured, *compared)
         note(("next:", "bold"), f"  {command}")
+        if address:
+            note(f"{name} keeps the address {address}; on another host, change it in the configuration or members.toml")
         note(("then:", "bold"), f"  set data_dir to {directory}, start {name}, and let the others join (`replog join`)")
 
 
@@ -141,7 +149,8 @@ def verify(
     """
     from replog.backup.disaster_recovery import read_plan, verify_recovered
 
-    stood, replayed = verify_recovered(read_plan(plan), directory, archive=archive, tell=note, **_machine(config))
+    planned, (_, machine) = read_plan(plan), _load(config)
+    stood, replayed = verify_recovered(planned, directory, archive=archive, tell=note, **machine)
     if json:
         print_json({"is_right": True, "slot": stood.applied_through, "digest": stood.digest, "replayed": replayed})
     else:
@@ -155,8 +164,8 @@ def verify(
         )
 
 
-def _machine(config: Path | None) -> dict[str, Any]:
-    """Load the state machine factory and the session settings that replaying the log requires."""
+def _load(config: Path | None) -> tuple[ReplicaConfig, dict[str, Any]]:
+    """Return the configuration, and the state machine factory and session settings that replaying the log requires."""
     from replog.config import load_with_origins
 
     loaded, _ = load_with_origins(config)
@@ -165,7 +174,7 @@ def _machine(config: Path | None) -> dict[str, Any]:
         raise ConfigError(
             f"{config or 'the environment'} names no state_machine; set it, because recovery must replay the log."
         )
-    return {"make_machine": make_machine, "sessions": loaded.sessions}
+    return loaded, {"make_machine": make_machine, "sessions": loaded.sessions}
 
 
 def _print_plan(plan: RecoveryPlan) -> None:

@@ -13,6 +13,7 @@ import pytest
 import trio
 
 from replog import LocalCluster, local_cluster
+from replog.config import config_from_environment
 from replog.errors import ChangeRefused
 from replog.joining.membership_changes import adding, removing, submit_change
 from replog.storage.datadir.layout import IDENTITY_FILE
@@ -332,6 +333,9 @@ async def test_rejoin_gives_a_reformatted_directory_a_new_id(tmp_path: Path, rep
             await cluster.start(name)
         rejoined = await operator.fields("rejoin", str(directory), "--learner")
         assert (rejoined["node"], rejoined["version"]) == ("n4", 2)
+        assert config_from_environment({"data_dir": directory}).members == {
+            node: cluster.endpoint(name) for node, name in ((1, "n1"), (2, "n2"), (4, "n3"))
+        }
 
 
 async def test_concurrent_joins_get_distinct_node_ids(tmp_path: Path, replog: Replog) -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from replog.config import config_from_environment
 from tests.system.faults.directories import quick_path
 from tests.unit.backup.test_recovery_from_backup import survivor, write_sample_backup
 from tests.unit.cli.conftest import Replog
@@ -37,5 +38,6 @@ def test_commands_that_fail_on_replay_are_reported(
         assert f"{failed} of 4 commands failed in the state machine" in done.out
         assert ("another state machine or version" in done.err) == bool(failed)
     assert done.out.splitlines()[-1].startswith(verdict)
+    assert config_from_environment({"data_dir": new}).members == {3: "[::1]:7101"}
     fields = replog("recover", "verify", plan, new, "--config", config, "--json").fields
     assert (fields["replayed"]["commands"], fields["replayed"]["failed"]) == (4, failed)

@@ -5,7 +5,8 @@ forked process is still a real child of the caller, with its own arguments, envi
 The server forks twice, and the caller adopts the orphan as a subreaper (``PR_SET_CHILD_SUBREAPER``). Only Linux has
 that call, so other systems get a fresh interpreter.
 
-Start a fresh interpreter for a test of imports, early signals, inherited limits or file descriptors.
+Start a fresh interpreter for a test of imports, early signals, inherited limits, file descriptors or the
+interpreter's teardown.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ class ForkedPopen(subprocess.Popen):
             or len(request) > _REQUEST_BYTES_MAX
         ):
             return _execute_fresh(self, args, executable, preexec_fn, close_fds, pass_fds, cwd, env, *rest)
-        turn = next(_nodes_started) % _NODE_SERVERS if "serve" in program else 0
+        turn = next(_nodes_started) % _NODE_SERVERS if "serve" in program and "PYTHONHASHSEED" not in variables else 0
         with _lock:
             self.pid = _adopt(_server(words[0], variables, turn), request, streams)
         self._child_created = True
@@ -200,6 +201,8 @@ def _prepare_node(program: list[str], folder: str) -> None:
 
 def _serve(connection: socket.socket) -> None:
     gc.disable()
+    exit_codes: list[int] = []
+    atexit.register(_exit_without_teardown, exit_codes)  # the first handler runs last
     for name in _LIBRARIES:
         import_module(name)
     for name in _PACKAGES:
@@ -215,14 +218,30 @@ def _serve(connection: socket.socket) -> None:
         program, is_safe_path, folder, variables, has_session, group = json.loads(request)
         if "serve" in program:
             _prepare_node(program, folder)
+        elif program[1:2] == ["catalog"]:  # the compatibility suite's workload takes long to define its services
+            import_module("catalog")
         gc.freeze()  # a child's collector would otherwise touch, and so copy, every page of the server
         if (child := _fork_orphan(has_session, caller_group if group < 0 else group)) == 0:
             connection.close()
-            _run_as_main(program, is_safe_path, folder, variables, streams)
-            return
+            try:
+                _run_as_main(program, is_safe_path, folder, variables, streams)
+                sys.exit()
+            except SystemExit as end:
+                if isinstance(end.code, int | None):
+                    exit_codes.append(end.code or 0)
+                raise
         connection.send(b"%d" % child)
         for stream in streams:
             os.close(stream)
+
+
+def _exit_without_teardown(exit_codes: list[int]) -> None:
+    """End a child after its threads and exit handlers. Freeing its objects would copy every page of the server."""
+    if exit_codes:
+        with suppress(OSError, ValueError):  # the teardown deals with a stream that is broken or closed
+            sys.stdout.flush()
+            sys.stderr.flush()
+            os._exit(exit_codes[0])
 
 
 def _fork_orphan(has_session: bool, group: int) -> int:

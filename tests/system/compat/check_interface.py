@@ -67,21 +67,20 @@ def assert_compatible(old: Interface, new: Interface, known: tuple[str, ...] = (
         assert any(re.fullmatch(pattern, change) for change in changes), f"no longer broken: {pattern}"
 
 
-def outputs_of_today(folders: pytest.TempPathFactory) -> Interface:
+def outputs_of_today(run_folder: Path) -> Interface:
     """Describe today's outputs once in a run. That takes minutes, so the workers of the run share the result."""
-    run_folder = folders.getbasetemp().parent if "PYTEST_XDIST_WORKER" in os.environ else folders.getbasetemp()
     with (run_folder / "outputs.json").open("a+") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         if not file.seek(0, os.SEEK_END):
-            json.dump(describe_outputs(TODAY, describe_commands(TODAY), folders.mktemp("today"), has_http=True), file)
+            json.dump(describe_outputs(TODAY, describe_commands(TODAY), run_folder / "today", has_http=True), file)
         file.seek(0)
         return json.load(file)
 
 
 @pytest.mark.timeout(1200)
-def test_todays_commands_print_json(tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_todays_commands_print_json(run_folder: Path) -> None:
     """This comes first, so that no worker has to wait for the result later."""
-    assert any("replog status" in item for item in outputs_of_today(tmp_path_factory))
+    assert any("replog status" in item for item in outputs_of_today(run_folder))
 
 
 @each_release
@@ -114,8 +113,8 @@ def test_routes_of_the_shop(release: Release, tree_of: Callable[[Release], Tree]
 @each_release
 @pytest.mark.timeout(1200)
 def test_json_keys_metrics_and_admin_routes(
-    release: Release, tree_of: Callable[[Release], Tree], tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
+    release: Release, tree_of: Callable[[Release], Tree], run_folder: Path, tmp_path: Path
 ) -> None:
     tree = tree_of(release)
     outputs = describe_outputs(tree, describe_commands(tree), tmp_path, has_http=release.has_http)
-    assert_compatible(outputs, outputs_of_today(tmp_path_factory))
+    assert_compatible(outputs, outputs_of_today(run_folder))

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import functools
+import os
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -13,14 +16,28 @@ from .releases import MissingRelease, Release, Tree, extract  # noqa: E402
 
 
 @pytest.fixture(scope="session")
-def tree_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Release], Tree]:
-    """Return a function that extracts a release from the git history, once per session."""
+def run_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return a temporary folder that the xdist workers of this run share."""
+    own = tmp_path_factory.getbasetemp()
+    return own.parent if "PYTEST_XDIST_WORKER" in os.environ else own
+
+
+@pytest.fixture(scope="session")
+def tree_of(run_folder: Path) -> Callable[[Release], Tree]:
+    """Return a function that extracts a release from the git history, once in a run."""
 
     @functools.cache
     def extracted(release: Release) -> Tree:
-        try:
-            return extract(release.commit, tmp_path_factory.mktemp(release.commit))
-        except MissingRelease as error:
-            pytest.exit(str(error), returncode=2)
+        folder, done = run_folder / release.commit, run_folder / f"{release.commit}.done"
+        with open(run_folder / f"{release.commit}.lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not done.exists():
+                folder.mkdir(exist_ok=True)
+                try:
+                    extract(release.commit, folder)
+                except MissingRelease as error:
+                    pytest.exit(str(error), returncode=2)
+                done.touch()
+        return Tree(folder)
 
     return extracted

@@ -97,6 +97,8 @@ class Tree:
 
     def _environment(self) -> dict[str, str]:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
+        if self.path != ROOT:  # a release's determinism is not under test, so one fork server can start all its nodes
+            environment["PYTHONHASHSEED"] = "1"
         return environment | {"PYTHONPATH": os.pathsep.join([str(self.path), str(PROGRAMS)])}
 
     def replog(self, *words: object, exit_codes: tuple[int, ...] = (0,)) -> Any:

@@ -56,7 +56,7 @@ INNER_LAYERS = {
         ("versions",), ("timer_calls", "table_repair"), ("tools",), ("service",),
     ),
     "replog.service.tools": (("json",), ("queries", "replay", "schema_report")),
-    "replog.recipes": (("job", "leases", "record", "retries"), ("clients",), ("parts",)),
+    "replog.recipes": (("job", "leases", "record", "retries"), ("queue_interface",), ("clients",), ("parts",)),
     "replog.cli": (("support",), ("node",), ("bench", "cluster", "data")),
     "shop_sm": (
         ("commands",), ("results", "answers"), ("model",), ("handlers", "client"), ("shop", "tools"), ("web",),

@@ -14,7 +14,7 @@ import math
 import threading
 from collections.abc import Callable, Sequence
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -28,6 +28,7 @@ from replog.errors import (
     Unavailable,
 )
 from replog.recipes.job import Grant
+from replog.recipes.queue_interface import QueueInterface
 from replog.service.calls.method_lookup import method_of
 
 from .lease_machine import Send, Steps, Wait
@@ -84,7 +85,7 @@ class JobBatcher:
         worker_count: How many workers have used it.
     """
 
-    def __init__(self, queue: Any, now_s: Callable[[], float]) -> None:
+    def __init__(self, queue: QueueInterface, now_s: Callable[[], float]) -> None:
         self._queue, self._now_s = queue, now_s
         self.worker_count = 0
         self._lock = threading.RLock()
@@ -147,7 +148,7 @@ class JobBatcher:
 
     def _send_batch(self, batch: list[JobCall], until_s: float) -> Steps[None]:
         """Send the calls as one command, and set the ``outcome`` of each."""
-        method, since = method_of(self._queue._finish_and_take), batch[0].result_since
+        method, since = method_of(self._queue.finish_and_take), batch[0].result_since
         asking, finishing = [one for one in batch if not one.finished], [one for one in batch if one.finished]
         idle, ahead = ([(taker, one.worker) for one in some for taker in one.takers] for some in (asking, finishing))
         results = [one.result for one in finishing] if since else []

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
-from typing import Any
 
 from replog import blocking
 from replog.client import Client
+from replog.recipes.queue_interface import QueueInterface
 
 from .job_batcher import JobBatcher
 from .lease_machine import LeaseMachine
@@ -32,12 +32,12 @@ class Link:
         self.now_s, self.give_back_at = self._driver.now_s, self._driver.give_back_at
         self._client, self._is_sandbox = client, sandbox is not None
 
-    def batcher_for(self, queue: Any) -> JobBatcher | None:
+    def batcher_for(self, queue: QueueInterface) -> JobBatcher | None:
         """Return what the client's workers on ``queue`` share. A sandbox answers at once, so it has no batches."""
         if self._is_sandbox:
             return None
         batchers: dict[object, JobBatcher] = vars(self._client).setdefault("_replog_batchers", {})
-        key = os.getpid(), id(queue)  # a forked child must not wait for the threads of its parent
+        key = os.getpid(), queue.finish_and_take  # a forked child must not wait for the threads of its parent
         return batchers.get(key) or batchers.setdefault(key, JobBatcher(queue, self.now_s))
 
     def give_back_soon(self, unused: Callable[[], Iterable[LeaseMachine]]) -> None:

@@ -1,6 +1,6 @@
 """The commands with which a ``LeaseMachine`` holds a lock or a job, and the meaning of their replies (sans-IO).
 
-``locks`` and ``queue`` import this module, so it refers to their classes as ``Any``.
+``locks`` imports this module, so it refers to ``Locks`` as ``Any``.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from replog.errors import CommandFailed, CommandTooLarge, Rejected, ReplogError,
 from replog.process.logger import Logger
 from replog.recipes.job import ERROR_LENGTH_MAX, Grant, LeasePeriod, ResultNeeded
 from replog.recipes.leases import DURATION_MAX
+from replog.recipes.queue_interface import QueueInterface
 from replog.recipes.retries import DoNotRetry, RetryAfter
 from replog.service.calls.method_lookup import method_of
 from replog.service.calls.methods import is_rejection
 from replog.service.values.value_codecs import NONE, pack, unpack
-from replog.state_machine import VERSION_MAX
 
 from .error_summary import summarize
 from .job_batcher import BatchReply, JobBatcher, JobCall
@@ -163,9 +163,9 @@ class JobRequests:
     grant: Grant
     value: Any
 
-    def __init__(self, queue: Any, worker: Worker, taker: str, log: Logger) -> None:
+    def __init__(self, queue: QueueInterface, worker: Worker, taker: str, log: Logger) -> None:
         self._queue, self._worker, self._taker, self._log = queue, worker, taker, log
-        self.subject: str = queue._replog_path.rstrip(".")
+        self.subject = queue.name
         self._is_old = worker.is_cluster_old
         """Whether the current request has the form for an old cluster."""
         self._has_fallen_back = False
@@ -194,7 +194,7 @@ class JobRequests:
         self._is_repeat, self._may_have_job = self._may_have_job, True
         if self._is_old:
             return _encode(self._queue.take, self._taker)
-        encode = partial(_encode, self._queue._next, self._taker, self._worker.name, **self._result_options())
+        encode = partial(_encode, self._queue.next, self._taker, self._worker.name, **self._result_options())
         return encode() if self._is_repeat else self._batched(encode, [self._taker])
 
     def _batched(self, encode: Callable[[], bytes], takers: list[str], finished: Grant | None = None) -> Request:
@@ -219,9 +219,9 @@ class JobRequests:
             self._refusal = None
             return None
         try:
-            grant = grant_of(queue, reply) if self._is_old else _decode(queue._next, reply)
+            grant = grant_of(queue, reply) if self._is_old else _decode(queue.next, reply)
         except ResultNeeded:
-            if self._worker.sends_results or queue._replog_result_shape() is NONE:
+            if self._worker.sends_results or queue.result_shape() is NONE:
                 raise
             self._is_old = self._worker.is_cluster_old = False
             self._worker.sends_results = True
@@ -237,8 +237,8 @@ class JobRequests:
     def _queued(self) -> Queued:
         self._may_have_job = False
         if self._is_old:
-            return Queued(self._queue._counts.only("ready"), bool)
-        return Queued(self._queue._idle.only(self._taker), _is_absent)
+            return Queued(self._queue.count_row("ready"), bool)
+        return Queued(self._queue.idle_row(self._taker), _is_absent)
 
     def read_grant(self, grant: Grant | None) -> Answer:
         """Decode the job that this taker has got. None means that it must ask again."""
@@ -247,7 +247,7 @@ class JobRequests:
             return None
         self.grant, self._has_fallen_back = grant, False
         try:
-            self.value = value_of(self._queue, grant)
+            self.value = self._queue.decode_job(grant.row).value
         except Exception as error:
             self._log.warning("job_not_decoded", job=grant.id, attempt=grant.attempt, exc_info=error)
             self._refusal = self._fail(f"the worker cannot decode the job: {summarize(error)}")
@@ -259,12 +259,12 @@ class JobRequests:
 
     def renew(self) -> bytes:
         self._is_old, self._has_fallen_back = self._has_fallen_back, False  # the cluster may be upgraded at any time
-        return _encode(self._queue.extend if self._is_old else self._queue._renew, self.grant.id, self.grant.attempt)
+        return _encode(self._queue.extend if self._is_old else self._queue.renew, self.grant.id, self.grant.attempt)
 
     def read_renewal(self, reply: bytes) -> Granted | None:
         if self._is_old:
-            return _granted(LeasePeriod(self._queue._lease)) if _decode(self._queue.extend, reply) else None
-        term = _decode(self._queue._renew, reply)
+            return _granted(LeasePeriod(self._queue.lease)) if _decode(self._queue.extend, reply) else None
+        term = _decode(self._queue.renew, reply)
         return None if term is None else _granted(term)
 
     def falls_back(self, error: ReplogError) -> bool:
@@ -290,7 +290,7 @@ class JobRequests:
             TypeError: The result is missing, or does not have the type that the queue declares.
             ValueError: It violates a constraint of that type.
         """
-        shape = self._queue._replog_result_shape()
+        shape = self._queue.result_shape()
         if shape is NONE and result is not None:
             raise TypeError(f"job.result was set, but {self.subject} has no result; declare Queue[Value, Result]")
         try:
@@ -318,7 +318,7 @@ class JobRequests:
             self._taken_ahead, options = dict.fromkeys(takers), self._result_options()
             options |= {"result": self._result} if options else {}
             job = self.grant
-            encode = partial(_encode, self._queue._exchange, job.id, job.attempt, takers, self._worker.name, **options)
+            encode = partial(_encode, self._queue.exchange, job.id, job.attempt, takers, self._worker.name, **options)
             return self._batched(encode, takers, job)
         if self._closing is not None:
             return self._closing
@@ -353,7 +353,7 @@ class JobRequests:
 
     def _read_exchange(self, reply: bytes | BatchReply) -> bool | None:
         try:
-            is_ended, grants = reply if isinstance(reply, BatchReply) else _decode(self._queue._exchange, reply)
+            is_ended, grants = reply if isinstance(reply, BatchReply) else _decode(self._queue.exchange, reply)
         except Rejected:  # the plain commands show which of its two halves was refused
             is_ended, grants = None, []
         self._taken_ahead = dict(zip(self._taken_ahead, grants, strict=False))
@@ -375,17 +375,12 @@ class JobRequests:
         return _encode(self._queue.fail, self.grant.id, self.grant.attempt, text, **options)
 
 
-def value_of(queue: Any, grant: Grant) -> Any:
-    """Decode a job's value. The value's class can raise any exception."""
-    return queue._jobs._decode_row(grant.row).value
-
-
-def grant_of(queue: Any, reply: bytes) -> Grant | None:
+def grant_of(queue: QueueInterface, reply: bytes) -> Grant | None:
     """Convert the encoded reply to ``take``, without decoding the job's value."""
     if is_rejection(reply):
         _decode(queue.take, reply)
-    job, version = unpack(reply)[1], queue._jobs._row_version_at(VERSION_MAX)
-    return None if job is None else Grant(job["id"], job["attempt"], LeasePeriod(queue._lease), pack((version, job)))
+    job, version = unpack(reply)[1], queue.row_version
+    return None if job is None else Grant(job["id"], job["attempt"], LeasePeriod(queue.lease), pack((version, job)))
 
 
 def _granted(term: LeasePeriod) -> Granted:

@@ -34,7 +34,7 @@ class Deliveries(Generic[T, R]):
         if type(ahead) is not int or not 0 <= ahead <= AHEAD_MAX:
             raise ValueError(f"ahead must be an int from 0 to {AHEAD_MAX}, not {ahead!r}")
         name = f"{socket.gethostname()}:{os.getpid()}" if name is None else name
-        self._queue, self._link = queue, link
+        self._queue, self._link = queue._replog_interface(), link
         self._worker, self._stop = Worker(name.encode(errors="replace").decode()), Stop()
         self._ahead_count, self._ahead = ahead, JobsAhead()
         self._is_between_jobs = False

@@ -60,6 +60,7 @@ from replog.recipes.job import AHEAD_MAX, ERROR_LENGTH_MAX, Grant, LeasePeriod, 
 from replog.recipes.job import Job as Job
 from replog.recipes.job import JobState as JobState
 from replog.recipes.leases import DURATION_MAX, seconds_of
+from replog.recipes.queue_interface import QueueInterface
 from replog.service.calls.methods import command, decode_request, query
 from replog.service.context import allow_on_full_disk, current_frame, has_cluster_version, next_id
 from replog.service.handlers import Handler, handler_at, mark_handler
@@ -73,6 +74,7 @@ from replog.service.versions.caller_version_check import compatible_since
 from replog.service.versions.converted_methods import ConvertedMethod, UnconvertedResult
 from replog.service.versions.postponed_timers import POSTPONED_MS
 from replog.service.versions.round_trip_check import lossy_argument
+from replog.state_machine import VERSION_MAX
 
 from .cluster_version_gate import added_in, not_finalized
 from .idle_workers import IdleWorkers
@@ -485,6 +487,29 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return [self._for_reply(job) for _, job in islice(rows, limit)]
 
     # --- the protocol of ``jobs`` ---
+
+    def _replog_interface(self) -> QueueInterface:
+        return QueueInterface(
+            name=self._replog_path.rstrip("."),
+            lease=self._lease,
+            attempts_max=self._attempts_max,
+            row_version=self._jobs._row_version_at(VERSION_MAX),
+            decode_job=self._jobs._decode_row,
+            result_shape=self._replog_result_shape,
+            count_row=self._counts.only,
+            idle_row=self._idle.only,
+            take=self.take,
+            extend=self.extend,
+            withdraw=self.withdraw,
+            ack=self.ack,
+            complete=self.complete,
+            fail=self.fail,
+            release=self.release,
+            next=self._next,
+            renew=self._renew,
+            exchange=self._exchange,
+            finish_and_take=self._finish_and_take,
+        )
 
     @command
     @added_in(JOB_GRANTS)

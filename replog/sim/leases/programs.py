@@ -16,6 +16,7 @@ from replog.recipes.clients.job_batcher import JobBatcher
 from replog.recipes.clients.lease_machine import LeaseMachine, Outcome, Pause, Requests, Steps
 from replog.recipes.clients.lease_requests import JobRequests, LockRequests, Worker
 from replog.recipes.job import Grant
+from replog.recipes.queue_interface import QueueInterface
 
 from .checker import Attempt, LeaseChecker
 from .process import Cancelled, Process, Task
@@ -62,7 +63,7 @@ class Program:
         self._task.start(self._hold_locks())
 
     def work(self, queue: Any) -> None:
-        self._task.start(self._work(queue))
+        self._task.start(self._work(queue._replog_interface()))
 
     def stop_worker(self) -> None:
         """Do what ``Deliveries.stop`` does."""
@@ -90,10 +91,10 @@ class Program:
             yield from self._give_back(machine, attempt, outcome)
             yield Pause(self._process.now_s() + random.choice((0.01, 0.2)))
 
-    def _work(self, queue: Any) -> Steps[None]:
+    def _work(self, queue: QueueInterface) -> Steps[None]:
         """Work as ``Deliveries`` does, with or without ``ahead``."""
         process, count = self._process, self._random.choice((0, 1, 2))
-        batcher = process.batchers.setdefault(queue._replog_path, JobBatcher(queue, process.now_s))
+        batcher = process.batchers.setdefault(queue.name, JobBatcher(queue, process.now_s))
         batcher.worker_count += 1
         worker, sent_s = Worker(f"process {process.number}", batcher), 0.0
         taken: dict[str, Grant | None] = {}

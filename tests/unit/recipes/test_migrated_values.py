@@ -11,7 +11,6 @@ import pytest
 
 import replog
 from replog.recipes import KV, Queue
-from replog.recipes.clients.lease_requests import value_of
 from replog.testing import Sandbox
 
 from .audited import queue_violations
@@ -84,7 +83,7 @@ class Finished(Methods, replog.Service, version=2, min_version=2):
 def work(sandbox: Sandbox, service: Any) -> Any:
     """Take a job as the workers of ``jobs`` do, and return its value."""
     grant = sandbox.call(service.mails._next, "", "worker")
-    value = value_of(service.mails, grant)
+    value = service.mails._replog_interface().decode_job(grant.row).value
     assert sandbox.call(service.mails.ack, grant.id, grant.attempt)
     return value
 

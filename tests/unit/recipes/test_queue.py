@@ -12,7 +12,7 @@ import pytest
 
 import replog
 from replog.recipes import Job, Queue
-from replog.recipes.clients.lease_requests import grant_of, value_of
+from replog.recipes.clients.lease_requests import grant_of
 from replog.recipes.job import JobState, LeasePeriod
 from replog.recipes.parts.idle_workers import IDLE_MAX, ROUND
 from replog.recipes.parts.queue import JOB_BYTES_MAX
@@ -155,13 +155,14 @@ def test_a_worker_learns_of_a_job_that_it_cannot_decode() -> None:
     for name in ("SMS", "SMS", "MAIL"):
         app.call(Cluster.mail.push, channels[name])
     take_request = method_of(Worker.mail.take).encode_call((), {})
-    grants = [app.call(Worker.mail._next, "me", ""), grant_of(Worker.mail, app.submit(take_request).reply)]
+    queue = Worker.mail._replog_interface()
+    grants = [app.call(Worker.mail._next, "me", ""), grant_of(queue, app.submit(take_request).reply)]
     assert [(grant.id, grant.attempt) for grant in grants] == [(1, 1), (2, 1)]
     for grant in grants:
         with pytest.raises(TypeError):
-            value_of(Worker.mail, grant)
-    assert value_of(Worker.mail, grant_of(Worker.mail, app.submit(take_request).reply)).name == "MAIL"
-    assert grant_of(Worker.mail, app.submit(take_request).reply) is None
+            queue.decode_job(grant.row)
+    assert queue.decode_job(grant_of(queue, app.submit(take_request).reply).row).value.name == "MAIL"
+    assert grant_of(queue, app.submit(take_request).reply) is None
 
 
 def test_the_time_limit_cuts_the_last_term_and_counts_a_failure(app: Sandbox) -> None:

@@ -36,7 +36,7 @@ MUTANTS = (
         "a worker trusts the lease length of its own class",
         REQUESTS,
         "return _granted(grant.term)",
-        "return _granted(LeasePeriod(self._queue._lease))",
+        "return _granted(LeasePeriod(self._queue.lease))",
     ),
     _mutant(
         "a cancelled request for a lease is not given back",

@@ -49,6 +49,7 @@ COMMANDS = (
     (_REPORT, "gateway", "http_gateway:gateway", "Compare the HTTP gateway with etcd's JSON gateway."),
     (_REPORT, "against", "compare_versions:against", "Compare this version with another checkout of replog."),
     (_REPORT, "blocking", "blocking_client:blocking", "Compare a blocking call's CPU time with another checkout."),
+    (_REPORT, "startup", "startup:startup", "Compare a node's start time with another checkout."),
     (_REPORT, "hosting", "server_vs_embedded:hosting", "Compare replog serve with embedding and other Pythons."),
     (_REPORT, "plot", "plot:plot", "Draw charts from the newest result files."),
     (_REPORT, "all", "run_all:everything", "Run the standard benchmarks, then draw the charts."),

@@ -182,6 +182,14 @@ def memory_mib(pid: int) -> tuple[float, float]:
     return memory.rss / 2**20, (memory.rss - memory.shared) / 2**20
 
 
+def written_bytes(pid: int) -> int:
+    """Return how many bytes a process has written to storage, or 0 if the system does not tell."""
+    try:
+        return int(psutil.Process(pid).io_counters().write_bytes)
+    except (psutil.Error, AttributeError):  # macOS has no such counter
+        return 0
+
+
 def python_command(module: str, *words: str) -> list[str]:
     """Return the command line that runs ``module`` with the current Python interpreter."""
     return [sys.executable, "-m", module, *words]

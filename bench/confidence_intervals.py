@@ -142,6 +142,11 @@ def server_memory(slices: Sequence[Measurement]) -> float:
     return statistics.fmean(each.server_memory_mib for each in slices)
 
 
-def _per_operation(seconds: float, slices: Sequence[Measurement]) -> float:
+def written_bytes(slices: Sequence[Measurement]) -> float:
+    """Return the bytes that all servers have written to storage per operation."""
+    return _per_operation(sum(each.server_written_bytes for each in slices), slices)
+
+
+def _per_operation(total: float, slices: Sequence[Measurement]) -> float:
     operations = sum(each.operations for each in slices)
-    return seconds / operations if operations else math.nan
+    return total / operations if operations else math.nan

@@ -1,8 +1,8 @@
 """Benchmark the replog in another source tree (a git checkout), for ``bench against``.
 
-The replicas and the load generator import replog from that checkout alone. They run a copy of ``bench.load`` under
-another package name, so both sides get the same load although each checkout has its own ``bench``. The modules of
-``bench.load`` that they import must therefore use only public names of replog, and nothing else of ``bench``.
+The replicas and the load generator import replog from that checkout alone. They run a copy of this ``bench``, so both
+sides get the same load although each checkout has its own. The modules of ``bench.load`` and ``bench.apps`` that they
+import must therefore use only public names of replog.
 """
 
 from __future__ import annotations
@@ -21,11 +21,10 @@ from .load.generator_events import During
 from .load.plan import LoadPlan
 from .load.window_results import Measurement
 from .load.workloads import state_machine_for
-from .replog_system import Replog, generator_args
+from .replog_system import Replog, generator_words
 from .report.system_info import git_commit
 from .systems import Cluster, Host, System
 
-_PACKAGE = "replog_bench_load"
 _START_S_MAX = 60.0
 
 
@@ -40,7 +39,7 @@ class Checkout(System):
     asked = Replog.asked
 
     def __init__(self, name: str, root: Path, state_machine: str = state_machine_for("put")) -> None:
-        self._state_machine = state_machine.replace("bench.load.", f"{_PACKAGE}.")
+        self._state_machine = state_machine
         self.name = name
         self.root = root.resolve()
         if not (self.root / "replog" / "__init__.py").is_file():
@@ -52,12 +51,20 @@ class Checkout(System):
     def version(self) -> str:
         return git_commit(self.root) if (self.root / ".git").exists() else "unknown"
 
+    def environment_in(self, folder: Path) -> dict[str, str]:
+        """Copy the loads to ``folder``, and return the variables with which Python imports them and this checkout."""
+        source, copy = Path(__file__).parent, folder / "bench"
+        for name in ("load", "apps"):
+            shutil.copytree(source / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
+        for name in ("__init__.py", "errors.py"):
+            shutil.copy(source / name, copy)
+        # PYTHONSAFEPATH keeps the working directory, which may hold another replog, off the import path.
+        return {"PYTHONPATH": f"{folder}:{self.root}", "PYTHONSAFEPATH": "1"}
+
     @asynccontextmanager
     async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[CheckoutCluster]:
-        shutil.copytree(Path(__file__).parent / "load", folder / _PACKAGE, ignore=shutil.ignore_patterns("__pycache__"))
-        # PYTHONSAFEPATH keeps the working directory, which may hold another replog, off the import path.
-        environment = {"PYTHONPATH": f"{self.root}:{folder}", "PYTHONSAFEPATH": "1"}
-        command = python_command(f"{_PACKAGE}.cluster_host", str(folder / "data"), str(len(hosts)), self._state_machine)
+        environment = self.environment_in(folder)
+        command = python_command("bench.load.cluster_host", str(folder / "data"), str(len(hosts)), self._state_machine)
         with started(command, log_path=folder / "host.log", has_pipes=True, environment=environment) as child:
             description = json.loads(await child.read_line(_START_S_MAX))
             if Path(description["replog"]).parent != self.root:
@@ -98,12 +105,12 @@ class CheckoutCluster(Cluster):
 
     def client_process(self, module: str) -> AbstractContextManager[Child]:
         """Run a module of ``bench.load`` with this version of replog. Its argument is the list of endpoints."""
-        command = python_command(f"{_PACKAGE}.{module}", ",".join(self._description["endpoints"]))
+        command = python_command(f"bench.load.{module}", ",".join(self._description["endpoints"]))
         return started(command, log_path=self._folder / "load.log", has_pipes=True, environment=self._environment)
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
         return GeneratorCommand(
-            words=python_command(f"{_PACKAGE}.generator", *generator_args(plan, self._description["endpoints"])),
+            words=generator_words(plan, self._description["endpoints"]),
             log_path=self._folder / "load.log",
             environment=self._environment,
             is_single_threaded=True,

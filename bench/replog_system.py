@@ -85,13 +85,17 @@ class ReplogCluster(Cluster):
             )
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
-        module = _APP_GENERATORS.get(plan.work, "bench.load.generator")
         return GeneratorCommand(
-            words=python_command(module, *generator_args(plan, self.endpoints)),
+            words=generator_words(plan, self.endpoints),
             log_path=self.folder / "load.log",
             environment={"REPLOG_TLS": str(Path(self.tls.certificate).parent) if self.tls.certificate else ""},
             is_single_threaded=True,
         )
+
+
+def generator_words(plan: LoadPlan, endpoints: Sequence[str]) -> list[str]:
+    """Return the command line of the load generator for ``plan``."""
+    return python_command(_APP_GENERATORS.get(plan.work, "bench.load.generator"), *generator_args(plan, endpoints))
 
 
 def generator_args(plan: LoadPlan, endpoints: Sequence[str]) -> list[str]:

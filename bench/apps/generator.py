@@ -34,6 +34,7 @@ _WORKLOADS: dict[str, Callable[[LoadPlan], Workload[Any]]] = {
     "transfer": Transfers,
     "job": Jobs,
     "job_ahead": Jobs,
+    "job_shared": Jobs,
     "lock": Handovers,
 }
 

@@ -185,7 +185,10 @@ class Transfers(Workload[DataBackend]):
 
 
 class Jobs(Workload[DataBackend]):
-    """Each caller pushes a job and waits until a worker has acknowledged it. Each worker has its own connection."""
+    """Each caller pushes a job and waits until a worker has acknowledged it.
+
+    Each worker has its own connection. With ``job_shared``, all use the first connection of the callers.
+    """
 
     def __init__(self, plan: LoadPlan) -> None:
         super().__init__(plan)
@@ -198,7 +201,7 @@ class Jobs(Workload[DataBackend]):
     async def start(self, connect: Callable[[], Awaitable[DataBackend]]) -> None:
         await super().start(connect)
         for _ in range(WORKERS):
-            backend = await connect()
+            backend = self._backends[0] if self._plan.work == "job_shared" else await connect()
             self._workers.append(asyncio.create_task(self._work(backend)))
 
     async def _work(self, backend: DataBackend) -> None:

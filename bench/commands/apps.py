@@ -19,6 +19,7 @@ from bench.errors import BenchError
 from bench.interleaving import RAMP_S, measure_interleaved
 from bench.load.plan import LoadPlan
 from bench.load.window_results import Series
+from bench.load.workloads import state_machine_for
 from bench.partial_results import INTERRUPTED, exit_code, keep_partial_results
 from bench.peers.compared_systems import NO_PEERS
 from bench.peers.etcd import EtcdLocks
@@ -32,7 +33,6 @@ from bench.run_options import Count, Names, Numbers, RunOptions, with_own_defaul
 from bench.systems import LOOPBACK, System
 from replog.cli_kit import note, print_json, print_line
 
-_SERVICE = "bench.apps.service:App"
 _PEERS = {Postgresql.name: "PostgreSQL", EtcdLocks.name: "etcd"}
 _COLUMNS: Sequence[Column] = (
     ("LOAD", lambda each: each.label),
@@ -75,6 +75,7 @@ _ROWS = {
     "count": _Row("Count 10,000 index entries, 1 caller", "count", 1),
     "blocking": _Row("Transfer, 8 blocking processes", "blocking_transfer", 8),
     "jobs": _Row(f"Push, take and finish a job, {WORKERS} workers", "job", 2 * WORKERS),
+    "jobs-shared": _Row("The same jobs, if replog's workers share one client", "job_shared", 2 * WORKERS),
     "jobs-ahead": _Row(f"The same jobs, if replog's workers have `ahead={JOBS_AHEAD}`", "job_ahead", 2 * WORKERS),
     **{f"lock-{count}": _Row(f"Lock handover, {count} contenders", "lock", count) for count in (4, 16, 64)},
 }
@@ -113,7 +114,7 @@ def apps(
             raise BenchError(f"{', '.join(unknown)}: no such {kind}; choose from {', '.join(known)}.")
     timed = {name: _ROWS[name] for name in rows if name in _ROWS}
     with options.data_folder() as folder, ExitStack() as stack:
-        ours, shop = Setup(Replog(_SERVICE)), Setup(Replog("shop_sm:Shop"))
+        ours, shop = (Setup(Replog(state_machine_for(work))) for work in ("job", "shop_order"))
         needed = {row.peer for row in timed.values()}
         theirs = {name: Setup(_open_peer(name, options.data, stack)) for name in peers if name in needed}
         groups = [
@@ -170,7 +171,8 @@ def _cells(setup: Setup, name: str, row: _Row, pools: Sequence[int]) -> list[Cel
         connections = {1}
     else:
         connections = {min(row.callers, pool) for pool in pools}
-    plan = LoadPlan(work=row.work, outstanding=row.callers, keys=row.keys, deadline_s=30.0)
+    work = "job" if row.work == "job_shared" and not isinstance(setup.system, Replog) else row.work
+    plan = LoadPlan(work=work, outstanding=row.callers, keys=row.keys, deadline_s=30.0)
     return [Cell(setup=setup, plan=attrs.evolve(plan, connections=count), label=name) for count in sorted(connections)]
 
 

@@ -37,6 +37,10 @@ _LOADS = {
     "256/1": ("256 callers, 1 connection", LoadPlan(outstanding=256, connections=1)),
     "orders": ("shop orders, 256 callers, 1 connection", LoadPlan(outstanding=256, connections=1, work="order")),
     "many": ("submit_many of 256", LoadPlan(outstanding=4, connections=1, work="submit_many", batch=256)),
+    "jobs": ("jobs, 16 workers on 1 client", LoadPlan(outstanding=32, connections=1, work="job_shared")),
+    "save": ("saves, 64 callers", LoadPlan(outstanding=64, connections=1, work="save", keys=10_000)),
+    "page": ("pages, 4 callers", LoadPlan(outstanding=4, connections=1, work="page", keys=10_000)),
+    "count": ("counts, 1 caller", LoadPlan(outstanding=1, connections=1, work="count", keys=10_000)),
 }
 """The label and the plan of each workload, by its name in ``--loads``."""
 _METRICS = (
@@ -46,6 +50,7 @@ _METRICS = (
     ("server_cpu_ratio", "server CPU/op", confidence_intervals.server_cpu),
     ("client_cpu_ratio", "client CPU/op", confidence_intervals.client_cpu),
     ("server_memory_ratio", "server memory", confidence_intervals.server_memory),
+    ("written_bytes_ratio", "bytes written/op", confidence_intervals.written_bytes),
 )
 """The JSON key, the name in the table and the metric."""
 
@@ -54,7 +59,7 @@ _METRICS = (
 def against(
     checkout: Path,
     *,
-    loads: Names = tuple(_LOADS),
+    loads: Names = ("1", "64/16", "256/16", "256/1", "orders", "many"),
     instances: Count = 10,
     options: RunOptions = RunOptions(rounds=60, seconds=0.4, warmup=0.5),  # noqa: B008 - frozen
 ) -> int:
@@ -68,7 +73,8 @@ def against(
     Args:
         checkout: Directory with another version of this project: a clone or a `git worktree`.
         loads: The workloads: 1, 64/16, 256/16 and 256/1 are puts, as callers/connections. orders is shop orders at
-            256/1, and many is submit_many of 256 puts.
+            256/1, and many is submit_many of 256 puts. jobs, save, page and count are the rows jobs-shared, save-64,
+            page and count of `apps`, and need release 0.4.
         instances: Number of times both clusters are recreated. The rounds are divided among the instances.
     """
     roots = {_THIS: Path(replog.__file__).parent.parent, _OTHER: checkout}

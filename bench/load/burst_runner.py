@@ -21,7 +21,7 @@ from typing import Any
 import attrs
 import trio
 
-from bench.child_process import Child, family_cpu_s, memory_mib, started, with_children
+from bench.child_process import Child, family_cpu_s, memory_mib, started, with_children, written_bytes
 from bench.errors import ChildFailed
 
 from .generator_events import STARTING_S_MAX
@@ -62,6 +62,8 @@ class SliceRunner:
     _system: str
     _servers: Mapping[str, int]
     _is_single_threaded: bool
+    _written_bytes: int | None = None
+    """The servers' counter after the last slice. A flush that comes later counts towards the next slice."""
 
     @property
     def pid(self) -> int:
@@ -77,11 +79,12 @@ class SliceRunner:
             ChildFailed: The generator ended or did not answer in time.
         """
         servers_before, client_before = self._server_cpu_s(), family_cpu_s(self._child.pid)
+        written_before = self._written_bytes or self._server_written_bytes()
         with suppress(BrokenPipeError):  # Reading reports the exit code and the log.
             self._child.say(f"{ramp_s} {seconds}")
         events = await self.read_until_ready(ramp_s + seconds + self._plan.deadline_s)
         await wait_until_quiet(lambda: sum(self._server_cpu_s().values()))
-        result = events["result"]
+        result, self._written_bytes = events["result"], self._server_written_bytes()
         share = result["operations"] / events["ready"]["operations"] if result["operations"] else 1.0
         return Measurement(
             system=self._system,
@@ -99,6 +102,7 @@ class SliceRunner:
             server_memory_mib=sum(
                 memory_mib(pid)[1] for server in self._servers.values() for pid in with_children(server)
             ),
+            server_written_bytes=share * max(0, self._written_bytes - written_before),
             is_client_single_threaded=self._is_single_threaded,
         )
 
@@ -119,6 +123,9 @@ class SliceRunner:
             event = json.loads(await self._child.read_line(expected_s + STARTING_S_MAX))
             events[event["event"]] = event
         return events
+
+    def _server_written_bytes(self) -> int:
+        return sum(written_bytes(pid) for server in self._servers.values() for pid in with_children(server))
 
     def _server_cpu_s(self) -> dict[str, float]:
         return {name: family_cpu_s(pid) for name, pid in self._servers.items()}

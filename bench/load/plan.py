@@ -21,6 +21,7 @@ APP_WORKS = (
     "blocking_transfer",
     "job",
     "job_ahead",
+    "job_shared",
     "lock",
 )
 """The operation types of the load generators in ``bench.apps``, which verify their results."""

@@ -32,6 +32,7 @@ class Measurement:
         answers_per_10_ms: The number of replies in each 10 ms, if the plan requested a timeline.
         gaps: The longest gaps between replies as (length, start) in seconds, if the plan requested a timeline.
         server_memory_mib: The resident memory of all servers after a slice, without mapped files, or else 0.
+        server_written_bytes: What all servers have written to storage for the operations of a slice, or else 0.
         is_client_single_threaded: Whether the load generator can use only one core.
         instance: When systems are measured alternately, how many times the cluster had been recreated.
         round: When systems are measured alternately, the number of the round, from 0.
@@ -50,6 +51,7 @@ class Measurement:
     answers_per_10_ms: tuple[int, ...] = ()
     gaps: tuple[tuple[float, float], ...] = ()
     server_memory_mib: float = 0.0
+    server_written_bytes: float = 0.0
     is_client_single_threaded: bool = False
     instance: int = 0
     round: int = 0

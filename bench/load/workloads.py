@@ -14,7 +14,7 @@ import replog
 from shop_sm.commands import AdjustStock, PlaceOrder, PutProduct, RegisterCustomer, Wanted, encode_command
 from shop_sm.limits import PAY_WITHIN_MS_DEFAULT
 
-from .plan import LoadPlan
+from .plan import APP_WORKS, LoadPlan
 from .put_machine import encode_put
 from .slices import Call
 
@@ -36,7 +36,9 @@ def state_machine_for(work: str) -> str:
     """Return the ``module:Class`` of the state machine that the workload needs."""
     if work.startswith("typed_"):
         return "bench.load.typed_machine:TypedMachine"
-    return "shop_sm:Shop" if work == "order" else "bench.load.put_machine:PutMachine"
+    if work in ("order", "shop_order"):
+        return "shop_sm:Shop"
+    return "bench.apps.service:App" if work in APP_WORKS else "bench.load.put_machine:PutMachine"
 
 
 async def prepare(client: replog.Client, plan: LoadPlan) -> None:

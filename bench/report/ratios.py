@@ -24,7 +24,7 @@ def print_ratios(title: str, headings: Sequence[str], rows: Sequence[RatioRow]) 
             cells = [""] * len(names) if index else names
             table.add_row(*cells, metric, number(ratio.value, 3), interval, describe(ratio))
     print_table(table)
-    print_line("Higher is better for throughput. Lower is better for latency, CPU and memory.")
+    print_line("Higher is better for throughput. Lower is better for the other metrics.")
     print_line(f"Between equal systems, about 1 ratio in {1 / (1 - CONFIDENCE):.0f} appears significant by chance.")
 
 

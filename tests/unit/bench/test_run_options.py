@@ -69,7 +69,7 @@ def test_a_commands_own_defaults_stay_when_another_option_is_given(
     command: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A command keeps its own default duration when ``--json`` is given, and its help shows that default."""
-    words = [command, *(["."] if command in ("against", "blocking") else [])]
+    words = [command, *(["."] if command in ("against", "blocking", "startup") else [])]
     function, bound, _ = build_app(words).parse_args([*words, "--json"])
     own = inspect.signature(function).parameters["options"].default
     assert attrs.asdict(bound.arguments["options"]) == attrs.asdict(own) | {"as_json": True}

@@ -21,6 +21,12 @@ ERROR_LENGTH_MAX: Final = 1000
 AHEAD_MAX: Final = 100
 """The most jobs that one command takes ahead."""
 
+EXPIRED: Final = "the lease expired"
+EXPIRED_AHEAD: Final = "the lease expired after the job was taken ahead"
+TIMED_OUT: Final = "the time limit was exceeded"
+SUSPECT_ERRORS: Final = (EXPIRED, EXPIRED_AHEAD, TIMED_OUT)
+"""The errors of a job whose lease has run out. Such a job may have crashed its worker."""
+
 
 @attrs.frozen
 class Job(Generic[T]):

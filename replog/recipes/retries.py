@@ -19,6 +19,8 @@ class RetryAfter(Exception):
             number of times. Use it to wait out a rate limit.
     """
 
+    is_failure = True  # a subclass may set ``delay`` without calling ``__init__``
+
     def __init__(self, delay: timedelta, reason: str = "", *, is_failure: bool = True) -> None:
         if not isinstance(delay, timedelta):
             raise TypeError(f"delay must be a datetime.timedelta, not {type(delay).__name__}")

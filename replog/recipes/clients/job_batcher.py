@@ -6,6 +6,10 @@ job and finishing one, so two workers that take turns never wait for each other.
 
 Each worker still has its own lease and its own retries. If a batch is in doubt, or its sender is cancelled, each worker
 gets the error that its own command would have had. If the cluster refuses a batch, each sends its own command.
+
+A crash costs an attempt of each job that is on its way to the process. Jobs whose leases have run out together are also
+next to each other in line, so the same crash would hit them again. When such a job gets its last attempt, the other
+workers therefore wait a moment before they ask (a *quarantine*).
 """
 
 from __future__ import annotations
@@ -27,9 +31,11 @@ from replog.errors import (
     StorageFull,
     Unavailable,
 )
-from replog.recipes.job import Grant
+from replog.recipes.job import SUSPECT_ERRORS, Grant
 from replog.recipes.queue_interface import QueueInterface
 from replog.service.calls.method_lookup import method_of
+from replog.service.calls.methods import is_rejection
+from replog.service.values.value_codecs import unpack
 
 from .lease_machine import Send, Steps, Wait
 from .lease_stop import Stop
@@ -38,6 +44,9 @@ CALLS_MAX: Final = 100
 """The most calls in one batch."""
 UNBATCHED_S: Final = 60.0
 """How long the workers send their own commands after a batch has failed, as each does below cluster version 13."""
+QUARANTINE_S_MAX: Final = 0.1
+QUARANTINE_SHARE_MAX: Final = 0.1
+"""The limits of a quarantine, in seconds and as a share of the lease."""
 
 
 class BatchReply(NamedTuple):
@@ -95,6 +104,7 @@ class JobBatcher:
         self._collector: JobCall | None = None
         """The sender that has not chosen its batch yet. Calls of both kinds can still join it."""
         self._unbatched_until_s = -math.inf
+        self._quarantine_until_s: float | None = None
 
     def send(self, call: JobCall, until_s: float) -> Steps[bytes | BatchReply]:
         """Do what ``Send`` does with the call's own command, in a batch if other workers have calls too."""
@@ -105,7 +115,7 @@ class JobBatcher:
                     yield Wait(None, until_s)
                 self._collect(call, batch)
                 if len(batch) == 1:
-                    return (yield Send(call.encode(), until_s))  # type: ignore[no-any-return]
+                    return (yield from self._send_alone(call, until_s))
                 yield from self._send_batch(batch, until_s)
         finally:
             self._leave(call, batch)
@@ -128,11 +138,19 @@ class JobBatcher:
                 if is_unsent and now_s < self._unbatched_until_s:
                     del self._waiting[call]
                     return False
-                if is_unsent and self._collector is None and call.kind not in self._senders:
+                if self._quarantine_until_s is not None and now_s >= self._quarantine_until_s:
+                    self._quarantine_until_s = None
+                if is_unsent and self._collector is None and self._may_send(call):
                     self._collector = self._senders[call.kind] = call
                     return True
-                call.flag = Stop()
-            yield Wait(call.flag, until_s)
+                call.flag, wake_at_s = Stop(), min(until_s, self._quarantine_until_s or math.inf)
+            yield Wait(call.flag, wake_at_s)
+
+    def _may_send(self, call: JobCall, sender: JobCall | None = None) -> bool:
+        """Return whether a call may go in the batch of ``sender``, or without one, begin a batch."""
+        if call.finished is None and self._quarantine_until_s is not None:
+            return False
+        return self._senders.get(call.kind, sender) is sender
 
     def _collect(self, sender: JobCall, batch: list[JobCall]) -> None:
         """Move the sender's call, and the waiting calls that can go with it, to ``batch``."""
@@ -140,11 +158,21 @@ class JobBatcher:
             del self._waiting[sender]
             batch.append(sender)
             for call in list(islice(self._waiting, CALLS_MAX - 1)):
-                if call.result_since == sender.result_since and self._senders.setdefault(call.kind, sender) is sender:
+                if call.result_since == sender.result_since and self._may_send(call, sender):
+                    self._senders[call.kind] = sender
                     batch.append(call)
                     del self._waiting[call]
             self._collector = None
             self._wake_senders()
+
+    def _send_alone(self, call: JobCall, until_s: float) -> Steps[bytes | BatchReply]:
+        """Send the call's own command."""
+        reply: bytes = yield Send(call.encode(), until_s)
+        if call.finished is not None or is_rejection(reply):
+            return reply
+        grants = [grant] if (grant := method_of(self._queue.next).decode_reply(reply)) else []
+        self._quarantine_suspect(grants)
+        return BatchReply(False, grants)
 
     def _send_batch(self, batch: list[JobCall], until_s: float) -> Steps[None]:
         """Send the calls as one command, and set the ``outcome`` of each."""
@@ -166,10 +194,23 @@ class JobBatcher:
         except ReplogError as error:
             _set_outcomes(batch, error)
         else:
+            self._quarantine_suspect(grants)
             remaining = iter(grants)
             for call, is_ended in zip(asking + finishing, [False] * len(asking) + ended, strict=False):
                 call.outcome = BatchReply(is_ended, list(islice(remaining, len(call.takers))))
             _set_outcomes(finishing[len(ended) :], None)
+
+    def _quarantine_suspect(self, grants: list[Grant]) -> None:
+        """Begin a quarantine if a reply has a suspect on its last attempt. A suspect is the only job of its reply."""
+        if len(grants) != 1 or grants[0].attempt == 1 or self.worker_count == 1:
+            return
+        job = unpack(grants[0].row)[1] or {}  # the job's value may be undecodable
+        if job.get("error") in SUSPECT_ERRORS and job.get("failures", 0) + 1 >= self._queue.attempts_max:
+            length_s = min(QUARANTINE_S_MAX, QUARANTINE_SHARE_MAX * grants[0].term.length.total_seconds())
+            with self._lock:
+                self._quarantine_until_s = self._now_s() + length_s
+                for call in self._waiting:
+                    call.wake()  # it must learn when the quarantine ends
 
     def _leave(self, call: JobCall, batch: list[JobCall]) -> None:
         """Forget a call. Wake the workers of the batch that it has sent, and the next sender."""
@@ -186,9 +227,9 @@ class JobBatcher:
             self._wake_senders()
 
     def _wake_senders(self) -> None:
-        """Wake the oldest waiting call of a kind that is not in flight. It wakes the next one in turn."""
+        """Wake the oldest waiting call that may be sent. It wakes the next one in turn."""
         for call in self._waiting:
-            if call.kind not in self._senders:
+            if self._may_send(call):
                 call.wake()
                 break
 

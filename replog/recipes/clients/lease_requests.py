@@ -15,7 +15,7 @@ import attrs
 
 from replog.errors import CommandFailed, CommandTooLarge, Rejected, ReplogError, leaves
 from replog.process.logger import Logger
-from replog.recipes.job import ERROR_LENGTH_MAX, Grant, LeasePeriod, ResultNeeded
+from replog.recipes.job import ERROR_LENGTH_MAX, TIMED_OUT, Grant, LeasePeriod, ResultNeeded
 from replog.recipes.leases import DURATION_MAX
 from replog.recipes.queue_interface import QueueInterface
 from replog.recipes.retries import DoNotRetry, RetryAfter
@@ -331,7 +331,7 @@ class JobRequests:
             self._is_completing = True
             return self._batched(partial(bytes, self._completion), [], self.grant)
         if outcome is Outcome.TIMED_OUT:
-            return self._fail("the time limit was exceeded")
+            return self._fail(TIMED_OUT)
         job = self.grant
         if outcome is Outcome.FINISHED:
             return self._batched(partial(_encode, self._queue.ack, job.id, job.attempt), [], job)
@@ -361,14 +361,21 @@ class JobRequests:
 
     def _fail_with(self, text: str, options: dict[str, object]) -> bytes:
         """Return a ``fail`` command. Drop its last option whenever the cluster or a subclass's ``fail`` lacks one."""
-        fewer = dict(list(options.items())[:-1])
-        self._plain_closing = (lambda _: self._fail_with(text, fewer)) if options else None
+
+        def with_fewer(_error: Exception) -> bytes:
+            if "is_failure" in options:  # the block's end has logged nothing
+                job = self.grant
+                error = f"{text}; is_failure=False needs cluster version 13, and a fail command that accepts it"
+                self._log.warning("job_failed", part=self.subject, job=job.id, attempt=job.attempt, error=error)
+            return self._fail_with(text, dict(list(options.items())[:-1]))
+
+        self._plain_closing = with_fewer if options else None
         try:
             return self._fail(text, **options)
-        except TypeError:
+        except TypeError as error:
             if not options:
                 raise
-            return self._fail_with(text, fewer)
+            return with_fewer(error)
 
     def _fail(self, text: str, **options: object) -> bytes:
         text = text[:ERROR_LENGTH_MAX].encode(errors="replace").decode()
@@ -387,12 +394,17 @@ def _granted(term: LeasePeriod) -> Granted:
     return Granted(term.length.total_seconds(), term.is_last)
 
 
+def is_postponement(error: Exception) -> bool:
+    """Return whether the exception of a block, or every member of its group, postpones the job without a failure."""
+    return all(isinstance(one, RetryAfter) and not one.is_failure for one in leaves(error))
+
+
 def _retry_options(error: Exception) -> dict[str, object]:
     """Return the arguments of ``fail`` that the exception of a block, or the members of its group, ask for."""
     members = list(leaves(error))
     if any(isinstance(one, DoNotRetry) for one in members):
         return {"retry": False}
     delays = [one.delay for one in members if isinstance(one, RetryAfter)]
-    if all(isinstance(one, RetryAfter) and not one.is_failure for one in members):
+    if is_postponement(error):
         return {"delay": max(delays), "is_failure": False}
     return {"delay": max(delays)} if delays else {}

@@ -19,7 +19,7 @@ from replog.recipes.leases import LeaseLost
 from .jobs_ahead import HELD_FOR, JobLease, JobsAhead
 from .lease_link import Link
 from .lease_machine import LeaseMachine, Outcome
-from .lease_requests import JobRequests, Worker
+from .lease_requests import JobRequests, Worker, is_postponement
 from .lease_stop import Stop
 
 log = Logger(__name__)
@@ -253,7 +253,8 @@ class Delivery(Generic[T, R]):
                 outcome = Outcome.FINISHED
         except Exception as error:
             outcome = error
-            log.warning("job_failed", part=self._queue, job=self.id, attempt=self.attempt, exc_info=error)
+            if not is_postponement(error):
+                log.warning("job_failed", part=self._queue, job=self.id, attempt=self.attempt, exc_info=error)
         finally:
             self._machine.end(outcome)
 

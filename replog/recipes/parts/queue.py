@@ -56,7 +56,19 @@ from replog.errors import Rejected
 from replog.recipes.clients.lease_link import Link
 from replog.recipes.clients.queue_client import Deliveries
 from replog.recipes.clients.queue_client import Delivery as Delivery
-from replog.recipes.job import AHEAD_MAX, ERROR_LENGTH_MAX, Grant, LeasePeriod, R, ResultNeeded, T
+from replog.recipes.job import (
+    AHEAD_MAX,
+    ERROR_LENGTH_MAX,
+    EXPIRED,
+    EXPIRED_AHEAD,
+    SUSPECT_ERRORS,
+    TIMED_OUT,
+    Grant,
+    LeasePeriod,
+    R,
+    ResultNeeded,
+    T,
+)
 from replog.recipes.job import Job as Job
 from replog.recipes.job import JobState as JobState
 from replog.recipes.leases import DURATION_MAX, seconds_of
@@ -104,9 +116,6 @@ BATCH_PAUSE: Final = timedelta(milliseconds=1)
 """The pause between two steps. Without it, one slot would run up to 1,000 steps before any other command."""
 _MOVED_BACK: Final = "moved back"
 """The index by state lists a ready job under this value if the job was put behind the others, as by ``release``."""
-_EXPIRED: Final = "the lease expired"
-_EXPIRED_AHEAD: Final = "the lease expired after the job was taken ahead"
-_TIMED_OUT: Final = "the time limit was exceeded"
 _EARLIER_RESULT: Final = 1
 """The MessagePack extension type of a stored ``UnconvertedResult`` from a worker of an earlier version."""
 
@@ -616,7 +625,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             if (first := next(line, None)) is None and type(self).take is Queue.take:  # a subclass may still find one
                 break
             is_ahead = len(grants) >= len(idle)
-            is_suspect = first is not None and first.error in (_EXPIRED, _EXPIRED_AHEAD, _TIMED_OUT)
+            is_suspect = first is not None and first.error in SUSPECT_ERRORS
             if is_suspect and (grants or is_ahead):
                 break
             if (grant := self._grant_job(taker, worker, first=first, is_ahead=is_ahead)) is None:
@@ -635,6 +644,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         if type(self).take is not Queue.take:  # a subclass decides what its workers get
             if job := self.take(taker):
                 job = self._jobs[job.id]
+                if job.error in SUSPECT_ERRORS:  # the subclass has skipped ``first``, and only one crash is free
+                    since_ms = 0
                 job = self._jobs[job.id] = attrs.evolve(job, worker=worker, since_ms=job._since_ms or since_ms)
         elif first is None:
             job = self._take(taker, worker, restarts=True, is_new=is_new)
@@ -922,15 +933,15 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         if job.state != "taken":
             self._change(job, "ready")
         elif job._since_ms:  # it was taken ahead, and may never have started
-            self._change(job, "ready", error=_EXPIRED_AHEAD, taker="")
+            self._change(job, "ready", error=EXPIRED_AHEAD, taker="")
         else:
             # A job whose next lease runs out too has probably caused both crashes. A guess must not make it dead.
-            is_blamed = job.error == _EXPIRED_AHEAD and job.failures + 2 < self._attempts_max
+            is_blamed = job.error == EXPIRED_AHEAD and job.failures + 2 < self._attempts_max
             failures = job.failures + 1 + (is_blamed and has_cluster_version(UNCOUNTED_JOBS_AHEAD))
             if self._reaches_limit(job):
-                self._count_failure(job, _TIMED_OUT, self._backoff_of(job), failures=failures)
+                self._count_failure(job, TIMED_OUT, self._backoff_of(job), failures=failures)
             else:
-                self._count_failure(job, _EXPIRED, None, failures=failures)  # it has already waited for the whole lease
+                self._count_failure(job, EXPIRED, None, failures=failures)  # it has already waited for the whole lease
 
     def _backoff_of(self, job: Job[T]) -> timedelta:
         unit = timedelta.resolution  # count microseconds, because the product can exceed the range of timedelta

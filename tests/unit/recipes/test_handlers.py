@@ -12,6 +12,7 @@ from typing import Any
 import attrs
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 import replog
 from replog.apply.execution.long_queries import _SnapshotReader
@@ -664,8 +665,9 @@ def test_a_postponed_job_loses_no_attempt(version: int, others: list[Exception],
     app.call(Billing.charges.push, "a")
     for _ in range(2):
         app.advance(HOUR)
-        with next(Billing.charges.jobs(app)):
+        with capture_logs() as logged, next(Billing.charges.jobs(app)):
             raise ExceptionGroup("", [RetryAfter(HOUR, is_failure=False), *others])
+        assert [one["event"] for one in logged].count("job_failed") == bool(failures)
         job = app.call(Billing.charges.get, 1)
         assert job.state == "dead" or job.until == app.now + HOUR
     assert (job.state, job.failures) == (state, failures)

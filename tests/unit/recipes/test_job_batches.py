@@ -252,3 +252,79 @@ def test_a_subclass_can_refill_an_empty_queue_in_a_batch() -> None:
 
     _, grants = Sandbox(Endless()).call(Endless.mail._finish_and_take, [], [("a", ""), ("b", "")], [], [], 0)
     assert [grant.id for grant in grants] == [1, 2]
+
+
+class Twice(replog.Service):
+    mail = Queue[str](lease=LEASE, attempts_max=2)
+
+
+@both_libraries
+@pytest.mark.parametrize("crashing", [1, 3])
+def test_no_job_is_on_its_way_when_a_suspect_begins_its_last_attempt(library: str, crashing: int) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        async def work(delay_s: float) -> None:
+            await anyio.sleep(delay_s)
+            async with await anext(Twice.mail.jobs(client)) as job:
+                started.append(job.id)
+                await anyio.sleep(client.latency_s / 2)
+                if job.id == crashing:
+                    assert {one.id for one in client.app.call(Twice.mail.scan, "taken")} <= set(started)
+
+        fill(client.app, 3)
+        client.app.call(Twice.mail._finish_and_take, [], [(taker, "") for taker in "abcd"], [], [], 0)
+        client.app.advance(LEASE)
+        client.latency_s, started = 0.01, list[int]()
+        async with anyio.create_task_group() as group:
+            for number in range(4):
+                group.start_soon(work, number * client.latency_s * 0.9)
+        assert started == [1, 2, 3, 4]
+
+    run(library, body, lambda _: Sandbox(Twice()))
+
+
+def test_a_suspect_that_a_subclass_takes_ahead_loses_its_attempt() -> None:
+    class Skipping(Queue[str]):
+        def take(self, taker: str = "") -> Job[str] | None:
+            while (job := super().take(taker)) and job.value == "hello":
+                self.fail(job.id, job.attempt, delay=LEASE, is_failure=False)
+            return job
+
+    class Picky(replog.Service):
+        mail = Skipping(lease=LEASE, attempts_max=2)
+
+    app = Sandbox(Picky())
+    for value in ("hello", "crashes"):
+        app.call(Picky.mail.push, value)
+    for taker in "abc":
+        app.call(Picky.mail._finish_and_take, [], [], [(taker, "")], [], 0)
+        app.advance(LEASE)
+    assert states(app) == [("ready", 0), ("dead", 2)]
+
+
+def test_a_subclass_that_rejects_one_acknowledgement_affects_no_other() -> None:
+    class Strict(Queue[str]):
+        @replog.command
+        def ack(self, id: int, attempt: int) -> bool:
+            if id == 2:
+                raise replog.Rejected("not this one")
+            return super().ack(id, attempt)
+
+    class Guarded(replog.Service):
+        mail = Strict(lease=LEASE)
+
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(client.app, 2)
+        client.latency_s = 0.1
+        assert await run_workers(client, 3) == [1, 3]
+        assert [job.id for job in client.app.call(Guarded.mail.scan)] == [2]
+
+    run("asyncio", body, lambda _: Sandbox(Guarded()))
+
+
+def test_jobs_that_do_not_fit_in_one_reply_are_delivered() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        for size in (2**19, queue_module.JOB_BYTES_MAX - 1000):
+            client.app.call(App.mail.push, "x" * size)
+        assert await run_workers(client, 3) == [1, 2, 3]
+
+    run("asyncio", body, partial(Sandbox, command_bytes_max=2**23))

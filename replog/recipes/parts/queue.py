@@ -583,21 +583,39 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """
         allow_on_full_disk()
         self._check_worker_results(result_since)
+        if result_since or type(self).ack is not Queue.ack or self._active_handler("on_done"):
+            ended = self._finish_each(finished, results, result_since)
+        else:
+            ended = self._remove_finished(finished)
+        if current_frame("a queue").request:
+            self._check_down_for_one_job({})
+        grants = self._grant_jobs(idle, ahead if len(ended) == len(finished) else [])
+        for position, (taker, _) in enumerate(idle):
+            self._update_idle(taker, has_job=position < len(grants))
+        return ended, grants
+
+    def _finish_each(self, finished: list[tuple[int, int]], results: list[R], result_since: int) -> list[bool]:
+        """Call ``ack`` or ``complete`` for the first jobs, until they have written as much as a batch may."""
         frame, ended = current_frame("a queue"), list[bool]()
         sent = decode_request(frame.request).arguments["results"] if frame.request else []
         for position, (id, attempt) in enumerate(finished):
             if len(frame.staged.staged) >= BATCH_WRITES_MAX or frame.staged.large_bytes >= BATCH_BYTES_MAX:
-                ahead = []
                 break
             if frame.request:
                 self._check_down_for_one_job({"result": sent[position]} if result_since else {})
             ended.append(self.complete(id, attempt, results[position]) if result_since else self.ack(id, attempt))
-        if frame.request:
-            self._check_down_for_one_job({})
-        grants = self._grant_jobs(idle, ahead)
-        for position, (taker, _) in enumerate(idle):
-            self._update_idle(taker, has_job=position < len(grants))
-        return ended, grants
+        return ended
+
+    def _remove_finished(self, finished: list[tuple[int, int]]) -> list[bool]:
+        """Do what ``ack`` does without a handler for each job, but update the counts only once."""
+        ended = []
+        for id, attempt in finished:
+            if job := self._taken(id, attempt):
+                self._store(job, None, recounts=False)
+            ended.append(job is not None)
+        if any(ended):
+            self._recount("taken", None, sum(ended))
+        return ended
 
     def _check_down_for_one_job(self, arguments: dict[str, Any]) -> None:
         """Before an activation, make ``down_check`` treat what follows as a command with only these encoded arguments.
@@ -618,11 +636,14 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def _grant_jobs(self, idle: list[tuple[str, str]], ahead: list[tuple[str, str]]) -> list[Grant]:
         """Lease a job to each pair of a new taker and its worker, until none is ready or the next one is a suspect."""
         # A crash may repeat a job that was taken ahead, which a queue with a single attempt must never do.
-        takers, size = idle + (ahead[:AHEAD_MAX] if self._attempts_max > 1 else []), 0
-        grants: list[Grant] = []
-        line = self._jobs_in_line(len(takers))
-        for taker, worker in takers:
-            if (first := next(line, None)) is None and type(self).take is Queue.take:  # a subclass may still find one
+        takers = idle + (ahead[:AHEAD_MAX] if self._attempts_max > 1 else [])
+        has_own_take = type(self).take is not Queue.take
+        grants = [] if has_own_take or len(takers) < 2 else self._grant_ordinary_jobs(takers, len(idle))
+        size = sum(len(grant.row) for grant in grants)
+        for taker, worker in takers[len(grants) :]:
+            if size >= BATCH_BYTES_MAX:
+                break
+            if (first := self._first_decodable()) is None and not has_own_take:  # a subclass may still find one
                 break
             is_ahead = len(grants) >= len(idle)
             is_suspect = first is not None and first.error in SUSPECT_ERRORS
@@ -632,8 +653,28 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
                 break
             grants.append(grant)
             size += len(grant.row)
-            if is_suspect or size >= BATCH_BYTES_MAX:
+            if is_suspect:
                 break
+        return grants
+
+    def _grant_ordinary_jobs(self, takers: list[tuple[str, str]], idle_count: int) -> list[Grant]:
+        """Lease the first ready jobs with one scan and one update of the counts. Stop at one that needs more care."""
+        rows = self._by_state._rows(*self._by_state._range(_MOVED_BACK, "taken", None), False)
+        until, size = self._lease_end(started := self.now), 0
+        begun = partial(attrs.evolve, state="taken", until=until, started=started)
+        grants: list[Grant] = []
+        for (taker, worker), (_, job) in list(zip(takers, rows, strict=False)):
+            is_unreadable = type(job.value) is Undecodable or (self._replog_migrations and self._jobs.is_lossy(job.id))
+            if is_unreadable or job._place is not None or job.error in SUSPECT_ERRORS or size >= BATCH_BYTES_MAX:
+                break
+            name, since_ms = worker[:WORKER_LENGTH_MAX], _time_ms() if len(grants) >= idle_count else 0
+            taken = begun(job, attempt=job.attempt + 1, taker=taker, worker=name, since_ms=since_ms)
+            self._store(job, taken, recounts=False)
+            term = grants[0].term if grants else self._term(taken)
+            grants.append(Grant(job.id, taken.attempt, term, self._row_for_worker(taken)))
+            size += len(grants[-1].row)
+        if grants:
+            self._recount("ready", "taken", len(grants))
         return grants
 
     def _grant_job(
@@ -978,20 +1019,6 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """Return the job that a ``take`` with this id has leased, unless its worker has reported on it."""
         return self._by_taker._first(self._by_taker._position(taker)) if taker else None
 
-    def _jobs_in_line(self, count: int) -> Iterator[Job[T]]:
-        """Yield ``_first_decodable`` again and again. The caller leases each job before it asks for the next.
-
-        Usually one scan finds the first ``count`` of them.
-        """
-        if count > 1 and type(self).take is Queue.take:
-            rows = self._by_state._rows(*self._by_state._range(_MOVED_BACK, "taken", None), False)
-            for _, job in list(islice(rows, count)):
-                is_lossy = self._replog_migrations and self._jobs.is_lossy(job.id)
-                if is_lossy or job._place is not None or type(job.value) is Undecodable:
-                    break
-                yield job
-        yield from iter(self._first_decodable, None)
-
     def _first_decodable(self) -> Job[T] | None:
         """Return the first ready job. Move undecodable ones before it to the dead-letter list, up to a limit.
 
@@ -1049,8 +1076,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         self._store(job, changed)
         return changed
 
-    def _store(self, old: Job[T] | None, new: Job[T] | None) -> None:
-        """Add, replace or remove a job, and update the other tables to match.
+    def _store(self, old: Job[T] | None, new: Job[T] | None, *, recounts: bool = True) -> None:
+        """Add, replace or remove a job, and update the other tables to match, the counts only with ``recounts``.
 
         Do not reorder the writes. Replicas compare a digest of them in order, also with replicas of earlier releases.
         """
@@ -1067,7 +1094,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             self._moved_back[new._place] = job.id
         before, after = None if old is None else old.state, None if new is None else new.state
         if before != after:
-            self._recount(before, after)
+            if recounts:
+                self._recount(before, after)
             if old is not None and before == "ready" and old._since_ms:
                 del self._ready_by_time[_time_key(old)]
             if new is not None and after == "ready" and new._since_ms:
@@ -1082,14 +1110,14 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             else:
                 self._ids_by_key_hash[_hashed(job.key)] = job.id
 
-    def _recount(self, before: JobState | None, after: JobState | None) -> None:
-        """Count a job's change of state, and tell the idle workers how many jobs are ready."""
+    def _recount(self, before: JobState | None, after: JobState | None, jobs: int = 1) -> None:
+        """Count the same change of state for some ``jobs``, and tell the idle workers how many jobs are ready."""
         if after is not None:
-            count = self._counts[after] = self._counts.get(after, 0) + 1
+            count = self._counts[after] = self._counts.get(after, 0) + jobs
             if after == "ready":
                 self._idle.on_ready(count)
         if before is not None:
-            count = self._counts[before] = self._counts[before] - 1
+            count = self._counts[before] = self._counts[before] - jobs
             if before == "ready" and not count:
                 self._idle.stop_waking()
 

@@ -148,7 +148,7 @@ def test_a_batch_leaves_the_same_jobs_as_single_commands(seed: int) -> None:
             fill(app, pushed)
             for attempt in released:
                 app.call(mail.release, *attempt)
-        idle = [(f"{step}.{number}", "") for number in range(draw.randrange(5))]
+        idle = [(f"{step}.{number}", "worker" * 40) for number in range(draw.randrange(5))]
         ended, grants = batched.call(mail._finish_and_take, held, idle, [], [], 0)
         assert ended == [single.call(mail.ack, *attempt) for attempt in held]
         assert grants == [grant for taker in idle if (grant := single.call(mail._next, *taker))]

@@ -8,15 +8,12 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 import trio
 
-from replog.admin_http.listener import AdminListener
-from replog.admin_http.routes import Routes, Source, is_name_of_this_machine
 from replog.apply.deploys.revealed_record import RECORD_BYTES
-from replog.bootstrap.blank_start import BlankStart
 from replog.bootstrap.own_membership_updates import check_identity, configured_addresses, keep_membership
 from replog.bootstrap.second_cluster import refuse_second_cluster, stop_if_second_cluster
 from replog.client.admin.method_activity import cluster_methods
@@ -51,6 +48,9 @@ from replog.wire.addresses import split_address
 from replog.wire.principal import identity_mismatch
 
 from .node_thread import run_in_node_thread
+
+if TYPE_CHECKING:
+    from replog.admin_http.routes import Source
 
 log = Logger(__name__)
 
@@ -123,6 +123,8 @@ async def _format_if_blank(config: ReplicaConfig) -> None:
     with formatting(config.data_dir):
         if not is_blank(config.data_dir):
             return
+    from replog.bootstrap.blank_start import BlankStart  # a restart does not pay for this import
+
     label, trust = config.bootstrap.own_label, TlsPolicy(config.tls)
     check_label_certificate(trust.credentials, config)
     events = SteadyLog(log.bind(label=label))
@@ -160,6 +162,9 @@ async def _admin_listener(
     if address is None:
         yield
         return
+    from replog.admin_http.listener import AdminListener  # h11 is slow to import
+    from replog.admin_http.routes import Routes, is_name_of_this_machine
+
     host, port = split_address(f"{address}1") if address.endswith(":0") else split_address(address)
     routes = Routes(source, is_local=is_name_of_this_machine(host))
     listener = AdminListener(routes, events)

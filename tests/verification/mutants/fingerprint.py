@@ -50,7 +50,7 @@ MUTANTS = (
     _mutant(
         "a file that changed after its import is no doubt",
         FRESHNESS,
-        "if has_changed(file.path, since_ns):",
+        "if changes.has_changed(file.path, since_ns):",
         "if False:",
         DEPLOYS,
     ),

@@ -5,6 +5,7 @@ It uses the status change time (``ctime``), which no program can set. Deploy too
 
 from __future__ import annotations
 
+import functools
 import os
 import stat
 import sys
@@ -66,6 +67,20 @@ def has_changed(path: str, since_ns: int) -> bool:
         _was_moved(step, status, since_ns) if stat.S_ISDIR(status.st_mode) else True
         for step, status in _touched(Path(outer_file(path)), since_ns)
     )
+
+
+class ChangeCheck:
+    """Does what ``has_changed`` does, but examines each directory only once. Create it after the files were read."""
+
+    def __init__(self) -> None:
+        self._has_directory_changed = functools.cache(has_changed)
+
+    def has_changed(self, path: str, since_ns: int) -> bool:
+        with suppress(OSError):  # the file may be in an archive
+            status = os.lstat(path)
+            if stat.S_ISREG(status.st_mode) and status.st_ctime_ns <= since_ns:
+                return self._has_directory_changed(os.path.dirname(path), since_ns)
+        return has_changed(path, since_ns)
 
 
 def may_have_moved(path: str, since_ns: int) -> bool:

@@ -25,7 +25,7 @@ from zipimport import zipimporter
 
 from replog.first_import import EARLY_MODULES, RUNNING_MODULES
 
-from .change_times import IMPORT_TIMES, has_changed, may_have_moved
+from .change_times import IMPORT_TIMES, ChangeCheck, may_have_moved
 from .files import CodeFile, FileReader, code_of, nested_code, shown_path, stamp_of
 from .survey import Survey, namespace_of
 
@@ -37,10 +37,11 @@ _RESTART_OR_SET: Final = f"{_RESTART}, or set code_fingerprint"
 
 def doubts_about(survey: Survey, reader: FileReader) -> Iterator[str]:
     """Yield each reason why the files of ``survey`` may differ from the code that runs, with its remedy."""
+    changes = ChangeCheck()
     for name, module in sys.modules.copy().items():
         top = name.partition(".")[0]
         if module is not None and (top in survey.packages or (name in survey.reached and survey.is_own(top))):
-            yield from _module_doubts(survey, reader, name, module)
+            yield from _module_doubts(survey, reader, changes, name, module)
     for file in survey.all_files():
         if file.is_own and file.module in survey.reached and file.module not in sys.modules:
             yield from _cache_doubts(file, reader)
@@ -74,7 +75,9 @@ def is_orphan(function: FunctionType) -> bool:
     return any(home.get(key) is not function.__globals__.get(key) for key in ("__spec__", "__file__"))
 
 
-def _module_doubts(survey: Survey, reader: FileReader, name: str, module: object) -> Iterator[str]:
+def _module_doubts(
+    survey: Survey, reader: FileReader, changes: ChangeCheck, name: str, module: object
+) -> Iterator[str]:
     namespace = namespace_of(module)
     origin = namespace.get("__file__")
     path = os.path.abspath(origin) if isinstance(origin, str) and not origin.startswith("<") else None
@@ -86,7 +89,7 @@ def _module_doubts(survey: Survey, reader: FileReader, name: str, module: object
     since_ns, running = IMPORT_TIMES.absent_at_ns(name), RUNNING_MODULES.get(file.path)
     if running and running == code_of(file.path, reader.read(file.path) or b""):
         return
-    if has_changed(file.path, since_ns):
+    if changes.has_changed(file.path, since_ns):
         advice = f"{_RESTART} and any that it was forked from" + (", or import replog first" * (name in EARLY_MODULES))
         yield f"{shown_path(file.path)} may have changed after it was imported; {advice}"
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from replog.node.state_jobs.scheduler import flush_pause_s
+from replog.node.interface.state_store_jobs import Flush
+from replog.node.state_jobs.scheduler import CHEAP_FLUSH_KEYS, flush_pause_s
+
+from .drivers import Drivers
 
 
 @pytest.mark.parametrize(
@@ -21,3 +24,22 @@ from replog.node.state_jobs.scheduler import flush_pause_s
 )
 def test_the_pause(interval_s: float, took_s: float, keys: int, pause_s: float) -> None:
     assert flush_pause_s(interval_s, took_s, keys) == pytest.approx(pause_s)
+
+
+@pytest.mark.parametrize(("reason", "pause_s"), [("", 2.0), ("awaited", 0.25), ("short of space", 0.25)])
+def test_a_node_pauses_after_a_costly_flush_unless_it_needs_the_next(reason: str, pause_s: float) -> None:
+    cluster = Drivers(count=1, flush_interval_s=0.25, scrub_interval_s=1000.0)
+    node = cluster.leader()
+    jobs = node.driver.jobs
+    cluster.until(lambda: jobs.is_durable)
+    node.held_jobs = []
+    node.submit(*[b"%d" % number for number in range(CHEAP_FLUSH_KEYS + 1)])
+    cluster.until(lambda: node.held_jobs == [Flush()])
+    cluster.clock.now_s += 0.1
+    node.submit(b"during the flush")
+    cluster.settle()
+    if reason == "awaited":
+        jobs.flush_soon()
+    node.held_jobs, jobs.space.is_short = None, reason == "short of space"
+    node.perform(Flush())
+    assert cluster.until(lambda: jobs.is_durable) == pytest.approx(pause_s, abs=0.1)  # simulated time

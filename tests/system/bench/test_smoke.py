@@ -458,3 +458,16 @@ def test_the_gateway_is_measured_with_and_without_keys(tmp_path: Path) -> None:
     assert_reproducible(result, "gateway")
     assert [line["load"] for line in lines if line["system"] == "replog"] == ["put", "put with a key", "get"]
     assert all(line["requests_per_s"] > 0 for line in lines)
+
+
+@whole_only
+def test_bench_against_compares_jobs_and_bytes_written(tmp_path: Path) -> None:
+    (line,), _ = measured(tmp_path, "against", str(ROOT), "--loads", "jobs", *ANSWERED)
+    assert line["rate_ratio"] > 0
+    assert "written_bytes_ratio" in line  # it is None on a file system in memory
+
+
+@whole_only
+def test_bench_startup_compares_a_checkout_with_itself(tmp_path: Path) -> None:
+    (line,), _ = measured(tmp_path, "startup", str(ROOT), "--rounds", "1")
+    assert line["start_ratio"] > 0

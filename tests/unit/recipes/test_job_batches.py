@@ -259,16 +259,15 @@ class Twice(replog.Service):
 
 
 @both_libraries
-@pytest.mark.parametrize("crashing", [1, 3])
-def test_no_job_is_on_its_way_when_a_suspect_begins_its_last_attempt(library: str, crashing: int) -> None:
+def test_no_job_is_on_its_way_when_a_suspect_begins_its_last_attempt(library: str) -> None:
     async def body(client: SandboxClient, _: object) -> None:
         async def work(delay_s: float) -> None:
             await anyio.sleep(delay_s)
             async with await anext(Twice.mail.jobs(client)) as job:
                 started.append(job.id)
                 await anyio.sleep(client.latency_s / 2)
-                if job.id == crashing:
-                    assert {one.id for one in client.app.call(Twice.mail.scan, "taken")} <= set(started)
+                unstarted = {one.id for one in client.app.call(Twice.mail.scan, "taken")} - set(started)
+            assert not unstarted
 
         fill(client.app, 3)
         client.app.call(Twice.mail._finish_and_take, [], [(taker, "") for taker in "abcd"], [], [], 0)
@@ -328,3 +327,12 @@ def test_jobs_that_do_not_fit_in_one_reply_are_delivered() -> None:
         assert await run_workers(client, 3) == [1, 2, 3]
 
     run("asyncio", body, partial(Sandbox, command_bytes_max=2**23))
+
+
+def test_a_batch_that_leaves_a_job_unfinished_takes_none_ahead(monkeypatch: Any) -> None:
+    """The worker of that job sends its own command, and would never learn of the jobs."""
+    monkeypatch.setattr(queue_module, "BATCH_WRITES_MAX", 1)
+    app, batch = Sandbox(Sums()), Sums.mail._finish_and_take
+    fill(app, 4)
+    app.call(batch, [], [("a", ""), ("b", "")], [], [], 1)
+    assert app.call(batch, [(1, 1), (2, 1)], [], [("c", ""), ("d", "")], [1, 1], 1) == ([True], [])

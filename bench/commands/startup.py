@@ -58,9 +58,9 @@ class _Node:
             "REPLOG_STATE_MACHINE": state_machine_for("job"),
             "REPLOG_INSECURE": "true",
             "REPLOG_BOOTSTRAP_CLUSTER": "bench",
-            "REPLOG_BOOTSTRAP_LABEL": "n1",
+            "REPLOG_BOOTSTRAP_LABEL": "only",
             "REPLOG_BOOTSTRAP_ADDRESS": self._address,
-            "REPLOG_BOOTSTRAP_FOUNDERS": f"n1={self._address}",
+            "REPLOG_BOOTSTRAP_FOUNDERS": f"only={self._address}",
             "REPLOG_BOOTSTRAP_FOUNDING_DELAY_S": "0.1",
         }
 

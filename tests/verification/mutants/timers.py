@@ -66,7 +66,7 @@ MUTANTS = (
     _mutant(
         "a schedule is removed below cluster version 11",
         SCHEDULES,
-        "    @added_in(CLUSTER_VERSION_11)\n    def unschedule",
+        "    @added_in(SCHEDULES)\n    def unschedule",
         "    def unschedule",
         SCHEDULE_TESTS,
     ),

@@ -8,6 +8,7 @@ or erase. The rules are:
 - An acknowledged write reads back.
 - The code that last ran starts.
 - A backup with its archive restores, unless a logged preparation was given up. The cluster must then say so.
+  A deploy with ``down`` also needs a new backup if some values do not survive. The cluster says so at each refusal.
 """
 
 from __future__ import annotations
@@ -55,6 +56,16 @@ def pair_of(seed: int) -> Pair:
 
 class Violation(AssertionError):
     """The cluster broke the rule. ``args`` are the kind of violation and the details."""
+
+
+class _RollBack(Exception):
+    """The operator gives the change up in the middle of a command."""
+
+
+def wrong_fields(found: dict[int, Fields], expected: dict[int, Fields]) -> str:
+    """Name the fields in which rows differ, so that different faults count as different kinds of violation."""
+    pairs = ((found.get(key, {}), expected.get(key, {})) for key in found | expected)
+    return ", ".join(sorted({name for one, other in pairs for name in one | other if one.get(name) != other.get(name)}))
 
 
 def require(condition: object, kind: str, *details: object) -> None:
@@ -111,6 +122,12 @@ class Deployment:
         """Whether the activation has had a reason to fail at some time during the operator's present command."""
 
     def run(self) -> str:
+        try:
+            return self._ship()
+        except _RollBack:
+            return self._check_rollback("rolled back")
+
+    def _ship(self) -> str:
         random, pair = self._random, self.pair
         if "merge_owners" in pair.changes:
             self._cluster.call(self._client.set_owners)
@@ -184,6 +201,9 @@ class Deployment:
         except replog.CommandFailed as error:
             has_down = self.pair.has_third if self._is_active else self._is_deployed and self.pair.style == "down"
             require(has_down and self._awkward_rate, "a command failed", error)
+            applier = self._cluster._applier
+            said_ms = getattr(applier.safe, "lossy_down_at_ms", applier.log_time_ms)  # release 0.4 lacks the field
+            require(said_ms == applier.log_time_ms, "the cluster does not ask for a new backup", error)
             return False
         return True
 
@@ -218,7 +238,8 @@ class Deployment:
                     self._remind()
             for written in (one for one, row in model.rows.items() if row is not before.get(one)):
                 stored = fields_of(self._cluster.rows(client.rows.only(written))[written])
-                require(stored == model.rows[written], "an acknowledged write does not read back", stored)
+                wrong = wrong_fields({written: stored}, {written: model.rows[written]})
+                require(not wrong, f"an acknowledged write does not read back ({wrong})", stored)
             self._has_had_cause |= self._has_cause()
 
     def _hold(self, key: int) -> None:
@@ -318,7 +339,17 @@ class Deployment:
         """Do what may happen between two steps. Return whether the operator's command is interrupted."""
         cluster = self._cluster
         self._calls(self._random.random() < 0.5)
-        match self._random.choice(("interrupt", "abort", "correct", "restart", "back up", "erase", *[""] * 34)):
+        actions = "interrupt", "abort", "correct", "roll back", "restart", "back up", "erase"
+        match self._random.choice((*actions, *[""] * 40)):
+            case "roll back" if not self._is_active:
+                if may_abort and cluster.versions.migration:  # a dry run or a trial needs no abort
+                    self._abort()
+                if not self._is_active:
+                    self._deploy_old_code()
+                    if self._random.random() < 0.4:
+                        raise _RollBack
+                    self._deploy(self._new)
+                    return True
             case "interrupt":
                 return True
             case "abort" if may_abort:
@@ -387,10 +418,17 @@ class Deployment:
 
     def _roll_back(self, outcome: str) -> str:
         self._abort()
+        self._deploy_old_code()
+        return self._check_rollback(outcome)
+
+    def _deploy_old_code(self) -> None:
         try:
             self._deploy(self._classes.old)
         except replog.ReplogError as error:
             raise Violation("the old code was refused", error) from error
+        require(not self._cluster._applier.is_refuted, "the old code was refused")
+
+    def _check_rollback(self, outcome: str) -> str:
         self._check(self._classes.old, "after the rollback", is_new=False)
         self._check_restore()
         return outcome
@@ -424,7 +462,8 @@ class Deployment:
             settings = cluster.rows(cls.settings)
         except TypeError as error:
             raise Violation(f"a row has the wrong type {when}", error) from error
-        require((rows, settings) == (model.rows, model.settings), f"a row is wrong {when}", rows, model.rows)
+        require(rows == model.rows, f"a row is wrong {when} ({wrong_fields(rows, model.rows)})", rows, model.rows)
+        require(settings == model.settings, f"a setting is wrong {when}", settings, model.settings)
         orders = {"by_size": sorted(rows, key=lambda key: (self.pair.is_large(rows[key], is_new=is_new), key))}
         if self._is_active and "unique_code" in self.pair.changes:
             orders["by_code"] = sorted(rows, key=lambda key: rows[key]["code"])

@@ -62,6 +62,7 @@ async def test_a_renamed_method_a_changed_parameter_and_a_renamed_result_field_s
             await cluster.start("n1", timeout_s=60, state_machine="undeclared_store:Shop")
         assert cluster.exit_code("n1") == ExitCode.USAGE
 
+        (tmp_path / "undeclared_store_v1.py").write_text((tmp_path / "first_store.py").read_text())
         (tmp_path / "second_store.py").write_text(follow(changed, printed))
         assert (await run("schema", "check", "--state-machine", "second_store:Shop"))[0] == 0
         for name in cluster.nodes:

@@ -82,7 +82,13 @@ def report_tables(comparison: Comparison, problems: list[TableProblem]) -> None:
     in_methods = _classes((comparison.old.methods or {}).values(), "arguments", "result")
     is_shared = any(_is_among(one, in_methods) for one in comparison.introduced)
     is_lossy = any(has_lost_facts(old[name], new[name]) for name in migrated)  # no down= could restore such rows
-    if (gone or is_shared or is_lossy) and comparison.layout.at(comparison.active) is comparison.layout:
+    # Only down= keeps the old clients of a part's values working. A class that already has one keeps its form.
+    declared = (one for table in comparison.layout.tables.values() for one in table._migrations)
+    has_down = any(one.to == comparison.target and one.down for one in declared)
+    prefers_previous = migrated and not has_down and not any(_value_part_of(comparison, name) for name in migrated)
+    if (gone or is_shared or is_lossy or prefers_previous) and comparison.layout.at(
+        comparison.active
+    ) is comparison.layout:
         comparison.require_previous()
     for name in sorted(old):
         part = comparison.part_of(name)

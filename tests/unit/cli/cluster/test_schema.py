@@ -394,14 +394,12 @@ def _deploy_decimal_prices(project: Project) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "is_lossy"), [("int", True), ("float | None", True), ("str", False)])
-def test_a_decimal_that_loses_its_digits_gets_the_advice_to_keep_the_old_class(
-    project: Project, kind: str, is_lossy: bool
-) -> None:
+@pytest.mark.parametrize("kind", ["int", "float | None", "str"])
+def test_a_migration_of_a_table_gets_the_advice_to_keep_the_old_class(project: Project, kind: str) -> None:
     _deploy_decimal_prices(project)
     project.edit({"Table[str, Decimal]": f"Table[str, {kind}]"})
     printed = project.check(project.file).out
-    assert ("previous=" in printed, "down=" in printed) == (is_lossy, not is_lossy)
+    assert ("previous=" in printed, "down=" in printed) == (True, False)
 
 
 @pytest.mark.slow

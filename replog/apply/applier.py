@@ -435,6 +435,9 @@ class Applier:
             self.code_state, self.refutation = results.state, results.refutation
         if self.versions.migration is not None:
             self._count_keys()
+        if self._loop.state.has_met_lossy_down:
+            self._loop.state.has_met_lossy_down = False
+            self.note_safe(Safe(lossy_down_at_ms=self.log_time_ms))
         if digest.retained is not None:
             self.feed.end_slot(slot, run.written_bytes)
         self.applied_through = slot

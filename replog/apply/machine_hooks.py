@@ -28,6 +28,14 @@ class ScrubCursor(NamedTuple):
     key: bytes = b""
 
 
+class SampledRow(NamedTuple):
+    """The hashes of a row and of its conversion. ``subject`` names its table and the lines that convert it."""
+
+    stored: int
+    converted: int
+    subject: str
+
+
 class TrialReport(NamedTuple):
     """What the trial of a version has found so far.
 
@@ -36,6 +44,8 @@ class TrialReport(NamedTuple):
         problem: Why the version must not be activated, or "". It is set only at the end.
         warning: What the operator should know about the conversions, or "". It is set only at the end.
         is_faulty: Whether the problem is one of the code, which a preparation would not notice.
+        sample: The first conversions, which the members compare. It is None until they are done.
+        has_lossy_rows: Whether ``down`` does not restore some stored row. It is set only at the end.
     """
 
     rows: int = 0
@@ -43,6 +53,8 @@ class TrialReport(NamedTuple):
     problem: str = ""
     warning: str = ""
     is_faulty: bool = False
+    sample: tuple[SampledRow, ...] | None = None
+    has_lossy_rows: bool = False
 
 
 class VersionTrial(Protocol):

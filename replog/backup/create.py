@@ -168,7 +168,11 @@ async def take_backup(
     deliver(path)
     if is_compared:
         await report_backup_progress(
-            source.members.values(), source.cluster_id, backup_time_ms=facts.made_at_ms, tls=tls
+            source.members.values(),
+            source.cluster_id,
+            backup_time_ms=facts.made_at_ms,
+            backup_log_time_ms=facts.log_time_ms,
+            tls=tls,
         )
     return path, facts
 

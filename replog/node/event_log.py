@@ -1,15 +1,19 @@
 """The node's event log: structlog in production, and the trace in the simulator.
 
 ``SteadyLog`` keeps an error in the application's logging setup from stopping the replica. ``EventMemory`` counts all
-events and retains the newest for the metrics and the status page. Neither configures logging or alters events.
+events and retains the newest for the metrics and the status page. Neither configures logging or alters what is logged.
+At the event ``findings_erased``, the retained events lose the texts that could name deleted data.
 """
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import Counter, deque
 from collections.abc import Callable
 from typing import Any, Final, Protocol
+
+import attrs
 
 from replog.process.resource_limits import LOG_LINES_LOST, losses
 from replog.wire.status import ToldEvent
@@ -49,6 +53,8 @@ class SteadyLog:
 
 
 KEPT: Final = 200
+_NAMING_FACTS: Final = frozenset({"who", "what", "other", "node", "peer", "leader", "ballot", "step", "store", "code"})
+"""The facts that only name a party or an operation. Any other text may quote a key, a row or an exception."""
 
 
 class EventMemory:
@@ -57,6 +63,7 @@ class EventMemory:
     def __init__(self, log: Any) -> None:
         self._log = log
         self._recent: deque[ToldEvent] = deque(maxlen=KEPT)
+        self._lock = threading.RLock()
         self.counts: Counter[str] = Counter()
         """The number of occurrences of each event."""
         self.last_ms: dict[str, int] = {}
@@ -77,8 +84,16 @@ class EventMemory:
         self.counts[event] += 1
         self.last_ms[event] = at_ms
         plain = {name: fact if isinstance(fact, int | float | str) else str(fact) for name, fact in facts.items()}
-        self._recent.append(ToldEvent(at_ms=at_ms, level=level, event=event, facts=plain))
+        with self._lock:
+            if event == "findings_erased":
+                self._recent = deque(map(_erased, self.newest()), maxlen=KEPT)
+            self._recent.append(ToldEvent(at_ms=at_ms, level=level, event=event, facts=plain))
 
     def newest(self, count: int = KEPT) -> list[ToldEvent]:
         """Return the latest ``count`` events, oldest first."""
         return list(self._recent)[-count:]
+
+
+def _erased(told: ToldEvent) -> ToldEvent:
+    texts = (name for name, fact in told.facts.items() if isinstance(fact, str) and fact and name not in _NAMING_FACTS)
+    return attrs.evolve(told, facts=told.facts | dict.fromkeys(texts, "(erased)"))

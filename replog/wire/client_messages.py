@@ -176,11 +176,13 @@ class NoteSafe(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=29):
     Attributes:
         backup_time_ms: The Unix time of a successful backup, or 0 for no update. The node records its own time instead.
         archived_through: The last archived slot, or 0 for no update.
+        backup_log_time_ms: The log time of the backup's state. Release 0.4 sends none, which counts as the present.
     """
 
     request: int
     backup_time_ms: Count = 0
     archived_through: Count = 0
+    backup_log_time_ms: Count = 0
 
 
 class CompactRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=72):

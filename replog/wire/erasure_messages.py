@@ -18,11 +18,12 @@ class EraseRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7
 
     Attributes:
         step: ``mark`` makes the leader propose an ``Erase`` entry. ``log`` and ``state`` compact that store so that it
-            keeps nothing that was deleted up to the slot ``through``.
+            keeps nothing that was deleted up to the slot ``through``. ``indexes`` makes the node compare its indexes
+            with their rows at full speed for a moment, and needs wire version 6.
     """
 
     request: int
-    step: Literal["mark", "log", "state"]
+    step: Literal["mark", "log", "state", "indexes"]
     through: Count = 0
 
 

@@ -185,6 +185,8 @@ class NodeVersions:
         index_check_steps: How far the node has come in comparing the indexes with their rows, or None if it is done.
         migration_rows: How many rows the present phase of a service's migration has been through.
         abandoned_at_ms: The log time at which a preparation last failed, was aborted or met other code; 0 if none has.
+        lossy_down_at_ms: The log time at which the node last met a value that ``down=`` does not restore, or 0.
+        backup_log_time_ms: The log time of the state in the newest backup that the node knows of, or 0.
         waiting_commands: The commands of the node's code that the cluster refuses until every member has them.
         missing_commands: The commands that the cluster runs and that the node's code lacks.
         client_versions: For each version of a service's class that has called since the node started, the seconds since
@@ -222,6 +224,8 @@ class NodeVersions:
     index_check_steps: int | None = attrs.field(default=None, eq=False)
     migration_rows: int = 0
     abandoned_at_ms: int = 0
+    lossy_down_at_ms: int = attrs.field(default=0, eq=False)
+    backup_log_time_ms: int = attrs.field(default=0, eq=False)
 
 
 @attrs.frozen(kw_only=True)

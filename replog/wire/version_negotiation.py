@@ -54,6 +54,8 @@ class Profile(msgspec.Struct, array_like=True, frozen=True):
         oldest_machine: The oldest machine version that the node's state still needs (``Versions.oldest_machine``).
         durable_aborts: The number of aborted activations that the node's state on disk has passed.
         commands_hash: A hash of the names of a service's commands. Empty for any other state machine.
+        wanted_sample: The machine version that the node is trying as the leader, or 0.
+        sample_version, sample: The answer to that: hashes of some rows and their conversions (``conversion_samples``).
     """
 
     release: Text = "0.1.0"
@@ -71,6 +73,9 @@ class Profile(msgspec.Struct, array_like=True, frozen=True):
     oldest_machine: Version = 1
     durable_aborts: Version = 0
     commands_hash: Annotated[bytes, Meta(max_length=64)] = b""
+    wanted_sample: Version = 0
+    sample_version: Version = 0
+    sample: tuple[tuple[int, int], ...] = ()
 
     @property
     def required_version(self) -> int:

@@ -353,6 +353,7 @@ class StagedState(Reader):
         "_overwritten_timers",
         "_own",
         "_usual_writes",
+        "has_met_lossy_down",
         "is_allowed_on_full_disk",
         "is_rejected",
         "key_record",
@@ -382,6 +383,8 @@ class StagedState(Reader):
         """Whether the running command's reply is a rejection, which replicas do not compare."""
         self.is_allowed_on_full_disk = False
         """Set by a command that is a step towards freeing space. Only a trial run (``space_estimate``) reads it."""
+        self.has_met_lossy_down = False
+        """Whether a conversion has changed a result in this slot. See ``Safe.lossy_down_at_ms``."""
         self._id_floor: int | None = None
         self.large_bytes = 0
         self._own: Generation | None = None
@@ -433,6 +436,7 @@ class StagedState(Reader):
     def successor(self) -> StagedState:
         """Invalidate this object, which a command has kept a reference to, and return its replacement."""
         successor = StagedState(self._store, self.timers)
+        successor.has_met_lossy_down = self.has_met_lossy_down
         successor.failure, successor.misuse, successor._versions = self.failure, self.misuse, self._versions
         successor.staged, self.staged = self.staged, _CLOSED
         return successor

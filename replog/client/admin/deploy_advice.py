@@ -113,14 +113,21 @@ def index_advice(members: Sequence[MemberReport]) -> list[str]:
     return [f"{problem}." for problem in dict.fromkeys(found) if problem]
 
 
-def backup_advice(members: Sequence[MemberReport], backup_time_ms: int) -> list[str]:
-    """Return the advice to take a backup, if the newest one is from before a preparation that was given up."""
-    if all(member.versions is None or member.versions.abandoned_at_ms <= backup_time_ms for member in members):
-        return []
-    return [
-        "take a new backup: the log has a preparation that failed, was aborted or began with other code, and only the "
-        "code of that time can replay it from the archive."
-    ]
+def backup_advice(members: Sequence[MemberReport]) -> list[str]:
+    """Return the advice to take a backup, if the newest one is followed by slots that other code cannot replay."""
+    known = [member.versions for member in members if member.versions is not None]
+    saved_ms = max((one.backup_log_time_ms for one in known), default=0)
+    if any(one.abandoned_at_ms > saved_ms for one in known):
+        return [
+            "take a new backup: the log has a preparation that failed, was aborted or began with other code, and only "
+            "the code of that time can replay it from the archive."
+        ]
+    if any(one.lossy_down_at_ms > saved_ms for one in known):
+        return [
+            "take a new backup: the log has calls with a value that up= and down= do not restore, and the old and the "
+            "new code cannot replay each other's results of them from the archive."
+        ]
+    return []
 
 
 def command_advice(members: Sequence[MemberReport], witnesses: Sequence[str]) -> list[str]:

@@ -193,6 +193,9 @@ class _Erasure:
         steps = [one.index_check_steps for one in known]
         if None in steps:
             return _Wait([])
+        if comparing := [one for one in self._answering.values() if one[1].role != "witness"]:
+            address, status = max(comparing, key=lambda one: one[1].versions.index_check_steps or 0)
+            await request_compaction(address, status, EraseRequest(1, "indexes"), timeout_s=self._request_timeout_s)
         reason = "no member has finished comparing the indexes with their rows; see `replog status`"
         return _Wait([*self._absent(self._members), reason], sum(filter(None, steps)))
 

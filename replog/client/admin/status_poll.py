@@ -234,7 +234,7 @@ def assemble(views: Sequence[_PollResult], *, asked: int, earlier: ClusterReport
     strays = [view for view in views if known.has_other_cluster_id(view)]
     steps = [_cluster_id_step(view, known) for view in strays]
     steps += [step for step in judged.next_steps if not (strays and step == MIXED_ENDPOINTS)]
-    steps += [*_address_steps(views, known), *backup_advice(judged.members, known.saved.backup_time_ms)]
+    steps += [*_address_steps(views, known), *backup_advice(judged.members)]
     return attrs.evolve(judged, saved=known.saved, next_steps=tuple(steps))
 
 

@@ -73,8 +73,8 @@ class UpgradeStatus:
         client_versions: For each version of a service's class that clients have called with, the seconds since its last
             call. It covers the members that answered, since each of them started. Watches do not count.
         migration_rows: How many rows the present phase of a service's migration has been through.
-        needs_backup: Whether a preparation has failed or was aborted since the last backup. Other code may then be
-            unable to replay the archive.
+        needs_backup: Whether a preparation has failed or was aborted since the last backup, or ``down=`` has met a
+            value that it does not restore. Other code may then be unable to replay the archive.
     """
 
     cluster_version: int
@@ -138,7 +138,7 @@ def upgrade_status_of(report: ClusterReport) -> UpgradeStatus | None:
         MemberVersions(node=row.node, role=row.role, release=row.version, versions=row.versions) for row in rows
     )
     full = [member for member in members if member.node not in report.membership.witnesses]
-    backup_steps = backup_advice(rows, report.saved.backup_time_ms)
+    backup_steps = backup_advice(rows)
     status = UpgradeStatus(
         cluster_version=newest.cluster_version,
         machine_version=newest.machine_version,

@@ -143,6 +143,12 @@ class DivergenceRecovery:
             )
         self._end_comparison()
 
+    def forget_difference(self) -> None:
+        """Remove the key from ``finding``, because an erasure may cover it."""
+        self._end_comparison()
+        if self._is_located:
+            self.finding = f"its code {self._code} computed other results than the cluster"
+
     def _end_comparison(self) -> None:
         self._refuted, self._request, self._compare_at_s = None, CompareRequest({}), math.inf
 

@@ -11,10 +11,12 @@ STEP_INTERVAL_S: Final = 0.05
 """The shortest pause between two steps, each of which takes a few milliseconds."""
 IDLE_INTERVAL_S: Final = 1.0
 """The pause after the last step or a problem. A repair, a migration or a snapshot may have changed the state since."""
+HURRY_S: Final = 2.0
+"""How long the steps run without a pause after an erasure has asked. It asks ten times a second."""
 
 
 class IndexScrubber:
-    """Runs a step now and then, in a turn that the driver takes anyway. It never wakes the node."""
+    """Runs a step now and then, in a turn that the driver takes anyway. Only an erasure makes it wake the node."""
 
     def __init__(self, position: NodePosition, log: EventLog, now_s: float) -> None:
         self._position, self._log = position, log
@@ -22,11 +24,16 @@ class IndexScrubber:
         self.steps = 0
         """How many steps have found no problem."""
         self._problem, self._reindexes = "", 0
+        self._hurries_until_s = now_s
 
     @property
     def problem(self) -> str:
         """The first index that does not match its rows, and what to do. Empty if none is known since a reindex."""
         return self._problem if self._problem and self._reindexes == self._position.applier.versions.reindexes else ""
+
+    def hurry(self, now_s: float) -> None:
+        """Run a step in every turn for a while, because an erasure waits for the result."""
+        self.due_s, self._hurries_until_s = now_s, now_s + HURRY_S
 
     def step(self, now_s: float) -> bool:
         applier = self._position.applier
@@ -37,5 +44,7 @@ class IndexScrubber:
             self._log.warning("index_mismatch", reason=found)
         self._problem, self._reindexes = found or "", applier.versions.reindexes
         self.steps += found == ""
+        if found == "" and now_s < self._hurries_until_s:
+            return True
         self.due_s = now_s + (STEP_INTERVAL_S if found == "" else IDLE_INTERVAL_S)
         return False

@@ -45,6 +45,7 @@ from replog.apply.deploys.versions import (
     waiting_commands,
 )
 from replog.apply.machine_hooks import TrialReport
+from replog.apply.metadata import Safe
 from replog.apply.submission_format import (
     AbortActivation,
     ActivateCluster,
@@ -66,6 +67,7 @@ from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeRe
 from replog.wire.version_negotiation import CLIENT_PROFILE, TEXT_CHARACTERS_MAX, Profile
 
 from .command_list import CommandList, hash_of_commands
+from .conversion_samples import ConversionSampler, awaited_members, sample_difference
 from .trials import UNASKED_S_MAX, TrialKey, Trials
 
 REPEAT_S: Final = 1.0
@@ -234,6 +236,7 @@ class Upgrades:
         self._give_up_at_s = math.inf
         """When a node with an outdated state stops waiting for a snapshot."""
         self._trials, self._term = Trials(position), _Term(None, applier)
+        self._sampler = ConversionSampler(position)
         self._tried_version = 0
         """The version whose conversions a trial has last found in order, with this process's code."""
         self._extra_steps_end = self._paced_keys = 0
@@ -243,6 +246,7 @@ class Upgrades:
 
     def on_peer_profile(self, peer: NodeId, profile: Profile) -> None:
         self.profiles[peer] = profile
+        self._is_busy |= bool(profile.wanted_sample)
         if peer in self._replica.membership.voters:
             # A newer release may have formatted the peer's directory.
             self._founding_version = min(self._founding_version, profile.founding_version, profile.cluster_max)
@@ -260,15 +264,18 @@ class Upgrades:
         is_unchanged = applier.versions is self._versions and applier.local_versions is self._local
         if is_unchanged and not self._is_busy and applier.refutation is None and not self._trials.running:
             return False
+        asked = [one.wanted_sample for one in self.profiles.values()]
+        is_sampling = self._sampler.step(max(asked, default=0))
         self._follow(applier)
         progress = applier.versions.migration
         self._is_busy = not applier.is_stateless and (_is_empty(applier) or progress is not None)
+        self._is_busy |= bool(self._sampler.wanted or self.profile.wanted_sample)
         if _is_outdated(applier):
             self._await_snapshot(applier, now_s)
             return False
         if self.is_founding():
             return self._propose(FoundCluster(self._founding_version, applier.local_versions.machine_max), now_s)
-        is_trying = self._trials.step(now_s)
+        is_trying = self._trials.step(now_s) or is_sampling
         if progress is not None and not (progress.is_stopped or self._is_paused()):
             is_trying |= self._propose_steps(applier, progress, now_s)
         return is_trying
@@ -302,6 +309,10 @@ class Upgrades:
             return report
         self._tried_version = version  # the steps report any unusable rows
         return None
+
+    def end_trials(self) -> None:
+        """Forget the trials, whose findings name rows. A client that still asks for one starts it again."""
+        self._trials.end_all()
 
     def is_newer_state_known(self) -> bool:
         """Return whether a connected member's state is past the machine versions that this node's code lacks."""
@@ -345,7 +356,13 @@ class Upgrades:
             self._log_change(before, versions)
             self._audit_done(versions)
         self._versions, self._local = versions, local
-        if (profile := own_profile(applier)) != self.profile:
+        profile = msgspec.structs.replace(
+            own_profile(applier),
+            wanted_sample=next((key.version for key in self._trials.running), 0),
+            sample_version=self._sampler.version,
+            sample=self._sampler.hashes,
+        )
+        if profile != self.profile:
             self.profile = profile
 
     def _log_change(self, before: Versions, after: Versions) -> None:
@@ -481,7 +498,15 @@ class Upgrades:
         # A client takes a result in its first reply for that of an earlier dry run.
         if not report.is_done or (key.is_dry_run and request.aborts is None):
             return _trying(report), ""
+        if report.sample and not report.problem:
+            members = self._replica.membership.members
+            peers = {node_name(node): one for node, one in self.profiles.items() if node in members and one.machine}
+            if awaited := ", ".join(awaited_members(key.version, peers)):
+                return (UpgradeState.PROPOSED, f"the trial waits for the conversions of {awaited}", None), ""
+            report = report._replace(problem=sample_difference(report.sample, peers))
         if not (report.problem or key.is_dry_run):
+            if report.has_lossy_rows:  # the new code would refuse the logged calls that have stored them
+                applier.note_safe(Safe(lossy_down_at_ms=applier.log_time_ms))
             self._tried_version = key.version
             return (UpgradeState.PROPOSED, _NOT_APPLIED, entry), report.warning
         self._trials.end(key)

@@ -244,7 +244,9 @@ class ClientDispatcher:
                 self._audit.on_state_read(caller)
                 self._jobs.send(SendPiece(link, message.snapshot, message.position))
             case NoteSafe():
-                self._jobs.note_safe(Safe(message.backup_time_ms, Slot(message.archived_through)))
+                self._jobs.note_safe(
+                    Safe(message.backup_time_ms, Slot(message.archived_through), message.backup_log_time_ms)
+                )
                 clients.enqueue(link, Pong(message.request))
 
     def close_idle_clients(self, now_s: float) -> None:
@@ -459,7 +461,8 @@ class ClientDispatcher:
         if obstacle := self._compaction.erase(message, now_s):
             self._clients.enqueue(caller.link, refusal_of(message, NOT_READY, obstacle))
             return
-        self._audit.on_asked(caller, "erase", "", step=message.step, slot=message.through)
+        if message.step != "indexes":  # that step changes nothing, and is repeated
+            self._audit.on_asked(caller, "erase", "", step=message.step, slot=message.through)
         self._clients.enqueue(caller.link, Pong(message.request))
 
     def _hand_over(self, target: NodeId | None, now_s: float) -> NoHandOver | None:

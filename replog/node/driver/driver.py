@@ -208,7 +208,14 @@ class Driver:
         self.upgrades = Upgrades(replica, self.position, log, self.jobs.flush_soon, lambda: self.verifier.is_paused)
         self.index_scrubber = IndexScrubber(self.position, log, now_s)
         compaction = FileCompaction(
-            replica, self.position, self.jobs, ports.log, self._compactable_through, lambda: self.verifier.is_paused
+            replica,
+            self.position,
+            self.jobs,
+            ports.log,
+            self._compactable_through,
+            lambda: self.verifier.is_paused,
+            self.index_scrubber,
+            self._forget_findings,
         )
         self.dispatcher = ClientDispatcher(
             replica,
@@ -547,6 +554,11 @@ class Driver:
             through = unneeded_through
         if through > self.replica.compacted_through:
             self._log_port.compact(through)
+
+    def _forget_findings(self) -> None:
+        self.upgrades.end_trials()
+        self.verifier.recovery.forget_difference()
+        self._log.info("findings_erased")
 
     def _compactable_through(self) -> Slot:
         """Return the last slot that the durable state includes and that no other member depends on."""

@@ -13,6 +13,7 @@ from replog.apply.deploys.versions import ERASURE
 from replog.apply.erasure_mark import ERASE_ENTRY
 from replog.node.clients.position import NodePosition
 from replog.node.clients.refusals import REASONS
+from replog.node.deploys.index_scrubber import IndexScrubber
 from replog.node.interface.io_ports import LogPort
 from replog.node.state_jobs.scheduler import StateJobs
 from replog.paxos.ballot import BEFORE_LOG, Slot
@@ -27,6 +28,7 @@ class FileCompaction:
     Args:
         compactable_through: Returns the last slot that the durable state includes and that no member depends on.
         is_paused: Returns whether a deploy keeps the leader from changing the state.
+        forget_findings: Drops the messages in memory that can name a deleted row.
     """
 
     def __init__(
@@ -37,9 +39,12 @@ class FileCompaction:
         log: LogPort,
         compactable_through: Callable[[], Slot],
         is_paused: Callable[[], bool],
+        index_scrubber: IndexScrubber,
+        forget_findings: Callable[[], None],
     ) -> None:
         self._replica, self._position, self._jobs, self._log = replica, position, jobs, log
         self._compactable_through, self._is_paused = compactable_through, is_paused
+        self._index_scrubber, self._forget_findings = index_scrubber, forget_findings
 
     def shrink_log(self, now_s: float, erase_through: Slot = BEFORE_LOG) -> None:
         """Return the log's space to the disk, but retain the slots that the state, peers or the archive still need.
@@ -54,10 +59,14 @@ class FileCompaction:
         """Begin a step of an erasure. Return why that is not possible yet, or "" if it has begun."""
         if request.step == "mark":
             return self._propose_mark()
+        if request.step == "indexes":
+            self._index_scrubber.hurry(now_s)
+            return ""
         through = Slot(request.through)
         if obstacle := self._obstacle(through, now_s):
             return obstacle
         self._position.applier.feed.forget_through(through)
+        self._forget_findings()
         if request.step == "log":
             self.shrink_log(now_s, through)
         else:

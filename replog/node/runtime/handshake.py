@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from replog.apply.submission_format import ENVELOPE_BYTES
 from replog.net.link import Link
 from replog.node.driver.driver import Driver
@@ -110,7 +112,7 @@ class Handshake:
             self._driver.replica.peers.remembered(NodeId(node), self.known_peers.incarnation_of(NodeId(node))),
             self._driver.replica.is_leading,
             own.lineage,
-            own.profile,
+            own.profile if node and not refusal else replace(own.profile, sample=()),  # it is derived from rows
         )
 
 

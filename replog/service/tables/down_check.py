@@ -13,15 +13,28 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import cycle
-from typing import Any, Literal, NoReturn
+from typing import Any, Literal, NoReturn, Protocol
 
 from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, ROUND_TRIP_CHECKS
-from replog.service.context import Frame
+from replog.service.context import Frame, note_lossy_down
 from replog.service.values.record_codecs import LOCAL_ERRORS, Keyed, Record
 from replog.service.values.value_codecs import Fixed, Items, Nullable, Pairs, Shape, pack
 
 
-def round_trip(table: Any, data: bytes, version: int) -> Literal["kept", "changed", "unreadable"]:
+class ConvertingTable(Protocol):
+    """What this check uses of a ``Table``. The underscores keep these methods out of the application's API."""
+
+    name: str
+
+    def _key_of(self, stored_key: bytes) -> object: ...
+    def _awaits_activation(self, version: int) -> bool: ...
+    def _row_shape(self, version: int) -> Shape: ...
+    def _decode_or_raise(self, data: bytes) -> Any: ...
+    def _encode_row(self, row: Any, version: int) -> bytes: ...
+    def _converted_up_to(self, data: bytes, version: int) -> bytes: ...
+
+
+def round_trip(table: ConvertingTable, data: bytes, version: int) -> Literal["kept", "changed", "unreadable"]:
     """Return what happens to a stored row that is read and stored again while ``version`` is active."""
     try:
         as_the_old_code_stores_it = table._converted_up_to(data, version)
@@ -67,7 +80,7 @@ def _is_same(shape: Shape, one: Any, other: Any) -> bool:
     )
 
 
-def write_refusal(frame: Frame, table: Any, replaced: bytes | None, data: bytes, row: Any = ...) -> str:
+def write_refusal(frame: Frame, table: ConvertingTable, replaced: bytes | None, data: bytes, row: Any = ...) -> str:
     """Return why the encoded row ``data`` must not replace the stored row ``replaced``, or "" if it may.
 
     Args:
@@ -83,7 +96,9 @@ def write_refusal(frame: Frame, table: Any, replaced: bytes | None, data: bytes,
             f"the stored row has a value that down= does not restore, so a rollback from version "
             f"{frame.layout.version} would lose it; activate that version first, or delete the row"
         )
-    if row is not ... and not reads_back(table._codec.row, row, lambda: table._decode_or_raise(data)):
+    if row is not ... and not reads_back(
+        table._row_shape(frame.layout.version), row, lambda: table._decode_or_raise(data)
+    ):
         return unstorable(frame, "the new row")
     return ""
 
@@ -96,13 +111,13 @@ def unstorable(frame: Frame, what: str) -> str:
     )
 
 
-def checks_writes(frame: Frame, table: Any) -> bool:
+def checks_writes(frame: Frame, table: ConvertingTable) -> bool:
     """Return whether the running command must pass its writes to ``table`` to ``check_write``."""
     is_converted = frame.time_ms is not None and table._awaits_activation(frame.version)
     return is_converted and frame.state.versions.cluster >= CHECKED_DOWN_WRITES
 
 
-def check_write(frame: Frame, table: Any, stored_key: bytes | None, data: bytes, row: Any) -> None:
+def check_write(frame: Frame, table: ConvertingTable, stored_key: bytes | None, data: bytes, row: Any) -> None:
     """Raise ``TypeError`` if the running command, timer or handler must not store ``row``. None is a new key."""
     if refusal := write_refusal(frame, table, stored_key and frame.state.get(stored_key), data, row):
         refuse(frame, _row_name(table, stored_key) if stored_key else table.name, refusal)
@@ -122,6 +137,7 @@ def check_sources(frame: Frame) -> None:
 
 def refuse(frame: Frame, what: str, reason: str) -> NoReturn:
     """Fail the running command or handler, even if it catches this ``TypeError``. A timer is postponed."""
+    note_lossy_down(frame)
     frame.refused_write = (
         f"{frame.state.method} would lose data of {what}: {reason}. Nothing was written. A service that names its old "
         "class with previous= needs no down="
@@ -131,5 +147,5 @@ def refuse(frame: Frame, what: str, reason: str) -> NoReturn:
     raise TypeError(frame.refused_write)
 
 
-def _row_name(table: Any, stored_key: bytes) -> str:
+def _row_name(table: ConvertingTable, stored_key: bytes) -> str:
     return f"{table.name}[{table._key_of(stored_key)!r:.100}]"

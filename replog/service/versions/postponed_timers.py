@@ -15,7 +15,7 @@ from typing import Final
 
 from replog.apply.deploys.versions import POSTPONED_TIMERS
 from replog.service.calls.methods import Method
-from replog.service.context import Frame
+from replog.service.context import Frame, note_lossy_down
 
 from .round_trip_check import lost_value
 
@@ -35,6 +35,7 @@ def postpone_timer(frame: Frame, method: Method, request: bytes, error: Exceptio
     if not (problem := frame.failed_conversion or _lossy_conversion(frame, method, request)):
         return False
     assert state.timers is not None
+    note_lossy_down(frame)
     state.discard_writes()
     state.schedule(state.timers.firing_name, frame.time_ms + POSTPONED_MS, request)
     report = TypeError(

@@ -9,16 +9,23 @@ the nondeterminism detector, which also finds a source that changes slowly, such
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import PurePath
+from types import BuiltinFunctionType
 from typing import Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
+import msgspec
+
 from replog.determinism.detector import Detector
-from replog.determinism.sources import Kind
+from replog.determinism.sources import Kind, built_in_source
 from replog.service.class_members import Layout
 from replog.service.tables.table import Table
+from replog.service.values.record_codecs import Record
+from replog.service.values.value_codecs import Mismatch, pack
 
 from .preparation import ConvertedRow, Preparation
 
@@ -57,8 +64,8 @@ class PurityCheck:
 
     def convert(
         self, table: Table[Any, Any], stored_key: bytes, data: bytes, is_repeatable: Callable[[], bool]
-    ) -> ConvertedRow:
-        """Convert a row like ``Preparation.convert``, or raise ``FaultyConversion``.
+    ) -> tuple[ConvertedRow, bytes | None]:
+        """Convert a row like ``Preparation.convert``, and back if it has a ``down``. Raises ``FaultyConversion``.
 
         Args:
             is_repeatable: Returns whether the tables that the conversion has read are still the same.
@@ -66,7 +73,7 @@ class PurityCheck:
         first, undone = self.watched(self._up_and_down, table, stored_key, data)
         second, undone_again = self._up_and_down(table, stored_key, data)
         if (first.data, first.entries, undone) == (second.data, second.entries, undone_again) or not is_repeatable():
-            return first
+            return first, undone
         pending = [one for one in table._migrations if one.to > self._old]
         functions: list[Any]
         if first.data != second.data:
@@ -80,6 +87,19 @@ class PurityCheck:
         places = " or ".join(map(_place, functions))
         raise FaultyConversion(f"{what} ({places}) gives two different results for one row. {_RULE}")
 
+    def places(self, table: Table[Any, Any]) -> str:
+        """Return where the functions that convert and index a table's rows are defined, or "" if it has none."""
+        functions = [function for one in table._migrations if one.to > self._old for function in (one.up, one.down)]
+        functions += [index._value_of for index in self._preparation.indexes_of(table.name)]
+        return " or ".join(dict.fromkeys(_place(function) for function in functions if function is not None))
+
+    def check_defaults(self, table: Table[Any, Any], example: bytes, converted: ConvertedRow) -> None:
+        """Raise ``FaultyConversion`` if a made-up row has got a value such as today's date from a field's default."""
+        for record in table._codec.row.walk() if converted.data else ():
+            for what, encoded in _compiled_defaults(record) if isinstance(record, Record) else ():
+                if encoded in (converted.data or b"") and encoded not in example:
+                    raise FaultyConversion(f"up= of the table {table.name} ({self.places(table)}) {what}. {_RULE}")
+
     def _up_and_down(self, table: Table[Any, Any], stored_key: bytes, data: bytes) -> tuple[ConvertedRow, bytes | None]:
         converted, migrations = self._preparation.convert(table.name, stored_key, data), table._migrations
         if not migrations or migrations[-1].to <= self._old or migrations[-1].down is None:
@@ -90,6 +110,17 @@ class PurityCheck:
             raise
         except Exception:  # ``down`` may refuse a row, which only the callers of the old version notice
             return converted, None
+
+
+def _compiled_defaults(record: Record) -> Iterator[tuple[str, bytes]]:
+    """Yield a text and the encoded field for each nondeterministic default that msgspec hides from the detector."""
+    cls, shapes = record.classes[0], {field.name: field.shape for field in record.fields}
+    with suppress(NameError, Mismatch):  # an annotation is a local name, or a default does not fit its field
+        for field in msgspec.structs.fields(cls) if issubclass(cls, msgspec.Struct) else ():
+            factory = field.default_factory
+            if isinstance(factory, BuiltinFunctionType) and (source := built_in_source(factory, sys._getframe())):
+                what = f"leaves {record.name}.{field.name} to its default, which calls {source.name}()"
+                yield what, pack(field.name) + pack(shapes[field.name].unstructure(factory()))
 
 
 def _place(function: Any) -> str:

@@ -4,8 +4,8 @@ Such a conversion sees that table as it is each time. That is harmless for a row
 index entries are computed earlier, in the preparation, and would not follow a change of the other table.
 
 No declaration says which values reach an index. So the trial converts the row again while the tables seem to be empty,
-or to hold other values, and refuses the version if an entry differs. A dependence that these probes miss shows when the
-nodes compare their indexes after the migration (``index_repair``).
+or to hold other values, and refuses the version if an entry differs, or a field that an index function names. A
+dependence that these probes miss shows when the nodes compare their indexes after the migration (``index_repair``).
 """
 
 from __future__ import annotations
@@ -21,7 +21,9 @@ from replog.apply.execution.state_access import Reader, Rows
 from replog.errors import StorageError, Unavailable
 from replog.service.class_members import Layout
 from replog.service.context import Frame, entered
+from replog.service.schema.description import names_used_by
 from replog.service.schema.index_check import bytecode_of
+from replog.service.tables.index import Index
 from replog.service.tables.table import Table
 from replog.service.values.value_codecs import pack, unpack
 
@@ -121,7 +123,7 @@ class TableReads:
         indexes = self._preparation.indexes_of(table.name)
         for other in filter(None, map(probe, _changes(state) if indexes else ())):
             for index, entry, other_entry in zip(indexes, shown.entries, other.entries, strict=True):
-                if entry != other_entry:
+                if entry != other_entry or _names_changed_field(index, shown, other):
                     raise FaultyConversion(
                         f"the index {index.name} depends on what is read from {names}, so a write there would make it "
                         "wrong; store that value in the row first, and index it in a later version"
@@ -153,6 +155,23 @@ class TableReads:
             with suppress(Exception), entered(Frame(self._layout, state, self._new, None)):
                 return self._layout.tables[name]._converted_up_to(value, self._new)
         return value
+
+
+def _names_changed_field(index: Index[Any, Any, Any], one: ConvertedRow, other: ConvertedRow) -> bool:
+    """Return whether an index function names a field in which two conversions of a row differ."""
+    if one.data is None or other.data is None or one.data == other.data:
+        return False
+    return _differs_in(set(names_used_by(index._value_of).split(", ")), unpack(one.data)[1], unpack(other.data)[1])
+
+
+def _differs_in(names: set[str], one: Any, other: Any) -> bool:
+    """Return whether two records, as plain data, differ in a value that these field names lead to."""
+    if not (isinstance(one, dict) and isinstance(other, dict)):
+        return False
+    pairs = ((one.get(name), other.get(name)) for name in names)
+    return any(
+        _differs_in(names, *pair) if dict in map(type, pair) else pack(pair[0]) != pack(pair[1]) for pair in pairs
+    )
 
 
 def _name_of(key: bytes) -> str:

@@ -4,34 +4,45 @@
 the sandbox. It makes the checks of ``preparation``, and also those that must not run in the log, because replicas could
 disagree on them (``purity_check``, ``table_reads``).
 
+It begins with a *sample*: made-up rows (``example_rows``) and the first stored ones. The members of a cluster compare
+their conversions of those.
+
 Commands run between its steps, so a trial can miss a row that is written meanwhile. The preparation finds that one.
 """
 
 from __future__ import annotations
 
 import hashlib
+import zlib
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import islice
 from typing import Any, Final
 
 from replog.apply.deploys.versions import EXACT_MIGRATIONS
 from replog.apply.execution.state_access import Reader
-from replog.apply.machine_hooks import TrialReport
+from replog.apply.machine_hooks import SampledRow, TrialReport
 from replog.apply.repairs import timer_etag
 from replog.errors import error_text
 from replog.service.class_members import Layout
 from replog.service.context import Frame, entered
+from replog.service.tables.down_check import round_trip
 from replog.service.tables.table import Table
+from replog.service.values.value_codecs import pack
 
+from .example_rows import example_rows
 from .migration import KeyRange
-from .preparation import SHOWN_PROBLEMS_MAX, Preparation, Problem, refusal_text, row_name
+from .preparation import SHOWN_PROBLEMS_MAX, ConvertedRow, Preparation, Problem, refusal_text, row_name
 from .purity_check import FaultyConversion, PurityCheck
 from .table_reads import NOT_THE_ROWS_FAULT, ObservedState, TableReads
 
 TIMERS: Final = "pending timers"
 REPEATED_VALUES_MAX: Final = 10_000
 """For how many repeated values of a table's unique indexes the trial counts the rows."""
+SAMPLED_ROWS_MAX: Final = 128
+"""How many conversions the members compare. Their hashes must fit in a handshake."""
+SAMPLED_TABLE_ROWS_MAX: Final = 32
 
 
 class _SeenValues:
@@ -72,6 +83,8 @@ class Trial:
         self._purity = PurityCheck(self._layout, self._preparation, old)
         self._reads = TableReads(layout, self._preparation, old, new)
         self._rows, self._steps, self._is_faulty = 0, self._run(), False
+        self._old, self._writes_through_down, self._has_lossy_rows = old, layout.at(old) is self._layout, False
+        self._sample: tuple[SampledRow, ...] | None = None
         self.counts: Counter[str] = Counter()
         self.problems: dict[str, list[Problem]] = {}
         self.refusals: dict[str, str] = {}
@@ -92,23 +105,29 @@ class Trial:
         self._state, self._observed, self._is_over = state, observed, is_over
         with entered(Frame(self._layout, observed, self._new, None)):
             for _ in self._steps:
-                return TrialReport(self._rows)
+                return TrialReport(self._rows, sample=self._sample)
         found = list(self.refusals.values())
         if first := [problem for some in self.problems.values() for problem in some][:SHOWN_PROBLEMS_MAX]:
             found.append(refusal_text(self._new, self.counts.total(), first))
-        return TrialReport(self._rows, True, "; ".join(found), "; ".join(self.warnings.values()), self._is_faulty)
+        problem, warning = "; ".join(found), "; ".join(self.warnings.values())
+        return TrialReport(self._rows, True, problem, warning, self._is_faulty, self._sample, self._has_lossy_rows)
 
     def _run(self) -> Iterator[None]:
         """Do the whole trial. This generator yields at the end of each step."""
-        work = {
-            f"table {name}": self._try_table(self._layout.tables[name]) for name in sorted(self._preparation.tables)
-        }
-        for subject, steps in (work | {TIMERS: self._try_timers()}).items():
-            try:
-                yield from steps
-            except FaultyConversion as fault:
-                self.refusals[subject], self._is_faulty = str(fault), True
-                return
+        tables = {f"table {name}": self._layout.tables[name] for name in sorted(self._preparation.tables)}
+        sampled = {subject: table for subject, table in tables.items() if self._purity.places(table)}
+        subject, sample = TIMERS, list[SampledRow]()
+        try:
+            for subject in sampled:
+                yield from self._sample_table(tables[subject], SAMPLED_ROWS_MAX // len(sampled) or 1, sample)
+            self._sample = tuple(sample[:SAMPLED_ROWS_MAX])
+            for subject in tables:
+                yield from self._try_table(tables[subject])
+            subject = TIMERS
+            yield from self._try_timers()
+        except FaultyConversion as fault:
+            self.refusals[subject], self._is_faulty = str(fault), True
+            return
         self.refusals |= {f"part {name}": text for name, text in self._preparation.misread_results(self._state).items()}
 
     def _visit(self, keys: KeyRange) -> Iterator[None]:
@@ -131,7 +150,41 @@ class Trial:
         if self.counts[subject] <= SHOWN_PROBLEMS_MAX:
             self.problems.setdefault(subject, []).append(problem)
 
+    # --- the sample ---
+
+    def _sample_table(self, table: Table[Any, Any], count: int, sample: list[SampledRow]) -> Iterator[None]:
+        """Convert the examples and the first rows of a table, and add up to ``count`` of them to ``sample``."""
+        subject, found = f"{table.name} ({self._purity.places(table)})", list[SampledRow]()
+        examples = list(example_rows(table, self._old))
+        stored = () if self._is_remote else self._state.scan(table._prefix)  # nobody compares a client's sample
+        keys = [key for key, _ in islice(stored, min(count, SAMPLED_TABLE_ROWS_MAX))]
+        for stored_key, example in [*examples, *((key, b"") for key in keys)]:
+            data = example or self._state.get(stored_key)
+            if data and (result := self._sampled_result(table, stored_key, data, is_example=bool(example))):
+                found.append(SampledRow(zlib.crc32(stored_key + data, self._old), zlib.crc32(result), subject))
+            if self._is_over():
+                yield
+        sample += found[:count]
+
+    def _sampled_result(self, table: Table[Any, Any], stored_key: bytes, data: bytes, *, is_example: bool) -> bytes:
+        """Return all that the conversions make of a row, or ``b""`` if they refuse it or read a table."""
+        try:
+            converted, undone = self._convert(table, stored_key, data)
+        except (FaultyConversion, *NOT_THE_ROWS_FAULT):
+            raise
+        except Exception:
+            return b""
+        if self._observed.read:
+            return b""
+        if is_example:
+            self._purity.check_defaults(table, data, converted)
+        return pack((converted.data, converted.entries, undone))
+
     # --- rows ---
+
+    def _convert(self, table: Table[Any, Any], stored_key: bytes, data: bytes) -> tuple[ConvertedRow, bytes | None]:
+        read = self._observed.read = set()
+        return self._purity.convert(table, stored_key, data, lambda: not (self._is_remote and read))
 
     def _try_table(self, table: Table[Any, Any]) -> Iterator[None]:
         seen = _SeenValues()
@@ -140,16 +193,17 @@ class Trial:
             yield from self._find_duplicates(table, seen.repeated)
 
     def _try_row(self, table: Table[Any, Any], seen: _SeenValues, stored_key: bytes, data: bytes) -> None:
-        read = self._observed.read = set()
         try:
-            converted = self._purity.convert(table, stored_key, data, lambda: not (self._is_remote and read))
+            converted, undone = self._convert(table, stored_key, data)
             self._preparation.check_converted(table.name, stored_key, converted)
         except (FaultyConversion, *NOT_THE_ROWS_FAULT):
             raise
         except Exception as error:
             self._add(f"table {table.name}", Problem(row_name(stored_key), error_text(error).decode(), error))
             return
-        if read:
+        if self._writes_through_down and converted.data and undone != data and not self._has_lossy_rows:
+            self._has_lossy_rows = round_trip(table, data, self._old) == "changed"
+        if read := self._observed.read:
             self._reads.check(self._state, table, (stored_key, data), converted, read)
         is_inexact = self._observed.versions.cluster < EXACT_MIGRATIONS and table._awaits_activation(self._new)
         if is_inexact and converted.data not in (None, table._converted_up_to(data, self._new)):

@@ -18,6 +18,7 @@ from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeRe
 
 from .targets import FaultTargets
 
+_POLL_INTERVAL_S = 0.1
 _WATCH_INTERVAL_S = 0.2
 _ROLLING_RESTART_RATE = 0.8
 """The probability that a request is accompanied by the restart of a node that runs outdated code."""
@@ -59,6 +60,7 @@ class UpgradeOperator:
         machine = next(iter(targets.hosts.values())).workload.machine()
         self._tries = targets.scheduler.stream("dry runs") if isinstance(machine, Service) else None
         self._habit = targets.scheduler.stream("upgrade habit").choice(_HABITS)
+        self._is_trying = False
         self._slots_min = _SERVICE_SLOTS_MIN if isinstance(machine, Service) else 0
 
     def start(self) -> None:
@@ -86,7 +88,19 @@ class UpgradeOperator:
             link = self._links[leader.node] = leader.open_client(self)
         action = self._action(versions, machine_version)
         aborts = versions.aborts if action is UpgradeAction.DRY_RUN else None  # only a repetition gets the result
-        link.receive([UpgradeRequest(1, machine_version, self._failures, action, aborts)])
+        self._ask(leader.node, UpgradeRequest(1, machine_version, self._failures, action, aborts))
+
+    def _ask(self, node: NodeId, request: UpgradeRequest) -> None:
+        self._is_trying = False
+        if not self._links[node].is_closed:
+            self._links[node].receive([request])
+            if self._tries is not None:
+                self._targets.after(_POLL_INTERVAL_S, self._poll, node, request)
+
+    def _poll(self, node: NodeId, request: UpgradeRequest) -> None:
+        """Repeat a request whose trial is unfinished, as the command line does."""
+        if self._is_trying:
+            self._ask(node, request)
 
     def _action(self, versions: Versions, machine_version: int) -> UpgradeAction:
         """Choose what to ask for. Only a service has dry runs, aborts and indexes."""
@@ -117,6 +131,7 @@ class UpgradeOperator:
         for message in messages:
             if isinstance(message, UpgradeAnswer):
                 self._targets.count[f"upgrade_{message.state}"] += 1
+                self._is_trying = message.state is UpgradeState.PROPOSED and message.reason.startswith("the trial")
                 if message.state in (UpgradeState.PAUSED, UpgradeState.PASSED):
                     self._failures = message.failures
                     self._dry_runs += message.state is UpgradeState.PASSED

@@ -9,11 +9,13 @@ from datetime import date, timedelta
 from random import Random
 from uuid import NAMESPACE_OID, uuid4, uuid5
 
+import msgspec
 import pytest
 
 import replog
 from replog.apply.submission_format import ActivateMachine
 from replog.recipes import KV, Job, Queue
+from replog.service.versions import trial
 from replog.testing import Sandbox
 
 from .cluster_versions import finalize, unfinalized
@@ -90,14 +92,48 @@ IMPURE = {
 
 @pytest.mark.parametrize("place", ["value_of", "address_up", "setting_up", "down"])
 @pytest.mark.parametrize("kind", IMPURE)
-def test_an_impure_function_is_refused_at_its_line(kind, place):
+def test_an_impure_function_is_refused_at_its_line_even_without_a_row(kind, place):
     class WithDown(Old, version=2):
         users = replog.Table[str, str]()
         users.migrate(to=2, old=str, up=str, down=IMPURE[kind])
 
-    said = refusal(filled(), WithDown if place == "down" else new(plain, **{place: IMPURE[kind]}))
+    said = refusal(Sandbox(Old()), WithDown if place == "down" else new(plain, **{place: IMPURE[kind]}))
     assert f"test_trial.py:{IMPURE[kind].__code__.co_firstlineno}" in said
     assert "uuid5" in said
+
+
+@pytest.mark.parametrize("kind", ["clock", "counter"])
+def test_a_call_that_only_a_row_after_the_sample_reaches_is_refused(kind, monkeypatch):
+    monkeypatch.setattr(trial, "SAMPLED_TABLE_ROWS_MAX", 0)
+    assert "uuid5" in refusal(filled(), new(lambda name: User(name, IMPURE[kind](name) if name == "ann" else "")))
+
+
+def test_an_impure_conversion_of_an_empty_queue_is_refused():
+    class Mailer(replog.Service, version=2):
+        mails = Queue[str]()
+        mails.migrate(to=2, old=dict[str, list[User | None]], up=IMPURE["random"], down=lambda _: {})
+
+    assert "uuid4()" in refusal(Sandbox(Mailer(), version=1), Mailer)
+
+
+def test_a_clock_that_msgspec_calls_for_a_default_is_refused():
+    class Member(msgspec.Struct, frozen=True):
+        name: str
+        joined: date = msgspec.field(default_factory=date.today)
+
+    def members(up):
+        class Members(Old, version=2, previous=Old):
+            users = replog.Table[str, Member]()
+            users.migrate(to=2, old=str, up=up)
+
+        return Members
+
+    assert "Member.joined to its default, which calls date.today()" in refusal(filled(), members(Member))
+    filled().upgrade(members(lambda name: Member(name, date(2020, 1, 1)))())
+
+
+def test_an_index_must_not_compare_a_merged_field_with_a_value_that_no_row_has():
+    assert "the index by_value depends" in refusal(filled(), new(merged, lambda user: user.extra == "Oslo"))
 
 
 def test_a_random_default_is_refused():
@@ -113,9 +149,12 @@ def test_duplicates_are_refused_before_the_log():
 
 
 def test_the_conversion_of_a_timer_argument_is_watched():
+    def up(name):
+        return User(name, str(date.today())[:0] if name == "ann" else "")
+
     class Later(replog.Service, version=2):
         users = replog.Table[str, User]()
-        users.migrate(to=2, old=str, up=lambda name: User(name, str(date.today())[:0]), down=lambda user: user.name)
+        users.migrate(to=2, old=str, up=up, down=lambda user: user.name)
 
         @replog.command
         def start(self) -> None:

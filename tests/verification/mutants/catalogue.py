@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from . import (
     bootstrap,
+    changes,
     client,
     compaction,
     core,
@@ -56,6 +57,7 @@ CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "schema": schema.MUTANTS,
     "json_form": json_form.MUTANTS,
     "migrations": migrations.MUTANTS,
+    "changes": changes.MUTANTS,
     "recipes": recipes.MUTANTS,
     "replays": replays.MUTANTS,
     "leases": leases.MUTANTS,

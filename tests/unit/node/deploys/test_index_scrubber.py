@@ -5,6 +5,7 @@ import pytest
 
 import replog
 from replog.errors import StorageError
+from replog.wire.erasure_messages import EraseRequest
 from tests.unit.node.drivers import Drivers
 
 
@@ -50,3 +51,11 @@ def test_a_state_that_cannot_be_read_stops_the_scrubbing(monkeypatch):
     monkeypatch.setattr(type(applier._store), "get", fail)
     with pytest.raises(StorageError):
         applier.scrub_indexes()
+
+
+def test_the_comparison_takes_no_pause_while_an_erasure_waits():
+    cluster, node = node_with_one_row(abs)
+    assert not node.driver.applier.are_indexes_checked
+    node.request(EraseRequest(1, "indexes"))
+    cluster.settle()
+    assert node.driver.applier.are_indexes_checked

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -12,13 +13,16 @@ from replog.apply.applier import Applier
 from replog.apply.deploys import trial_runner
 from replog.apply.offline_replay import replay
 from replog.apply.submission_format import AbortActivation
+from replog.client.admin.deploy_advice import backup_advice
 from replog.node.deploys.trials import UNASKED_S_MAX
+from replog.wire.client_messages import NoteSafe
+from replog.wire.status import NodeVersions
 from replog.wire.upgrade_messages import UpgradeAction, UpgradeRequest, UpgradeState
 from tests.verification.changes.cluster import Cluster, Request, version_after_restore
 
 from .test_command_list import deploy, idle
 from .test_deploys_during_preparation import Texts, deployed, numbers
-from .test_upgrades import ask
+from .test_upgrades import ask, exchange_profiles, follower_of, pass_trial
 
 
 class Faulty(replog.Service, version=2, previous=Texts):
@@ -45,7 +49,7 @@ def test_a_dry_run_and_a_refused_activation_log_nothing(one_row_a_slice, code, a
         deploy(cluster, code, 1)
     leader = cluster.wait_for_leader()
     before = leader.driver.applied_through
-    assert ask(cluster, leader, 2, action=action).reason.endswith(" 1 rows are done")
+    assert ask(cluster, leader, 2, action=action).reason.endswith(" 0 rows are done")
     answer = ask(cluster, leader, 2, action=action, aborts=0)
     assert (answer.state, "rows[8]: ZeroDivisionError" in answer.reason) == (state, bool(code))
     assert ask(cluster, leader, action=UpgradeAction.ABORT_DRY_RUN, aborts=0).state is UpgradeState.DONE
@@ -72,6 +76,7 @@ def test_an_abort_stops_an_activation_that_is_in_its_trial(one_row_a_slice) -> N
 
 def test_an_abort_stops_an_activation_that_is_not_applied_yet() -> None:
     leader = (cluster := deployed(3)).wait_for_leader()
+    pass_trial(cluster, leader)
     leader.request(UpgradeRequest(1, 2))
     assert ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.PROPOSED
     idle(cluster)
@@ -82,6 +87,19 @@ def test_a_leader_without_a_quorum_does_not_say_that_there_is_nothing_to_abort()
     leader = (cluster := deployed(3)).wait_for_leader()
     leader.is_partitioned = True
     assert {ask(cluster, leader, action=UpgradeAction.ABORT).state for _ in range(3)} == {UpgradeState.WAITING}
+
+
+def test_members_that_convert_a_row_differently_refuse_the_activation() -> None:
+    leader = (cluster := deployed(3)).wait_for_leader()
+    cluster.stop(other := follower_of(cluster).number)
+    cluster.start(other, numbers(2)(), cluster.codes[other])  # as if each process had computed the factor
+    pass_trial(cluster, leader)
+    answer = ask(cluster, leader, 2, aborts=0)
+    assert (answer.state, leader.driver.applier.versions.newest_machine) == (UpgradeState.REFUSED, 1)
+    assert f"n{other} and the leader get different results for one row of rows (test_deploys" in answer.reason
+    exchange_profiles(cluster)
+    cluster.settle()
+    assert not any(node.driver.upgrades.profile.sample for node in cluster.nodes)
 
 
 class Events(replog.Service):
@@ -154,3 +172,34 @@ def test_a_function_that_exits_fails_the_trial_and_not_the_leader() -> None:
     (cluster := Cluster(Events)).call(Events.append, "a", 0)
     cluster.restart(Exiting())
     assert Request(cluster, UpgradeAction.ACTIVATE, 2).ask().state is UpgradeState.REFUSED
+
+
+class Rounded(Events, version=2):
+    events = replog.Table[tuple[str, int], int]()
+    events.migrate(to=2, old=int, up=lambda _: 1, down=int)
+    by_value = events.index(lambda _: 0)
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_a_value_that_down_does_not_restore_makes_the_node_ask_for_a_backup(is_refused) -> None:
+    (cluster := Cluster(Events)).call(Events.append, "a", 0)
+    cluster.restart(Rounded())
+    assert not cluster._applier.safe.lossy_down_at_ms
+    if is_refused:
+        with pytest.raises(replog.CommandFailed, match="would lose"):
+            cluster.call(Events.append, "a", 0)
+    while not (is_refused or cluster.leader.proposed):
+        cluster.turn()
+        assert Request(cluster, UpgradeAction.ACTIVATE, 2).ask() is None
+    cluster.restart()
+    assert cluster._applier.safe.lossy_down_at_ms == cluster._applier.log_time_ms
+
+
+@pytest.mark.parametrize("cause", ["abandoned_at_ms", "lossy_down_at_ms"])
+def test_a_backup_of_an_earlier_state_does_not_end_the_advice_to_take_one(cause) -> None:
+    applier = (node := (cluster := deployed(1)).wait_for_leader()).driver.applier
+    for age_ms in (1, 0):
+        node.request(NoteSafe(1, applier.log_time_ms + 5, 0, applier.log_time_ms - age_ms))
+        cluster.settle()
+        versions = NodeVersions(backup_log_time_ms=applier.safe.backup_log_time_ms, **{cause: applier.log_time_ms})
+        assert len(backup_advice([SimpleNamespace(versions=versions)])) == age_ms

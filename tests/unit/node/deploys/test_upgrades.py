@@ -45,7 +45,19 @@ def ask(cluster: Drivers, node: DrivenNode, machine_version: int = 0, **fields: 
     node.request(UpgradeRequest(1, machine_version, **fields))
     cluster.settle()
     answer: UpgradeAnswer = node.received(UpgradeAnswer)[-1]
+    if "waits for the conversions" in answer.reason:
+        pass_trial(cluster, node, machine_version, **fields)
+        return ask(cluster, node, machine_version, **fields)
     return answer
+
+
+def pass_trial(cluster: Drivers, leader: DrivenNode, version: int = 2, **fields: Any) -> None:
+    """Begin a trial, and deliver the members' samples, so that the next request gets its result."""
+    leader.request(UpgradeRequest(1, version, **fields))
+    cluster.settle()
+    for _ in range(2):
+        exchange_profiles(cluster)
+        cluster.settle()
 
 
 def follower_of(cluster: Drivers) -> DrivenNode:
@@ -196,6 +208,7 @@ def test_an_activation_counts_as_proposed_until_its_preparation_has_ended() -> N
         cluster.until(lambda: all(node.driver.upgrades.profile.prepared_version == NEW for node in cluster.nodes))
         exchange_profiles(cluster)
     before = len(leader.received(UpgradeAnswer))
+    pass_trial(cluster, leader)
     for _ in range(200):
         leader.request(UpgradeRequest(1, 2))
         for node in cluster.nodes:

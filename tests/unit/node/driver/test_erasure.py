@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.apply.erasure_mark import read_mark
 from replog.apply.outcomes import Replies
+from replog.node.event_log import EventMemory
 from replog.paxos.membership import Member, Membership
 from replog.wire.client_messages import NoteSafe, Pong, RequestRefused
 from replog.wire.erasure_messages import NOT_READY, EraseRequest
@@ -58,6 +60,19 @@ def test_a_store_is_erased_only_after_the_state_on_disk_has_the_slot(step: str) 
     assert not is_begun(cluster, leader, EraseRequest(1, step, slot + 100))
     assert is_begun(cluster, leader, EraseRequest(1, step, slot))
     cluster.until(lambda: slot <= (leader.shrunk_through or leader.driver.jobs.compaction.erased_through))
+
+
+def test_an_erasure_removes_the_texts_in_memory_that_can_name_a_row() -> None:
+    cluster, leader = started()
+    recovery = leader.driver.verifier.recovery
+    log = leader.driver._log = EventMemory(Mock())
+    log.warning("audit_refused", who="operator", reason="users['ann'] is unusable", slot=3)
+    slot = marked(cluster, leader)
+    cluster.until(lambda: leader.store.durable_through >= slot)
+    recovery.finding, recovery._is_located = "users['ann'] differs", True
+    assert is_begun(cluster, leader, EraseRequest(1, "log", slot))
+    assert log.newest()[0].facts == {"who": "operator", "reason": "(erased)", "slot": 3}
+    assert recovery.finding.endswith("than the cluster")
 
 
 def test_a_new_archiver_is_known_until_the_log_has_lost_the_slots_since_its_announcement() -> None:

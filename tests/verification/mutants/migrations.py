@@ -165,7 +165,7 @@ MUTANTS = (
     _mutant(
         "a lossy down is refused below cluster version 12",
         "service/versions/round_trip_check.py",
-        "if frame.state.versions.cluster < CHECKED_STEPS:",
+        "if frame.state.versions.cluster < ROUND_TRIP_CHECKS:",
         "if False:",
         ("tests/unit/service/test_round_trips.py",),
     ),

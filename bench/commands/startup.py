@@ -19,7 +19,7 @@ from bench.run_options import RunOptions, with_own_defaults
 from replog.client import ask_status
 
 _START_S_MAX = 60.0
-_POLL_S = 0.005
+_POLL_S = 0.01
 
 
 @with_own_defaults

@@ -7,8 +7,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import cache, partial
 from importlib import import_module
 from typing import Any, Final, NoReturn, cast
@@ -20,9 +21,10 @@ Validate = Callable[..., Any]
 
 _WRONG_TYPE: Final = (TypeError, AttributeError)
 SKIPPABLE: Final = (*_WRONG_TYPE, LookupError)
-"""What a validator may raise for lack of its raw input or its context."""
+"""What a validator may raise for lack of its raw input."""
 _FUNCTIONS: Final = ("function-before", "function-plain", "function-wrap", "function-after")
 _NOT_SCHEMAS: Final = ("serialization", "metadata", "default", "expected", "custom_error_context")
+_skips: Final[ContextVar[set[str]]] = ContextVar("replog.skips")
 
 
 def validator_by_name(adapter: Any, *, takes_aliases: bool) -> Validate:
@@ -58,6 +60,16 @@ def _may_need_names_behind_wrap(adapter: Any, takes_aliases: bool) -> bool:
 def validator_of_copies(adapter: Any, *, takes_aliases: bool) -> Validate:
     """Return a function like that of ``validator_by_name``, which skips what cannot run on an instance's fields."""
     return _validator(adapter, lambda schema: _with_skipping(_with_names(schema, takes_aliases)))
+
+
+@contextmanager
+def recording_skips() -> Iterator[set[str]]:
+    """Collect what the skipped validators have lacked, "input" or "context". A validator of copies needs this block."""
+    token = _skips.set(set())
+    try:
+        yield _skips.get()
+    finally:
+        _skips.reset(token)
 
 
 def _validator(adapter: Any, change: Callable[[Schema], Schema]) -> Validate:
@@ -114,9 +126,10 @@ def _with_stand_in(schema: Schema, *, is_copy: bool) -> Schema:
         if post_init and is_model:
             try:
                 record.model_post_init(None)
-            except SKIPPABLE:
+            except Exception:
                 if not (is_copy and _uses_context(record.model_post_init)):
                     raise
+                _skips.get().add("context")
         elif post_init:
             record.__post_init__(*filled._post_init_arguments)
         return record
@@ -129,7 +142,7 @@ def _with_stand_in(schema: Schema, *, is_copy: bool) -> Schema:
 
 
 def _uses_context(post_init: Validate) -> bool:
-    """Return whether a ``model_post_init`` looks into its argument, the context, before it fails."""
+    """Return whether a ``model_post_init`` that has failed without a context looks into one, or passes with one."""
     uses: list[object] = []
 
     class Context:
@@ -139,9 +152,11 @@ def _uses_context(post_init: Validate) -> bool:
 
         __getitem__ = __getattr__
 
-    with suppress(Exception):
+    try:
         post_init(Context())
-    return bool(uses)
+    except Exception:
+        return bool(uses)
+    return True
 
 
 class _WatchedInfo:
@@ -185,8 +200,11 @@ def _run_or_skip(kind: str, function: Validate, value: Any, *further: Any) -> An
     given = _WatchedInput(value) if is_parsing and type(value) is dict else value
     try:
         return function(given, handle, *infos) if is_wrap else function(given, *infos)
-    except SKIPPABLE as error:
-        lacks_input = is_parsing and isinstance(error, (*_WRONG_TYPE, _NotInInput))
-        if not (lacks_input or any(info.is_context_read for info in infos)):
+    except Exception as error:
+        if any(info.is_context_read for info in infos):
+            _skips.get().add("context")
+        elif is_parsing and isinstance(error, (*_WRONG_TYPE, _NotInInput)):
+            _skips.get().add("input")
+        else:
             raise
     return further[0](handled) if is_wrap else value

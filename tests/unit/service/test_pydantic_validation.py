@@ -20,6 +20,7 @@ import replog
 from replog.recipes import KV
 from replog.service.calls.method_lookup import method_of
 from replog.service.tools.json import json_form
+from replog.service.values.pydantic_outline import Outline
 from replog.service.values.value_codecs import pack, unpack
 from replog.testing import Sandbox
 
@@ -421,6 +422,12 @@ def test_skipping_a_parser_skips_no_other_before_validator() -> None:
         echoed(Priced, valid.model_copy(update={"currency": "XXX"}))
 
 
+def _with_context(value: Any, info: pydantic.ValidationInfo) -> Any:
+    if info.context is None:
+        raise ValueError("a context is required")
+    return value
+
+
 def _allowed(value: Any, info: pydantic.ValidationInfo) -> Any:
     assert info.context["is_allowed"]
     return value
@@ -432,6 +439,7 @@ def _allowed(value: Any, info: pydantic.ValidationInfo) -> Any:
         AfterValidator(_allowed),
         AfterValidator(lambda value, info: info.context.get("is_allowed") and value),
         AfterValidator(lambda value, info: (info.context or {})["is_allowed"] and value),
+        AfterValidator(_with_context),
         pydantic.BeforeValidator(_allowed),
         pydantic.PlainValidator(_allowed),
         pydantic.WrapValidator(lambda value, handler, info: handler(_allowed(value, info))),
@@ -527,3 +535,59 @@ def test_code_that_could_read_the_context_and_does_not_is_never_skipped() -> Non
     for update in ({"currency": "XXX"}, {"cents": None}):
         with pytest.raises(ValueError, match="is invalid"):
             echoed(Price, Price(currency="EUR", cents=5).model_copy(update=update))
+
+
+@pytest.mark.parametrize("dataclass", [dataclasses.dataclass, pydantic.dataclasses.dataclass])
+def test_a_dataclass_that_was_validated_with_a_context_is_accepted(dataclass: Any) -> None:
+    @dataclass
+    class Seat:
+        number: pydantic.PositiveInt
+        checked = pydantic.field_validator("number")(_with_context)
+
+    seat = pydantic.TypeAdapter(Seat).validate_python({"number": 1}, context={})
+    assert echoed(Seat, seat) == seat
+    seat.number = 0
+    for value in (seat, {"number": 1}):
+        with pytest.raises(ValueError, match="number"):
+            echoed(Seat, value)
+
+
+def test_a_check_in_a_constructor_is_not_skipped() -> None:
+    class Seat(BaseModel):
+        number: int
+
+        def __init__(self, **fields: Any) -> None:
+            super().__init__(**fields)
+            assert self.number
+
+    with pytest.raises(ValueError, match="is invalid"):
+        echoed(Seat, Seat.model_construct(number=0))
+
+
+@pydantic.dataclasses.dataclass
+class Outlined:
+    plain: Annotated[int, pydantic.BeforeValidator(int)]
+    scale: dataclasses.InitVar[int] = 1
+    chosen: int = Field(0, validation_alias=pydantic.AliasChoices(pydantic.AliasPath("a", 0), "b"))
+    inner: "Outlined | None" = Field(None, validation_alias=pydantic.AliasPath("c", 0))
+
+    @pydantic.field_validator("chosen", mode="before")
+    @classmethod
+    def parse(cls, value: Any) -> Any: ...
+
+    @model_validator(mode="after")
+    def second(self) -> Any: ...
+
+    @model_validator(mode="after")
+    def last(self) -> Any: ...
+
+
+def test_the_core_schema_shows_the_aliases_and_validators_of_a_dataclass() -> None:
+    outline = Outline(Outlined)
+    assert outline.aliases == {"plain": "plain", "scale": "scale", "chosen": "b", "inner": ""}
+    assert outline.init_vars == {"scale"}
+    assert outline.validators == [
+        ("after", Outlined.second, ""),
+        ("after", Outlined.last, ""),
+        ("before", Outlined.parse, "chosen"),
+    ]

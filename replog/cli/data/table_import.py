@@ -161,7 +161,8 @@ async def _check(job: TableImport, lines: Lines, kind: str | None, options: File
     if is_json and kind == "text":
         lines = ((number, unescaped(line)) for number, line in lines)
     with rows_progress(f"checking {job.table.name}", may_redraw=True) as progress:
-        if not is_json or (first and (options.key or options.columns or options.ignored or is_flat(start))):
+        names_columns = options.key or options.columns or options.ignored
+        if not is_json or (first and (names_columns or is_flat(start, job.table.fields))):
             file = JsonFile(lines, job.table.fields, options) if is_json else CsvFile(lines, job.table, options)
             header = file.header
             await job.check(file.columns, file.records(report.invalid), progress)

@@ -99,6 +99,8 @@ def _split_text(number: int, line: str, separator: str, null: str) -> _Record:
     if not copy_text.may_be_escaped(text):
         raise ConfigError(f"line {number} has a backslash that PostgreSQL would not write; check --format.")
     cells = list(itertools.islice(copy_text.escaped_cells(text, separator), COLUMNS_MAX + 1))
+    if null != copy_text.NULL and copy_text.NULL in cells:
+        raise ConfigError(f"line {number} has {copy_text.NULL}, which stands for None; leave out --null.")
     quoted = [at for at, cell in enumerate(cells) if cell != null]
     return _Record([cell if cell == null else copy_text.unescaped(cell) for cell in cells], quoted, line[len(text) :])
 
@@ -141,6 +143,7 @@ class CsvFile:
     """
 
     def __init__(self, lines: Lines, table: TableInfo, options: FileOptions) -> None:
+        is_from_postgresql = options.kind == "text" and not options.is_verbatim
         if options.kind == "text":  # no spreadsheet has touched it
             null = copy_text.NULL if options.null is None else options.null
             options = attrs.evolve(options, null=null, is_verbatim=True, decimal_mark=options.decimal_mark or ".")
@@ -159,7 +162,8 @@ class CsvFile:
             is_null_explicit=options.null not in (None, QUOTED_EMPTY),
             decimal_mark=options.decimal_mark or ".",
             quotes_all=self._quotes_all and self._is_suspect and options.null is None,
-            may_group_digits=self._separator in ";\t" and not (options.decimal_mark or self._is_export),
+            may_group_digits=self._separator in ";\t" and self._is_suspect and not options.decimal_mark,
+            is_from_postgresql=is_from_postgresql,
         )
         self.columns = Columns(match.key, match.fields, style)
         places = zip([match.key[0], *map(match.fields.get, names)], table.spellings, strict=False)
@@ -239,7 +243,7 @@ class CsvFile:
             cells, quoted, end = record
             if self._is_empty(record):
                 continue
-            if self._is_export and not end:
+            if not end and (self._is_export or self._options.kind == "text"):
                 note(f"an export ends with a line end, and line {number} has none; check that the file is complete")
             if not named_width <= len(cells) <= width:
                 advice = "; put quotes around a cell that contains the separator" if len(cells) > width else ""

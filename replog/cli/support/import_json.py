@@ -45,12 +45,13 @@ Members = list[tuple[str, str]]
 """The names of an object's members, with their values as JSON text."""
 
 
-def is_flat(first_line: str) -> bool:
+def is_flat(first_line: str, fields: Sequence[str] | None) -> bool:
     """Return whether JSON starts otherwise than an export, whose lines have ``key`` and ``row``."""
     try:
-        return "row" not in msgspec.json.decode(first_line, type=dict[str, msgspec.Raw])
+        names = msgspec.json.decode(first_line, type=dict[str, msgspec.Raw]).keys()
     except (msgspec.DecodeError, RecursionError):
         return '"row"' not in first_line or first_line.startswith("[")
+    return "row" not in names or ("row" in (fields or ()) and names != {"key", "row"})
 
 
 def _objects(lines: Lines) -> Iterator[tuple[int, Members]]:

@@ -65,11 +65,14 @@ ARRAYS = {"as a JSON array": "row_to_json"}
 BLOBS = {"0x and hex": "sqlite hex", "--encoding": "sqlite hex"}
 FRAMES = {"Int64": "pandas Int64", "all its digits": "pandas Int64", "as a JSON array": "pandas iso"}
 RECORDS = FRAMES | {"date_format='iso'": "pandas iso", "orient='records'": "pandas records"}
+ESCAPE, HEX = "SET bytea_output = escape;", ARRAYS | {"bytea_output = hex": "copy csv"}
 FORMS = {
     "copy csv": Form("postgresql", (f"{COPY} CSV HEADER",), CSV, ARRAYS),
     "copy NULL": Form("postgresql", (f"{COPY} CSV HEADER NULL 'NULL'",), ("--null NULL", *CSV), ARRAYS),
     "copy": Form("postgresql", (COPY,), (), {"with HEADER": "copy text"}),
     "copy text": Form("postgresql", (f"{COPY} (HEADER)",), TEXT, ARRAYS),
+    "escaped text": Form("postgresql", (f"{ESCAPE} {COPY} (HEADER)",), TEXT, HEX),
+    "escaped csv": Form("postgresql", (f"{ESCAPE} {COPY} CSV HEADER",), CSV, HEX),
     "copy json": Form("postgresql", (f"COPY ({ROWS}) TO STDOUT",), TEXT),
     "psql": Form("postgresql", ("SELECT * FROM {}",), (), {"again as CSV": "copy csv"}),
     "psql csv": Form("postgresql", ("SELECT * FROM {}", "--csv"), CSV, ARRAYS, is_empty),

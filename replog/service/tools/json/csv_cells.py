@@ -44,7 +44,12 @@ _NULL_WORDS: Final = frozenset(
 )
 _DAY: Final = re.compile(r"([0-9]{4}-[0-9]{2}-[0-9]{2})(?:[T ]00:00(?::00(?:\.0+)?)?)?")
 _UUID: Final = re.compile(r"[0-9a-fA-F]{32}|\{[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}\}")
-_MAY_BE_BINARY: Final = re.compile(r"[^ -~\t\r\n]|\\[0-3][0-7]{2}|\A(?:[0-9a-fA-F]{2}){4,}+\Z")
+_MAY_BE_BINARY: Final = re.compile(
+    r"[^ -~\t\r\n]|\\[0-3][0-7]{2}|\\\\|\A(?:[0-9a-fA-F]{2}){4,}+\Z|\A(?=(?:.{4}){2,}+\Z)[0-9A-Za-z+/]++==?\Z"
+)
+"""Finds raw binary data, PostgreSQL's escapes, hex digits, or Base64 with padding."""
+_ESCAPED_BYTEA: Final = re.compile(r"(?:[ -\[\]-~]++|\\\\|\\[0-3][0-7]{2})*+")
+"""How PostgreSQL writes bytes with ``bytea_output = escape``."""
 _ISO_DURATION: Final = re.compile(
     r"P(?=.*[0-9])(?:(-?[0-9]{1,9})D)?"
     r"(?:T(?:(-?[0-9]{1,12})H)?(?:(-?[0-9]{1,12})M)?(?:(-?[0-9]{1,14}(?:\.[0-9]{1,9})?)S)?)?"
@@ -86,6 +91,7 @@ class CellStyle(msgspec.Struct, frozen=True):
         quotes_all: Every cell has quotes, so an empty string may stand for None.
         may_group_digits: The decimal mark is unknown, so ``1.200`` may mean 1200.
         is_json: A cell is the JSON text of an object's member, and None if the object lacks it.
+        is_from_postgresql: ``COPY`` wrote the file, and the operator has not asked to take bytes as they are written.
     """
 
     unescapes: bool = False
@@ -95,6 +101,7 @@ class CellStyle(msgspec.Struct, frozen=True):
     quotes_all: bool = False
     may_group_digits: bool = False
     is_json: bool = False
+    is_from_postgresql: bool = False
 
 
 def spellings(key: Shape, row: Shape) -> list[Spelling]:
@@ -239,7 +246,10 @@ def _text_reader(shape: Shape, style: CellStyle) -> Callable[[str], Any]:
     if cls is UUID:
         return lambda text: convert(str(UUID(text.strip())) if _UUID.fullmatch(text.strip()) else text.strip())
     if isinstance(shape, Items):
-        return partial(_items, shape, style, cell_reader(shape.parts[0], CellStyle(is_null_explicit=True)))
+        of_items = CellStyle(
+            is_suspect=style.is_suspect, is_null_explicit=True, is_from_postgresql=style.is_from_postgresql
+        )
+        return partial(_items, shape, style, cell_reader(shape.parts[0], of_items))
     is_text = (form.usual_types | form.rare_types) - {"null"} == {"string"}
     if isinstance(shape, (Choice, Bits)):
         return partial(_choice, shape, convert if is_text else partial(_from_json_text, shape))
@@ -250,12 +260,15 @@ def _bytes(text: str, style: CellStyle) -> str:
     """Convert bytes as PostgreSQL, SQLite or Python spells them to the JSON form."""
     if text.startswith("\\x") or (text.startswith("X'") and FOREIGN_BYTES.fullmatch(text)):
         return "0x" + text[2:].removesuffix("'")
+    if style.is_from_postgresql and "\\" in text and _ESCAPED_BYTEA.fullmatch(text):
+        return "0x" + text.encode().decode("unicode_escape").encode("latin-1").hex()
     if literal := python_literals.bytes_as_json(text):
         return literal
-    if style.is_suspect and text[:2] not in ("", "0x") and (style.is_json or _MAY_BE_BINARY.search(text)):
+    is_suspect = style.is_suspect or style.is_from_postgresql
+    if is_suspect and text[:2] not in ("", "0x") and (style.is_json or _MAY_BE_BINARY.search(text)):
         raise JsonError(
-            f"is {shown(text)}, which may be a damaged or encoded blob; write it as 0x and hex digits, or pass "
-            "--verbatim for the UTF-8 bytes of this text"
+            f"is {shown(text)}, which may be a damaged or encoded blob; write it as 0x and hex digits (in PostgreSQL, "
+            "set bytea_output = hex), or pass --verbatim for the UTF-8 bytes of this text"
         )
     return text
 
@@ -370,8 +383,16 @@ def _container(shape: Shape, style: CellStyle, text: str) -> Any:
 
 def _python_container(shape: Shape, style: CellStyle, text: str) -> Any:
     """Return None unless the text is how Python prints a value of the type."""
+    parts = list(shape.walk())
+    # In ``Any``, the JSON form of bytes would be read as a string.
+    may_have_bytes = any(one.classes == (bytes,) for one in parts) and not any(
+        isinstance(one, Dynamic) for one in parts
+    )
+    translated = python_literals.container_as_json(
+        text, may_be_set=isinstance(shape, Items), may_have_bytes=may_have_bytes
+    )
     with suppress(JsonError):
-        if translated := python_literals.container_as_json(text, may_be_set=isinstance(shape, Items)):
+        if translated:
             return _nested(style, shape, json_form.loads(translated, is_exact=True))
     return None
 
@@ -421,6 +442,8 @@ def _member(shape: Shape, style: CellStyle, text: str | None) -> Any:
     """Read a member of a flat object. A container may be in a string, as SQLite stores it."""
     if text is None:
         raise JsonError("is missing, and has no constant default")
+    if text == "NaN":  # ``json.dumps`` writes that for a missing value of pandas
+        raise JsonError('is NaN, which is not valid JSON; write null for a missing value, or "NaN" for the float')
     data = json_form.loads(text, is_exact=True)
     if type(data) is str and form_of(shape).usual_types <= {"array", "object", "null"}:
         return _text_reader(_present(shape), style)(data)
@@ -473,14 +496,19 @@ def _check_number(cls: type | None, number: Decimal, style: CellStyle) -> None:
             raise JsonError(f"is {shown(number)}, which may mean {short}; cast it to text, or pass --verbatim")
 
 
-def read_exact_json(shape: Shape, data: Any, subject: str) -> Any:
-    """Do what ``plain_from_json`` does, but refuse bytes whose text looks like another program's spelling of bytes."""
+def read_exact_json(shape: Shape, data: Any, subject: str, *, is_like_export: bool) -> Any:
+    """Do what ``plain_from_json`` does, but refuse bytes whose text looks like another program's spelling of bytes.
+
+    An export of release 0.4 writes such bytes as text. In a line like an export's, only the spelling of PostgreSQL is
+    therefore refused, because ``row_to_json`` can write the very same line.
+    """
 
     def read(part: Shape, item: Any) -> Any:
-        if part.classes == (bytes,) and type(item) is str and FOREIGN_BYTES.fullmatch(item):
+        is_foreign = part.classes == (bytes,) and type(item) is str and FOREIGN_BYTES.fullmatch(item)
+        if is_foreign and (not is_like_export or item.startswith("\\x")):
             raise JsonError(
                 f"is {shown(item)}, which may spell other bytes; write them as 0x and hex digits, or pass --verbatim "
-                "for the UTF-8 bytes of this text"
+                "for the UTF-8 bytes of this text, which is right for a file of `replog table export`"
             )
         return json_form.plain_from_json(part, item)
 

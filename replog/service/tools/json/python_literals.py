@@ -27,7 +27,7 @@ def bytes_as_json(text: str) -> str | None:
     return f"0x{ast.literal_eval(text).hex()}" if re.fullmatch(_BYTES, text) else None
 
 
-def container_as_json(text: str, *, may_be_set: bool) -> str | None:
+def container_as_json(text: str, *, may_be_set: bool, may_have_bytes: bool) -> str | None:
     """Translate a list, tuple, dict or set token by token. Return None if it has a token that no such literal has."""
     if may_be_set and (found := _SET.fullmatch(text)):
         text = f"[{found[1] or found[2] or ''}]"
@@ -38,7 +38,7 @@ def container_as_json(text: str, *, may_be_set: bool) -> str | None:
         data, string, other = token.groups()
         if other:
             parts.append(_IN_JSON.get(other, other))
-        elif data or string:
+        elif string or (data and may_have_bytes):
             parts.append(json.dumps(bytes_as_json(data) if data else ast.literal_eval(string)))
         else:
             return None

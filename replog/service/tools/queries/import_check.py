@@ -169,7 +169,8 @@ class _JsonLines:
         if type(data) is not dict or data.keys() != {"key", "row"}:
             raise JsonError('must be an object with "key" and "row", and nothing else', "the line")
         is_plain = self._is_verbatim or not ("\\" in line or "'" in line)
-        read = json_form.plain_from_json if is_plain else read_exact_json
+        is_like_export = line.isascii() and line.startswith('{"key":') and ',"row":' in line
+        read = json_form.plain_from_json if is_plain else partial(read_exact_json, is_like_export=is_like_export)
         return read(self._codec.key, data["key"], "key"), partial(read, self._codec.row, data["row"], "row")
 
     def row(self, read_row: Any) -> Any:

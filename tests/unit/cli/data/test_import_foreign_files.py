@@ -59,6 +59,12 @@ def test_a_spelling_with_one_meaning_needs_no_option(run_import: Import, hint: A
         (str, r'[{"key":1,"row":"a\\nb"}]', {"--format text": ["a\nb"], "--format jsonl": ["a\\nb"]}),
         (Decimal, "key;row\n1;1.200", {"--decimal-mark .": [Decimal("1.2")]}),
         (bytes, r'{"key":1,"row":"\\x00"}', {"--verbatim": [b"\\x00"]}),
+        (bytes, "key\trow\n1\ta" + r"\\000\\\\\\377", {"--format text": [b"a\0\\\xff"]}),
+        (bytes, "key,row\n1," + r"a\\b", {"--verbatim": [rb"a\\b"]}),
+        (list[bytes], "key,row\n1," + r'{"\\000"}', {"--verbatim": [[rb"\000"]]}),
+        (bytes, "key,row\n1,3q2+7w==", {"--verbatim": [b"3q2+7w=="]}),
+        (bytes, """{"key": 1, "row": "b'a'"}""", {"--verbatim": [b"b'a'"]}),
+        (dict[str, Any], "key,row\n1,{'a': b'x'}", {}),
         (bytes, "key,row\n1,00FF00FF", {"--verbatim": [b"00FF00FF"]}),
         (timedelta, '[{"key":1,"row":5}]', {"--verbatim": [timedelta(seconds=5)]}),
         (Decimal, '[{"key":1,"row":19.899999999999998578}]', {"--verbatim": [Decimal("19.899999999999998578")]}),
@@ -67,6 +73,7 @@ def test_a_spelling_with_one_meaning_needs_no_option(run_import: Import, hint: A
         (frozenset[str], "key,row\n1,{'tea'}", {}),
         (list[str], "key,row\n1,['a' 'b']", {}),
         (int, '[{"key":1,"row":1},', {}),
+        (int, '[{"key":1,"row":1}', {}),
         (int, '[{"key":1,"row":1},{"key":2,"row":1,"row":2}]', {}),
         (int, '[{"key":1,"row":1},{"key":2,"row":1,"other":2}]', {}),
         (int | None, '[{"key":1,"row":1},{"key":2}]', {}),
@@ -81,6 +88,41 @@ def test_a_doubtful_file_is_refused_with_the_options_that_decide(
         assert option in refusal.err
         run_import(target := service(int, hint), "rows", text, *shlex.split(option))
         assert list(target.rows(target.table).values()) == values
+
+
+@pytest.mark.parametrize(
+    ("hint", "cell", "options", "values"),
+    [
+        (str | None, r"\\N", "--format text", [r"\N"]),
+        (int, "1.000", "", []),
+        (list[str | None], '{"NULL",NULL}', "", [["NULL", None]]),
+        (Decimal, "1.234", "", []),
+        (Decimal, "1.234", "--verbatim", [Decimal("1.234")]),
+        (bytes, "00ff00ff", "--format text", []),
+        (bytes, r"\\000", "--format text --verbatim", [rb"\000"]),
+        (list[bytes], r'{"\\\\000"}', "--format text", [[b"\0"]]),
+        (str | None, r"\N", "--format text --null NULL", []),
+    ],
+)
+def test_options_decide_a_cell_between_tabs(
+    run_import: Import, hint: Any, cell: str, options: str, values: list[Any]
+) -> None:
+    done = run_import(target := service(int, hint), "rows", f"key\trow\n1\t{cell}\n", *options.split())
+    assert (done.code, list(target.rows(target.table).values())) == (0 if values else 2, values)
+
+
+def test_a_text_file_that_ends_inside_a_line_gets_a_note(run_import: Import) -> None:
+    assert "is complete" in run_import(service(int, str), "rows", "key\trow\n1\tcut o", "--format", "text").err
+
+
+def test_bytes_that_release_0_4_exported_as_text_come_back(run_import: Import) -> None:
+    run_import(target := service(bytes, list[bytes]), "rows", """{"key":"b'a'","row":["X'00'"]}\n""")
+    assert target.rows(target.table) == {b"b'a'": [b"X'00'"]}
+
+
+def test_a_flat_object_may_have_a_field_named_row(run_import: Import) -> None:
+    run_import(target := service(int, seat := record(row=int, number=int)), "rows", '{"key":1,"row":2,"number":3}')
+    assert target.rows(target.table) == {1: seat(2, 3)}
 
 
 @attrs.frozen

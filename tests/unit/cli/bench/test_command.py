@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import signal
 from contextlib import nullcontext
 from unittest import mock
@@ -10,6 +11,7 @@ import pytest
 import trio
 import trio.testing
 
+from replog import OutcomeUnknown, Unavailable
 from tests.unit.cli.conftest import Replog
 
 
@@ -44,3 +46,11 @@ def test_ctrl_c_waits_for_the_calls_in_flight(replog: Replog, client: mock.Async
     client.query.side_effect = interrupt
     done = replog("bench", "--query", "x", "--callers", 1, "--seconds", seconds, "--json")
     assert (done.code, done.fields["successes"]) == (130, 1)
+
+
+@pytest.mark.parametrize("first", [OutcomeUnknown("lost"), mock.Mock(slot=1, reply=b"")], ids=["unknown", "applied"])
+def test_the_exit_code_does_not_deny_that_a_command_was_applied(
+    replog: Replog, client: mock.AsyncMock, first: object
+) -> None:
+    client.submit.side_effect = itertools.chain([first], itertools.repeat(Unavailable("down")))
+    assert replog("bench", "--submit", "x", "--callers", 2, "--seconds", 0.01).code == OutcomeUnknown.exit_code

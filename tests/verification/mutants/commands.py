@@ -1,0 +1,45 @@
+"""Mutants of ``replog bench``, and of the addresses that a data directory keeps."""
+
+from __future__ import annotations
+
+from .mutation import Change, Mutant
+
+LOOP_TESTS = ("tests/unit/cli/bench/test_closed_loop.py",)
+BENCH_TESTS = ("tests/unit/cli/bench/test_command.py",)
+INIT_TESTS = ("tests/unit/cli/node/test_init.py",)
+
+MUTANTS = (
+    Mutant(
+        "bench misses a pause that lasts until the end",
+        0,
+        (
+            Change(
+                "cli/bench/closed_loop.py",
+                "max(self.longest_pause_s, ended_s - self._replied_s)",
+                "self.longest_pause_s",
+            ),
+        ),
+        tests=LOOP_TESTS,
+    ),
+    Mutant(
+        "bench reports p90 as p99", 0, (Change("cli/bench/closed_loop.py", "at(0.99)", "at(0.9)"),), tests=LOOP_TESTS
+    ),
+    Mutant(
+        "bench hides an unknown outcome behind another error",
+        0,
+        (Change("cli/bench/command.py", "max(error.exit_code", "min(error.exit_code"),),
+        tests=BENCH_TESTS,
+    ),
+    Mutant(
+        "kept addresses override the configuration",
+        0,
+        (Change("config/loader.py", '"members" not in file and ', ""),),
+        tests=INIT_TESTS,
+    ),
+    Mutant(
+        "a configuration file hides the kept addresses",
+        0,
+        (Change("config/loader.py", "if os.path.lexists(path):", "if is_required and os.path.lexists(path):"),),
+        tests=INIT_TESTS,
+    ),
+)

@@ -9,7 +9,6 @@ from contextlib import contextmanager
 from functools import partial
 from itertools import pairwise, starmap
 from operator import itemgetter
-from os.path import commonprefix
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 import anyio
@@ -233,8 +232,7 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
             self._change = Change if decode is None else partial(_decoded_change, decode)
         self._name = b" and ".join(prefixes)
         """What the watch's cursors belong to."""
-        self._state = WatchState(commonprefix(prefixes) or b"", *decode_cursor(self._name, after))  # noqa: RUF071
-        self._state.parts = prefixes if len(prefixes) > 1 else ()
+        self._state = WatchState.of(prefixes, *decode_cursor(self._name, after))
         self._taker: int | None = None
         """The id of the task or thread that may still be applying the last batch."""
         self._slot_before_batch = 0
@@ -354,8 +352,7 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
             self._report_undecodable(message)
             raise  # every row decodes now, so the message stays for the next step
         self._taker, self._slot_before_batch = taker, 0 if message.is_reset else self._state.current_slot
-        self._state.current_slot = message.slot if message.is_complete else 0
-        self._state.batch = None
+        self._state.on_taken(message)
         self._fetch_ahead()
         return batch
 

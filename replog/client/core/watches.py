@@ -11,6 +11,7 @@ import math
 import random as random_module
 from collections import deque
 from collections.abc import Callable
+from os.path import commonprefix
 from typing import Final
 
 import msgspec
@@ -92,12 +93,24 @@ class WatchState(Parked):
         self.expired = 0
         """The number of snapshots that have expired since the last complete one."""
 
+    @classmethod
+    def of(cls, prefixes: tuple[bytes, ...], slot: int, digest: bytes) -> WatchState:
+        """Create a watch of one or more prefixes, which are sorted and do not overlap."""
+        watch = cls(commonprefix(prefixes) or b"", slot, digest)  # noqa: RUF071
+        watch.parts = prefixes if len(prefixes) > 1 else ()
+        return watch
+
     def advance(self, slot: int, digest: bytes) -> None:
         """Move to a position up to which no watched key has changed. An empty digest means that a snapshot follows."""
         self.slot, self.digest = slot, digest
         if digest and self.batch is None:
             self.current_slot = slot
             self.notify()
+
+    def on_taken(self, batch: WatchChanges) -> None:
+        """Record that the caller has taken the waiting batch."""
+        self.current_slot = batch.slot if batch.is_complete else 0
+        self.batch = None
 
     def notify(self) -> None:
         """Make the callers that wait for a slot test their conditions again."""
@@ -146,6 +159,11 @@ class Watches:
     def has_work(self) -> bool:
         """Whether any watch is waiting for a batch."""
         return bool(self._wanting)
+
+    @property
+    def has_started(self) -> bool:
+        """Whether the connected node has any watch, which a finalizer may drop at any time."""
+        return bool(self._started)
 
     @property
     def has_unsent(self) -> bool:

@@ -24,11 +24,17 @@ class Received(NamedTuple):
     floor: int
 
 
-class WatchRecord(NamedTuple):
-    """The batches that one watcher applied to its copy, in order and across restarts."""
+class Current(NamedTuple):
+    """A value of ``Watch.slot``, which claims that the batches so far make the copy current at that slot."""
 
-    prefix: bytes
-    received: list[Received]
+    slot: int
+
+
+class WatchRecord(NamedTuple):
+    """The batches that one watcher applied to its copy and its watch's slots, in order and across restarts."""
+
+    prefixes: tuple[bytes, ...]
+    received: list[Received | Current]
 
 
 class WriteRecorder(MemoryStateStore):
@@ -69,7 +75,7 @@ def check_watches(
     """
     for record in records:
         if problem := _first_problem(record, replay, may_be_taken_back):
-            yield Violation("watch", f"the watcher of {record.prefix!r} {problem:.600}")
+            yield Violation("watch", f"the watcher of {record.prefixes!r} {problem:.600}")
 
 
 def _first_problem(record: WatchRecord, replay: WriteRecorder, may_be_taken_back: Callable[[int], bool]) -> str:
@@ -77,12 +83,18 @@ def _first_problem(record: WatchRecord, replay: WriteRecorder, may_be_taken_back
 
     def writes(after: int, through: int) -> list[Write]:
         return [
-            write for slot in slots[after + 1 : through + 1] for write in slot if write[0].startswith(record.prefix)
+            write for slot in slots[after + 1 : through + 1] for write in slot if write[0].startswith(record.prefixes)
         ]
 
     position = -1
     rows: list[Write] | None = None  # of an incomplete snapshot
-    for batch, floor in record.received:
+    for event in record.received:
+        if isinstance(event, Current):
+            is_current = rows is None and 0 <= position <= event.slot < len(slots) and not writes(position, event.slot)
+            if not (is_current or any(map(may_be_taken_back, range(1, min(event.slot + 1, len(slots)))))):
+                return f"reported slot {event.slot}, but its copy at slot {position} is incomplete or out of date"
+            continue
+        batch, floor = event
         if batch.slot >= len(slots):
             return f"received slot {batch.slot}, which is not in the log"
         if not replay.digests[batch.slot].startswith(batch.digest):

@@ -254,6 +254,8 @@ class SimulatedClient:
             case WatchState():
                 assert self.watcher is not None
                 self.watcher.on_woken()
+        if self.watcher is not None:
+            self.watcher.await_latest_slot()
 
     def _on_call_ended(self, ended: Call) -> None:
         caller: _Caller = ended.waiter

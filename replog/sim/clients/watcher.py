@@ -1,6 +1,7 @@
-"""A simulated watcher, which keeps a copy of a key prefix over its application's connection.
+"""A simulated watcher, which keeps a copy of one or several key prefixes over its application's connection.
 
 It is sometimes slow, and it stores its cursor with its copy, so that it resumes after the application restarts.
+A watcher of several prefixes also waits for the slots that its application has seen, as ``Watch.wait_for`` does.
 """
 
 from __future__ import annotations
@@ -14,14 +15,14 @@ from replog.client.core.watches import WatchState
 from replog.errors import Overloaded, Unavailable
 from replog.sim.checkers.linearizability import History
 from replog.sim.checkers.violations import violation
-from replog.sim.checkers.watches import Received, WatchRecord
+from replog.sim.checkers.watches import Current, Received, WatchRecord
 from replog.sim.scheduler import Scheduler
 from replog.storage.state.interface import StateStore
 
 from .io_loop import SimIoLoop
 
-PREFIXES = (b"", b"", b"r", b"count/", b"r1")
-"""The prefixes to watch. All but the empty one belong to the built-in workload."""
+PREFIXES = ((b"",), (b"",), (b"r",), (b"count/r1", b"count/r2", b"r1"), (b"r1",))
+"""The prefixes that one watcher may have. All but the empty one belong to the built-in workload."""
 RETRY_S = 0.1
 
 
@@ -46,26 +47,38 @@ class Watcher:
         self._history = history
         self._random = random
         self._count = count
-        self.prefix = random.choice(PREFIXES)
+        self._prefixes = random.choice(PREFIXES)
         self.pause_s_max = random.choice((0.0, 0.02, 0.5))
         """The longest time that the watcher takes to handle a batch."""
         self._timeout_s = random.choice((0.5, math.inf))
         self.copy: dict[bytes, bytes] | None = None
-        """The watcher's copy of the prefix, or None before its first batch."""
+        """The watcher's copy of its prefixes, or None before its first batch."""
         self._cursor = 0, b""
-        self._record = WatchRecord(self.prefix, [])
+        self._record = WatchRecord(self._prefixes, [])
         history.watched.append(self._record)
 
     def start(self, io_loop: SimIoLoop) -> None:
         """Create the watch from the stored cursor, as an application does each time it starts."""
         self._io_loop = io_loop
-        self.state = WatchState(self.prefix, *self._cursor)
+        self.state = WatchState.of(self._prefixes, *self._cursor)
+        self.state.listeners.append(self._record_slot)
         self.state.is_export = self._is_export
         self._floor = self._history.floor[0]
         self._ask(self.state)
 
     def has_copy_of(self, store: StateStore) -> bool:
-        return self.copy == dict(store.scan(*scan_range(self.prefix, None, None)))
+        """Return whether the copy equals ``store``, and the watch has reported the slot that was waited for."""
+        rows = (row for prefix in self._prefixes for row in store.scan(*scan_range(prefix, None, None)))
+        return self.state.current_slot >= self.state.awaited_slot and self.copy == dict(rows)
+
+    def await_latest_slot(self) -> None:
+        """Wait for the highest slot that any client has seen. The request leaves with the client's next message."""
+        if self.state.parts:
+            self._io_loop.watches.await_slot(self.state, self._history.floor[0])
+
+    def _record_slot(self) -> None:
+        if self.state.current_slot:
+            self._record.received.append(Current(self.state.current_slot))
 
     def _ask(self, state: WatchState) -> None:
         if state is self.state:
@@ -80,9 +93,11 @@ class Watcher:
         if state is not self.state:
             return  # the application has restarted
         batch, error = state.batch, state.error
-        state.batch = state.error = None
+        state.error = None
         if batch is not None:
             self._record.received.append(Received(batch, self._floor))
+            state.on_taken(batch)
+            self._record_slot()
             self._count["watch_reset"] += batch.is_reset and self.copy is not None
             self._count["watch_page" if not batch.is_complete else "watch_batch"] += 1
             merged = ({} if batch.is_reset else self.copy or {}) | dict(batch.changes)

@@ -90,6 +90,22 @@ MUTANTS = (
         "if not held:",
     ),
     _mutant(
+        "a watch's slot advances inside a snapshot", WATCHES, "batch.slot if batch.is_complete else 0", "batch.slot"
+    ),
+    _mutant(
+        "a watch's slot advances before its batch is taken",
+        WATCHES,
+        "        watch.batch = message\n",
+        "        watch.batch, watch.current_slot = message, watch.slot\n",
+    ),
+    _mutant("a watch's slot ignores progress", WATCHES, "if digest and self.batch is None:", "if False:"),
+    _mutant(
+        "a watch of several tables misses one",
+        WATCHERS,
+        "select(shared, watcher.parts)",
+        "select(shared, watcher.parts[1:])",
+    ),
+    _mutant(
         "a watch starts without a read index",
         WATCHERS,
         "if confirmation.slot is None or confirmation.slot > through:",

@@ -78,8 +78,8 @@ class IoLoop:
         self._dial = dial
         self._reactor: Reactor
         """Set with the first connection."""
-        self._connector, self._retrier = Parked(), Parked()
-        """Where the connecting task and the retrying task sleep until they have work."""
+        self._connector, self._retrier, self._poller = Parked(), Parked(), Parked()
+        """Where the connecting, retrying and polling tasks sleep until they have work."""
         self._retry_at_s = math.inf
         """When the retrying task will next flush."""
         self._is_flush_scheduled = False
@@ -143,6 +143,7 @@ class IoLoop:
         """Schedule a flush for when the tasks that are ready now have run. Without a connection, ask for one."""
         if self.link is None:
             self._wake(self._connector)
+            self._wake(self._poller)
         elif not self._is_flush_scheduled:
             self._is_flush_scheduled = True
             self._reactor.call_soon(self._scheduled_flush)
@@ -152,6 +153,7 @@ class IoLoop:
     def start_lending(self) -> Lender:
         """Let calling threads borrow the connection from now on. The caller must close the result."""
         self.lender = Lender(self._protocol, self._loop, self._options.watch_interval_s)
+        self._wake(self._poller)
         return self.lender
 
     def recall(self) -> None:
@@ -270,6 +272,8 @@ class IoLoop:
         """Write all messages that may be sent now, unless the socket is backed up. ``link.on_drained`` then resumes."""
         if self.lender is not None:
             self.lender.recall()
+        if self._poller.waiter is not None:
+            self._wake(self._poller)
         link, protocol = self.link, self._protocol
         self._was_alone, self._unflushed_calls = self._unflushed_calls == 1, 0
         if link is None or link.is_closed:
@@ -309,12 +313,18 @@ class IoLoop:
             self._notify()
         elif frames and self.lender is not None:
             self.lender.offer(link)
+        elif self._poller.waiter is not None:  # the node may have lost its leader
+            self._wake(self._poller)
 
     # --- timeouts and failure detection ---
 
     async def _watch_forever(self) -> None:
         """Poll the call deadlines and the node's liveness. One poll for all calls is cheaper than a timer per call."""
         while True:
+            if self.lender is None and not self._protocol.needs_polling:  # a loan's callers could not wake this task
+                await self._park(self._poller)
+                if self.link is not None:
+                    self.connection.on_idle(self.link.flow, self._now_s())
             await anyio.sleep(self._options.watch_interval_s)
             now_s = self._now_s()
             self._protocol.end_overdue(now_s)

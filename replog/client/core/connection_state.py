@@ -196,6 +196,10 @@ class Connection:
 
     # --- failure detection ---
 
+    def on_idle(self, flow: ConnectionByteCounters, now_s: float) -> None:
+        """Record that no reply was outstanding until now, so that the node's silence does not count against it."""
+        self._silence.on_heard(flow.received, now_s)
+
     def judge(self, flow: ConnectionByteCounters, now_s: float, *, is_waiting: bool) -> Verdict:
         """Decide whether to keep waiting for the connected node, ping it, or disconnect. Call this periodically."""
         if self.state is Phase.LEADERLESS:
@@ -207,7 +211,7 @@ class Connection:
             self._endpoints.note_problem(self.address, "knows no leader")
             return Verdict.LEAVE
         if not is_waiting:
-            self._silence.on_heard(flow.received, now_s)
+            self.on_idle(flow, now_s)
             return Verdict.WAIT
         verdict = self._silence.judge(flow, now_s)
         if verdict is Verdict.LEAVE:

@@ -38,7 +38,7 @@ from replog.wire.upgrade_messages import UpgradeAnswer
 from replog.wire.version_negotiation import CLIENT_PROFILE, WIRE_VERSION_3, WIRE_VERSION_4, WIRE_VERSION_6, Profile
 from replog.wire.watch_messages import WatchChanges, WatchProgress
 
-from .connection_state import Connection
+from .connection_state import Connection, Phase
 from .endpoints import Endpoints
 from .fast_path import FastPath, Request
 from .keepalive import Verdict
@@ -80,6 +80,11 @@ class ClientProtocol:
     def is_waited_for(self) -> bool:
         """Whether any command, read or request is outstanding, or a watch is waiting for a batch."""
         return self.session.has_work or self.reads.has_work or self.watches.has_work
+
+    @property
+    def needs_polling(self) -> bool:
+        """Whether ``end_overdue`` or ``judge`` may have work before the next request or message."""
+        return self.is_waited_for or self.watches.has_started or self.connection.state is Phase.LEADERLESS
 
     @property
     def deadline_s(self) -> float:

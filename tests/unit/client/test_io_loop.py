@@ -15,6 +15,7 @@ import trio
 import replog
 from replog.apply.outcomes import SubmissionRefused
 from replog.client.core.protocol import ClientProtocol
+from tests.loop_clock import pass_time
 from tests.unit.net.test_reactor import Run, run
 
 from .scripted_nodes import Script, ScriptedConnection, ScriptedNode, scripted_nodes
@@ -152,3 +153,32 @@ def test_a_caller_whose_own_flush_splits_its_group_gets_its_reply(run: Run, call
     with node_in_thread(leads) as node:
         run(test)
     assert sorted(receipt.sequence for receipt in receipts) == list(range(1, 5 * callers + 1))
+
+
+@pytest.mark.parametrize("is_connected", [True, False])
+async def test_an_idle_client_does_not_poll_and_its_next_call_still_times_out(
+    is_connected: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def answers_one_command(connection: ScriptedConnection) -> None:
+        if not connection.node.commands:
+            connection.welcome()
+        while not connection.node.commands:
+            for message in await connection.receive():
+                connection.answer(message)
+        await trio.sleep_forever()
+
+    polls: list[float] = []
+    async with (
+        scripted_nodes(answers_one_command) as (node,),
+        replog.connect([node.address], options=PATIENT) as client,
+    ):
+        await client.submit(b"a")
+        if not is_connected and (link := client._io_loop.link):
+            link.close()
+        await pass_time(0.2)
+        with monkeypatch.context() as patch:
+            patch.setattr(ClientProtocol, "end_overdue", polls.append)
+            await pass_time(0.5)
+        assert polls == []
+        with trio.fail_after(10), pytest.raises(replog.OutcomeUnknown if is_connected else replog.Unavailable):
+            await client.submit(b"b", timeout=0.05)

@@ -23,7 +23,20 @@ def _lending_mutant(name: str, path: str, old: str, new: str) -> Mutant:
     return Mutant(name, 0, (Change(path, old, new),), tests=("tests/unit/client/threads/test_lender.py",))
 
 
+def _polling_mutant(name: str, old: str, new: str) -> Mutant:
+    return Mutant(name, 0, (Change("client/io_loop.py", old, new),), tests=("tests/unit/client/test_io_loop.py",))
+
+
 MUTANTS = (
+    _polling_mutant("an idle client keeps polling", "await self._park(self._poller)", "pass"),
+    _polling_mutant(
+        "a connected client stops polling for good", "if self._poller.waiter is not None:\n", "if False:\n"
+    ),
+    _polling_mutant(
+        "a disconnected client stops polling for good",
+        "self._wake(self._connector)\n            self._wake(self._poller)\n",
+        "self._wake(self._connector)\n",
+    ),
     _lending_mutant(
         "a blocking caller's command is queued again after the protocol has adopted it",
         "client/threads/lender.py",

@@ -184,7 +184,10 @@ class Layout:
     """
 
     def __init__(self, cls: type, versions: tuple[int, int], previous: Layout | None, drops: Sequence[str]) -> None:
-        self.cls, (self.oldest, self.version), self.previous, self.drops = cls, versions, previous, drops
+        self.cls, (self.oldest, self.version), self.previous = cls, versions, previous
+        self.drops: list[str] = []
+        for name in drops:  # a part's name stands for all its tables
+            self.drops += [one for one in (previous.tables if previous else ()) if one.startswith(f"{name}.")] or [name]
         self.first_served = self.oldest if previous is None else max(self.oldest, previous.version + 1)
         self.tables: dict[str, Table[Any, Any]] = {}
         self.indexes: list[Index[Any, Any, Any]] = []

@@ -188,7 +188,7 @@ class Service(Scheduling, HookedMachine):
     instance has no attributes of its own, because they would not be replicated.
 
     The class keywords ``version`` and ``min_version`` are those of ``StateMachine``. ``previous`` names the class of an
-    earlier version, which runs until the new version is activated. ``drops`` lists its tables that are to be deleted.
+    earlier version, which runs until the new version is activated. ``drops`` lists its tables and parts to delete.
     """
 
     _replog_layout: ClassVar[Layout]

@@ -10,11 +10,11 @@ import inspect
 import math
 import os
 import tempfile
-from collections import OrderedDict, deque
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from time import monotonic
-from typing import IO, Any, Final
+from typing import IO, Any, Final, cast
 
 import anyio
 import anyio.lowlevel
@@ -56,7 +56,8 @@ class StoreApplier:
         self._store_lock = anyio.Lock()
         self._store_task = 0
         """The id of the task that is calling the store."""
-        self._advanced = anyio.Event()
+        self._awaited: defaultdict[int, anyio.Event] = defaultdict(anyio.Event)
+        """An event for each position that a call waits for, so that a record wakes only its own callers."""
         self._submits: dict[object, int] = {}
         """The lowest position that each pending submit can have. Its record may arrive before its reply."""
         self._results: OrderedDict[int, Any] = OrderedDict()
@@ -98,7 +99,7 @@ class StoreApplier:
             self.failure = failure
         self._is_stopped = True
         self._scope.cancel()
-        self._advanced.set()
+        self._wake()
 
     async def _follow(self) -> None:
         async with aclosing(RecordFetcher[Any](self._log, self._client, self._after, math.inf)) as fetcher:
@@ -149,7 +150,12 @@ class StoreApplier:
                 return False
             async with self._store_lock:
                 with _lent(file, "rb") as lent:
-                    await self._use_store(self._store.restore, lent)
+                    result = await self._use_store(self._store.restore, lent)
+                if isinstance(result, type(self._store)) and result is not self._store:
+                    raise TypeError(
+                        f"the store's restore has returned a new {type(result).__name__}; it must replace the contents "
+                        "of the store that replicate was given"
+                    )
                 self._after, self.position = cursor, position_of(self._log.name, cursor)
         return True
 
@@ -171,8 +177,9 @@ class StoreApplier:
             self._store_task = 0
 
     def _wake(self) -> None:
-        self._advanced.set()
-        self._advanced = anyio.Event()
+        reached = math.inf if self._is_stopped else self.position
+        for position in [position for position in self._awaited if position <= reached]:
+            self._awaited.pop(position).set()
 
     # --- the application's calls ---
 
@@ -235,7 +242,7 @@ class StoreApplier:
 
         self._tasks.start_soon(take)
         while not taken:
-            await self._advanced.wait()
+            await self._awaited[0].wait()
             self._check_running()
         return taken[0]
 
@@ -244,7 +251,7 @@ class StoreApplier:
         while not (self._is_confirmed and self.position >= position):
             if self._is_stopped:
                 return False
-            await self._advanced.wait()
+            await self._awaited[position].wait()
         return True
 
     def _check_running(self) -> None:
@@ -259,4 +266,6 @@ class StoreApplier:
 def _lent(file: IO[bytes], mode: str) -> IO[bytes]:
     """Open a file a second time, at its start. The store may close that object, as ``io.TextIOWrapper`` does."""
     os.lseek(file.fileno(), 0, os.SEEK_SET)
-    return os.fdopen(os.dup(file.fileno()), mode)
+    lent: Any = os.fdopen(os.dup(file.fileno()), mode)
+    del lent.raw.name  # it is a number, and a store that took it for a path would leave its snapshot empty
+    return cast("IO[bytes]", lent)

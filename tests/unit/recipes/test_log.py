@@ -8,10 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from itertools import islice
+from pathlib import Path
 from typing import IO, Any
 
 import anyio
+import anyio.lowlevel
 import pytest
+import trio
 from crc32c import crc32c
 
 import replog
@@ -382,3 +385,56 @@ def test_a_migration_that_keeps_the_type_refuses_the_values_of_the_other_version
     sandbox.call(Cents.prices.append, 450)
     assert_refused(Euros.prices)
     assert [record.value for record in sandbox.call(Cents.prices.read)] == [100, 450]
+
+
+def test_a_restore_that_returns_a_new_store_is_refused() -> None:
+    class Factory(ListStore):
+        def restore(self, file: IO[bytes]) -> ListStore:
+            ListStore.restore(new := Factory(), file)
+            return new
+
+    with NOTES.replicate(sandbox := filled(), Factory()) as replicated:
+        replicated.checkpoint(trim=True)
+    with pytest.raises(TypeError, match="a new Factory"), NOTES.replicate(sandbox, Factory()):
+        pytest.fail("the block must not begin with an empty store")
+
+
+def test_a_snapshot_that_is_written_to_the_files_name_trims_nothing(tmp_path: Path) -> None:
+    class ByName(ListStore):
+        def snapshot(self, file: IO[bytes]) -> None:
+            (tmp_path / f"{file.name}").write_text("state")
+
+    with pytest.raises(AttributeError), NOTES.replicate(sandbox := filled(), ByName()) as replicated:
+        replicated.checkpoint(trim=True)
+    assert len(sandbox.call(NOTES.read)) == 3
+
+
+def test_a_record_wakes_only_the_task_that_submitted_it() -> None:
+    class Async(ListStore):
+        async def apply(self, record: LogRecord[Note]) -> None:
+            await anyio.lowlevel.checkpoint()
+
+    class Steps(trio.abc.Instrument):
+        count = 0
+
+        def before_task_step(self, task: trio.lowlevel.Task) -> None:
+            self.count += task.name == "caller"
+
+    async def main() -> None:
+        async with NOTES.replicate(filled("").async_client(), Async()) as replicated, trio.open_nursery() as callers:
+            for _ in range(40):
+                callers.start_soon(replicated.submit, Note("a"), name="caller")
+
+    trio.run(main, instruments=[steps := Steps()])
+    assert steps.count <= 40 * 5
+
+
+def test_a_new_version_drops_a_log_by_its_name() -> None:
+    class Without(replog.Service, version=2, previous=Journal, drops=["notes", "positions"]):
+        blobs = Log[bytes]()
+
+    with NOTES.replicate(sandbox := filled(), ListStore()) as replicated:
+        replicated.checkpoint()
+    sandbox.call(Journal.blobs.append, b"kept")
+    sandbox.upgrade(Without())
+    assert (sandbox.rows(b"notes"), sandbox.call(Without.blobs.last_position)) == ({}, 1)

@@ -51,6 +51,8 @@ def bench(
 
     The exit code is 0 if some calls succeeded and none had an error. Ctrl-C ends the run early, with a report.
 
+    For a cluster with TLS, set `REPLOG_TLS` to the directory of a client certificate.
+
     Example: `replog bench kv.put key=user-{n} value=x --callers 64 --seconds 10`
 
     Args:
@@ -98,7 +100,7 @@ def bench(
             else:
                 caller = await typed_caller(sender, method, templates)
             with suppress(NotAllowed):
-                await client.status(timeout=timeout)  # connect before the clock starts
+                await client.members(is_stale=stale, timeout=timeout)  # reach the leader before the clock starts
             loop = ClosedLoop([caller] * callers)
             is_complete = await _run(loop, seconds)
             with done("the calls were made"):

@@ -31,7 +31,8 @@ def client(monkeypatch: pytest.MonkeyPatch) -> mock.AsyncMock:
 @pytest.mark.parametrize("kind", ["submit", "query"])
 def test_only_the_named_call_is_sent(replog: Replog, client: mock.AsyncMock, kind: str) -> None:
     successes = replog("bench", f"--{kind}", "x", "--seconds", 0.01, "--json").fields["successes"]
-    assert [call[:2] for call in client.method_calls] == [("status", ()), *[(kind, (b"x",))] * successes]
+    assert [call[:2] for call in client.method_calls] == [("members", ()), *[(kind, (b"x",))] * successes]
+    assert not client.members.call_args.kwargs["is_stale"]  # the run must not include the wait for a leader
 
 
 @pytest.mark.parametrize("seconds", [0.001, 60])

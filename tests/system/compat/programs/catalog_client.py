@@ -88,7 +88,28 @@ async def use_recipes(client: replog.Client) -> None:
                     await call(Catalog.kv.put, "watched", 2, ttl=SHORT / 1_000_000)
                 elif batch.changes[-1:] and batch.changes[-1].value is None:
                     break
+        if hasattr(replog.Watch, "until"):  # since release 0.5
+            await _watch_two_tables(client)
     await be_rejected(client)
+
+
+async def _watch_two_tables(client: replog.Client) -> None:
+    """Check that a watch of two tables gets whole commands and no other rows, and reaches the slot of a call."""
+    call = client.with_options(timeout=TIMEOUT_S).call_with_slot
+    counts: dict[str, int] = {}
+    async with client.watch([Catalog.ledger.only("count"), Catalog.counter.last], timeout=TIMEOUT_S) as watch:
+        for _ in range(2):
+            page, slot = await call(Catalog.ledger_page, "")
+            async for batch in watch.until(slot):
+                counts |= {change.table: int(change.value) for change in batch.changes}
+                assert not batch.is_complete or counts["ledger"] == counts["counter.last"]
+            assert counts["ledger"] >= int(page["count"])
+    async with client.watch([Catalog.books, Catalog.rung], timeout=TIMEOUT_S) as quiet:
+        assert [batch async for batch in quiet.until(slot)]
+        _, slot = await call(Catalog.kv.delete, "watched")
+        later = [batch async for batch in quiet.until(slot)]
+        assert not later or later[0].reset  # a new leader may start again with a snapshot
+        assert quiet.slot >= slot
 
 
 async def await_alarm(client: replog.Client) -> None:

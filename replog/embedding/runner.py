@@ -289,7 +289,10 @@ def _check_members(node: Node) -> None:
             "In members, list every node that the directory was formatted for, with its current address."
         )
     if not (node.address or node.driver.replica.membership.was_removed(node.node)):
-        raise ConfigError(f"{node_name(node.node)} has no address to listen on: set bind, like 0.0.0.0:7101.")
+        raise ConfigError(
+            f"{node_name(node.node)} has no address to listen on: set bind, like 0.0.0.0:7101, or add the node to "
+            "members. If you omit members, the node uses the addresses that `replog join` has stored."
+        )
 
 
 def check_certificate(credentials: Credentials | None, identity: Identity, directory: Path, address: str = "") -> None:

@@ -15,6 +15,7 @@ from replog.net.tls.credentials import TlsOptions, absolute_path
 from replog.paxos.ballot import NodeId, parse_node
 from replog.paxos.option_validation import with_type_checks
 from replog.paxos.options import PaxosOptions
+from replog.storage.datadir.members_file import read_members_file
 from replog.storage.log.space import LogLimits
 from replog.wire.addresses import check_address, check_member_address
 
@@ -274,6 +275,15 @@ def _check_members(_config: object, _attribute: object, members: Mapping[NodeId,
             raise ValueError(f"members: {twice} have the same address {address}; give each node its own.")
 
 
+def _stored_members(data_dir: Path) -> dict[NodeId, str]:
+    if not (members := _by_node(read_members_file(data_dir))):
+        raise ValueError(
+            'members is missing; name every node, like members = {n1 = "10.0.0.1:7101", n2 = "10.0.0.2:7101"}'
+        )
+    _check_members(None, None, members)
+    return members
+
+
 def _check_bind(_config: object, _attribute: object, bind: str) -> None:
     if bind:
         try:
@@ -302,8 +312,8 @@ class ReplicaConfig:
             made absolute, so changing the working directory later has no effect. In bootstrap mode it may be empty.
         members: The nodes to contact first, as ``{"n1": "host:port", ...}``; a key may also be a ``NodeId``. Peers and
             clients use these addresses unless the log records others. A founding member must list all founders.
-            It is required unless ``bootstrap`` is set. ``replog serve`` and ``load_config`` default to ``members.toml``
-            in the data directory, which ``replog init``, ``join``, ``rejoin``, ``restore`` and ``recover`` write.
+            Unless ``bootstrap`` is set, the default is ``members.toml`` in the data directory, which ``replog init``,
+            ``join``, ``rejoin``, ``restore`` and ``recover`` write. Without that file, the setting is required.
         bind: The ``host:port`` to listen on. The default is this node's address in ``members``, or else in the log.
         state_machine: The state machine as ``module:Class``. Only ``replog serve`` needs it.
         code_fingerprint: Identifies this node's code, such as a commit hash or an image digest. It must change whenever
@@ -337,9 +347,7 @@ class ReplicaConfig:
 
     def __attrs_post_init__(self) -> None:
         if not (self.members or self.bootstrap.is_enabled):
-            raise ValueError(
-                'members is missing; name every node, like members = {n1 = "10.0.0.1:7101", n2 = "10.0.0.2:7101"}'
-            )
+            object.__setattr__(self, "members", _stored_members(self.data_dir))
         batch_bytes_max = self.paxos.batch_bytes_max
         if self.node.command_bytes_max >= batch_bytes_max:
             raise ValueError(

@@ -31,6 +31,7 @@ def data(tmp_path: Path) -> Path:
 def test_the_addresses_are_the_default_with_and_without_a_file(data: Path) -> None:
     (file := data.with_name("replica.toml")).write_text('data_dir = "data"')
     assert config_from_environment({"data_dir": data}).members == load_config(file).members == ADDRESSES
+    assert replog.ReplicaConfig(data_dir=data).members == ADDRESSES
 
 
 def test_configured_members_replace_all_of_them(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -55,6 +56,8 @@ def test_an_invalid_file_is_named(data: Path, text: str) -> None:
     (data / MEMBERS_FILE).write_text(text)
     with pytest.raises(replog.ConfigError, match=MEMBERS_FILE):
         config_from_environment({"data_dir": data})
+    with pytest.raises(ValueError, match=MEMBERS_FILE):
+        replog.ReplicaConfig(data_dir=data)
 
 
 def test_the_error_says_why_a_directory_has_no_addresses(tmp_path: Path) -> None:

@@ -438,3 +438,21 @@ def test_a_new_version_drops_a_log_by_its_name() -> None:
     sandbox.call(Journal.blobs.append, b"kept")
     sandbox.upgrade(Without())
     assert (sandbox.rows(b"notes"), sandbox.call(Without.blobs.last_position)) == ({}, 1)
+
+
+def test_the_later_of_two_uploads_at_one_position_stays() -> None:
+    sandbox = filled()
+    earlier, later = (sandbox.call(NOTES._begin_upload, 3) or 0 for _ in range(2))
+    for upload in (later, earlier):
+        sandbox.call(NOTES._finish_upload, upload, 0, 0, 0)
+    assert list(sandbox.rows(NOTES._checkpoints._headers)) == [later]
+
+
+def test_a_slow_upload_does_not_expire_while_chunks_arrive() -> None:
+    sandbox = filled()
+    upload = sandbox.call(NOTES._begin_upload, 3) or 0
+    for chunk in (b"a", b"b"):
+        sandbox.advance(timedelta(minutes=9))
+        sandbox.call(NOTES._checkpoints.add_chunk, upload, chunk)
+    sandbox.call(NOTES._finish_upload, upload, 2, crc32c(b"ab"), 0)
+    assert sandbox.call(NOTES._checkpoints.chunk, upload, 1) == b"b"

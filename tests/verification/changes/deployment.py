@@ -245,7 +245,7 @@ class Deployment:
     def _hold(self, key: int) -> None:
         """Call a new command that sets a new field. Before the activation, it may fail."""
         try:
-            self._cluster.call(self._classes.cleaned_up().hold, key)
+            self._cluster.call((self._client if self._is_active else self._new).hold, key)
         except replog.CommandFailed as error:
             require(not self._is_active or self.pair.has_third, "a command failed", error)
         else:

@@ -156,7 +156,7 @@ class Trial:
         """Convert the examples and the first rows of a table, and add up to ``count`` of them to ``sample``."""
         subject, found = f"{table.name} ({self._purity.places(table)})", list[SampledRow]()
         examples = list(example_rows(table, self._old))
-        stored = () if self._is_remote else self._state.scan(table._prefix)  # nobody compares a client's sample
+        stored = () if self._is_remote else self._state.scan(table._prefix)  # only members compare samples
         keys = [key for key, _ in islice(stored, min(count, SAMPLED_TABLE_ROWS_MAX))]
         for stored_key, example in [*examples, *((key, b"") for key in keys)]:
             data = example or self._state.get(stored_key)

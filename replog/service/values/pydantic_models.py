@@ -12,9 +12,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from datetime import date, datetime
-from functools import cached_property
 from importlib import import_module
 from types import SimpleNamespace
 from typing import Any, Final, get_args
@@ -24,7 +22,6 @@ from replog.service.context import running
 from .codec_rules import Mode, has_rules_of_version_12, mode
 from .lazy_annotations import signature_of
 from .ordered_sets import OrderedSet
-from .pydantic_outline import Outline
 from .record_codecs import Field, Record
 from .record_kinds import ABSENT, is_field_info, is_model, model_fields, slot_setter
 from .source_code import SourceCode
@@ -177,15 +174,6 @@ class DataclassRecord(Record):
     def __init__(self, cls: Any, *, is_frozen: bool) -> None:
         super().__init__(cls, self._filled, is_frozen=is_frozen)
 
-    @cached_property
-    def _outline(self) -> Outline:
-        return Outline(self.classes[0])
-
-    def _generate(self, fields: Sequence[Field]) -> None:
-        super()._generate(fields)
-        with suppress(Exception):  # an annotation may name a class that is not defined yet
-            _ = self._outline  # so that no command has to build it
-
     def _filled(self, /, **arguments: Any) -> Any:
         """Do what the constructor of a standard dataclass does: assign the fields and call ``__post_init__``."""
         cls: Any = self.classes[0]
@@ -196,17 +184,19 @@ class DataclassRecord(Record):
             if (value := arguments[field.name] if field.name in arguments else _default_of(field)) is not ABSENT:
                 _set(record, field.name, value)
         if hasattr(cls, "__post_init__"):
-            init_vars = [one for one in cls.__dataclass_fields__.values() if one.name in self._outline.init_vars]
+            init_vars = [
+                cls.__dataclass_fields__[name] for name, one in cls.__pydantic_fields__.items() if one.init_var
+            ]
             if any(_default_of(field) is ABSENT for field in init_vars):
                 raise TypeError("an InitVar without a default is not stored")
             record.__post_init__(*map(_default_of, init_vars))
         if not all(field.init for field in fields):  # such a field is not stored, and a validator may compute it
-            for validator in (one for one in self._outline.validators if not one.field):
-                if validator.mode == "after":
-                    _run_validator(validator.function, record)
-                elif validator.mode == "wrap":
+            for validator in cls.__pydantic_decorators__.model_validators.values():
+                if validator.info.mode == "after":
+                    _run_validator(validator.func, record)
+                elif validator.info.mode == "wrap":
                     given = import_module("pydantic_core").ArgsKwargs((), arguments)
-                    _run_validator(validator.function, given, lambda *_: record)
+                    _run_validator(validator.func, given, lambda *_: record)
         return record
 
 

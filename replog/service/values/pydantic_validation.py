@@ -29,7 +29,6 @@ from . import constraints
 from .codec_rules import NEEDS_VERSION_12, Mode, in_mode, mode
 from .ordered_sets import OrderedSet
 from .pydantic_models import DataclassRecord, origin_of
-from .pydantic_outline import Outline
 from .pydantic_schemas import SKIPPABLE, Validate, recording_skips, validator_by_name, validator_of_copies
 from .record_codecs import Keyed, Record
 from .record_kinds import ABSENT, is_field_info, is_model, is_pydantic_dataclass, model_aliases, nested_values
@@ -228,7 +227,7 @@ class RecordValidator:
     def is_native(self) -> bool:
         """Whether pydantic must see the whole class, because it has pydantic's configuration or validator methods."""
         is_known = dataclasses.is_dataclass(self.cls) or isinstance(self._record, Keyed)
-        return self.is_self_validating or (is_known and bool(self._config or self._has_decorators))
+        return self.is_self_validating or (is_known and bool(self._config or self._decorators))
 
     @cached_property
     def uses_pydantic(self) -> bool:
@@ -240,31 +239,17 @@ class RecordValidator:
         return getattr(self.cls, "model_config" if is_model(self.cls) else "__pydantic_config__", {})
 
     @cached_property
-    def _has_decorators(self) -> bool:
-        """Whether a class that pydantic does not define has a method with one of pydantic's decorators.
-
-        Such a class holds an object of pydantic beside its fields: the decorated method, or what replaces it later.
-        """
-        fields = getattr(self.cls, "__dataclass_fields__", {})
-        members = (one for owner in self.cls.__mro__ for name, one in vars(owner).items() if name not in fields)
-        return any(type(one).__module__.startswith("pydantic.") for one in members)
-
-    @cached_property
-    def _raw_fields(self) -> set[str]:
-        """The fields whose raw input a validator method gets. "" stands for the record, and "*" for each field."""
-        if not is_model(self.cls):
-            methods = Outline(self.cls).validators if self.is_native else []
-            return {one.field for one in methods if one.mode in _RAW_MODES}
-        found = self.cls.__pydantic_decorators__  # a documented attribute of ``BaseModel``
-        infos = [one.info for one in (*found.field_validators.values(), *found.model_validators.values())]
-        return {name for one in infos if one.mode in _RAW_MODES for name in getattr(one, "fields", [""])}
+    def _decorators(self) -> list[Any]:
+        """The settings of the class's ``@field_validator`` and ``@model_validator`` methods."""
+        if found := getattr(self.cls, "__pydantic_decorators__", None):
+            return [one.info for one in (*found.field_validators.values(), *found.model_validators.values())]
+        members = (member for owner in self.cls.__mro__ for member in vars(owner).values())
+        return [one.decorator_info for one in members if type(one).__name__ == "PydanticDescriptorProxy"]
 
     def takes_raw_input(self, field: str = "") -> bool:
         """Return whether a validator method gets the raw input of a field, or without one, of the whole record."""
-        try:
-            return not self._raw_fields.isdisjoint({"", field, "*"} if field else {""})
-        except Exception:  # the class has no schema of its own, so pydantic gets all input and judges it
-            return True
+        raw = (one for one in self._decorators if getattr(one, "mode", "") in _RAW_MODES)
+        return any(not hasattr(one, "fields") or (field and {field, "*"} & set(one.fields)) for one in raw)
 
     @cached_property
     def _shapes(self) -> dict[str, Shape]:

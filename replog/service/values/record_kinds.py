@@ -17,7 +17,6 @@ import attrs
 import msgspec
 
 from .lazy_annotations import signature_of
-from .pydantic_outline import Outline
 from .value_codecs import SCALARS
 
 ABSENT: Final[Any] = object()
@@ -126,15 +125,11 @@ def has_constant_default(info: Any) -> bool:
 
 def model_aliases(cls: Any) -> dict[str, str] | None:
     """Return the keyword that pydantic takes for each field, or None if some field has none of its own."""
-    if is_model(cls):
-        aliases, config = {}, cls.model_config
-        for name, info in cls.model_fields.items():
-            choices = getattr(info.validation_alias, "choices", [info.validation_alias or name])
-            aliases[name] = next((one for one in choices if isinstance(one, str)), "")
-    else:
-        aliases, config = Outline(cls).aliases, cls.__pydantic_config__
-    if not config.get("validate_by_alias", True):
-        return {name: name for name in aliases}
+    aliases, config = {}, cls.model_config if is_model(cls) else cls.__pydantic_config__
+    for name, info in (cls.model_fields if is_model(cls) else cls.__pydantic_fields__).items():
+        alias = info.validation_alias if config.get("validate_by_alias", True) else None
+        choices = getattr(alias, "choices", [alias or name])
+        aliases[name] = next((one for one in choices if isinstance(one, str)), "")
     return aliases if all(aliases.values()) and len(set(aliases.values())) == len(aliases) else None
 
 

@@ -20,7 +20,6 @@ import replog
 from replog.recipes import KV
 from replog.service.calls.method_lookup import method_of
 from replog.service.tools.json import json_form
-from replog.service.values.pydantic_outline import Outline
 from replog.service.values.value_codecs import pack, unpack
 from replog.testing import Sandbox
 
@@ -564,30 +563,19 @@ def test_a_check_in_a_constructor_is_not_skipped() -> None:
         echoed(Seat, Seat.model_construct(number=0))
 
 
-@pydantic.dataclasses.dataclass
-class Outlined:
-    plain: Annotated[int, pydantic.BeforeValidator(int)]
-    scale: dataclasses.InitVar[int] = 1
-    chosen: int = Field(0, validation_alias=pydantic.AliasChoices(pydantic.AliasPath("a", 0), "b"))
-    inner: "Outlined | None" = Field(None, validation_alias=pydantic.AliasPath("c", 0))
+def test_a_validator_computes_a_field_of_a_dataclass_with_slots() -> None:
+    """pydantic replaces such a class, and the validator stays bound to the original."""
 
-    @pydantic.field_validator("chosen", mode="before")
-    @classmethod
-    def parse(cls, value: Any) -> Any: ...
+    @pydantic.dataclasses.dataclass(frozen=True, slots=True)
+    class Doubled:
+        single: int
+        double: int = dataclasses.field(init=False, default=0)
 
-    @model_validator(mode="after")
-    def second(self) -> Any: ...
+        @model_validator(mode="wrap")
+        @classmethod
+        def compute(cls, value: Any, handler: Any) -> Any:
+            record = handler(value)
+            object.__setattr__(record, "double", 2 * record.single)
+            return record
 
-    @model_validator(mode="after")
-    def last(self) -> Any: ...
-
-
-def test_the_core_schema_shows_the_aliases_and_validators_of_a_dataclass() -> None:
-    outline = Outline(Outlined)
-    assert outline.aliases == {"plain": "plain", "scale": "scale", "chosen": "b", "inner": ""}
-    assert outline.init_vars == {"scale"}
-    assert outline.validators == [
-        ("after", Outlined.second, ""),
-        ("after", Outlined.last, ""),
-        ("before", Outlined.parse, "chosen"),
-    ]
+    assert echoed(Doubled, Doubled(3)).double == 6

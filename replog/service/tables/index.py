@@ -156,8 +156,8 @@ class Index(Generic[K, V, _I]):
             where: Only rows for which this function is true, as for ``Table.page``.
 
         Raises:
-            Rejected: ``limit`` is below 1, or ``cursor`` is not from this index, ``value`` and ``prefix``, or lies
-                beyond the end of the range.
+            Rejected: ``limit`` is below 1, or ``cursor`` is not from this index, ``value`` and ``prefix``.
+                Without ``reverse``, it must also lie before ``stop``.
             TypeError: Both ``value`` and ``prefix`` are given.
         """
         key_range = self._selected("page", value, start, stop, prefix)

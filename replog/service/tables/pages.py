@@ -191,12 +191,12 @@ def _matching(found: list[_Found], table: Any, where: Callable[[Any], object]) -
 
 
 def _check_range(last: bytes, key_range: KeyRange, is_reverse: bool) -> None:
-    """Reject the position of a cursor that has another prefix, or lies beyond the end of the range.
+    """Reject the position of a cursor that has another prefix, or from which an ascending page would pass ``stop``.
 
-    A position before ``start`` is allowed, because a caller may move that bound forward between two pages.
+    A position before ``start`` is allowed, because a sliding time window moves that bound between two pages.
     """
-    prefix, start, stop = key_range
-    is_beyond = (start is not None and last < start) if is_reverse else (stop is not None and last >= stop)
+    prefix, _, stop = key_range
+    is_beyond = not is_reverse and stop is not None and last >= stop
     if is_beyond or not last.startswith(prefix):
         state = current_frame("a table").state
         if state.is_local or state.versions.cluster >= CURSORS_IN_RANGE:

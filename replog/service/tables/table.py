@@ -490,8 +490,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
                 ``limit`` such rows and has seen one more, or the range ends.
 
         Raises:
-            Rejected: ``limit`` is below 1, or ``cursor`` is not from this table and ``prefix``, or lies beyond the end
-                of the range.
+            Rejected: ``limit`` is below 1, or ``cursor`` is not from this table and ``prefix``.
+                Without ``reverse``, it must also lie before ``stop``.
         """
         request = PageRequest(self._prefix, self._range(start, stop, prefix), reverse, limit, cursor, where)
         if self._reads_batches(frame := current_frame("a table")):

@@ -110,13 +110,18 @@ def test_a_damaged_or_foreign_cursor_and_a_bad_limit_are_rejected(sandbox):
         ("by_value", {"value": LONG}, {"value": LONG + "y"}),
         ("rows", {"prefix": "1"}, {"prefix": "0"}),
         ("rows", {"start": "11"}, {"stop": "11"}),
-        ("rows", {"stop": "11", "reverse": True}, {"start": "11", "reverse": True}),
     ],
 )
 def test_the_cursor_of_another_filter_is_rejected(sandbox, source, first, second):
     cursor = sandbox.call(Paged.page, source, 1, None, first).cursor
     with pytest.raises(replog.Rejected, match="cursor"):
         sandbox.call(Paged.page, source, 1, cursor, second)
+
+
+def test_a_window_that_has_moved_past_the_cursor_ends_with_an_empty_page(sandbox):
+    cursor = sandbox.call(Paged.page, "rows", 3, None, {"start": "01", "stop": "14", "reverse": True}).cursor
+    page = sandbox.call(Paged.page, "rows", 3, cursor, {"start": "12", "stop": "14", "reverse": True})
+    assert (len(page.rows), page.cursor) == (0, None)
 
 
 def test_a_command_rejects_it_only_from_cluster_version_13(sandbox):

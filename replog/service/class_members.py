@@ -12,7 +12,7 @@ from functools import cached_property
 from itertools import pairwise
 from typing import Any, ClassVar, Final
 
-from replog.apply.deploys.versions import command_table
+from replog.apply.deploys.versions import MIGRATED_VALUE_CHECKS, command_table
 from replog.apply.submission_format import CommandTable
 
 from .calls.method_lookup import METHOD_ATTRIBUTE
@@ -44,6 +44,8 @@ class Attachable:
     """The attributes of the tables whose rows hold such a value."""
     _replog_value_methods: ClassVar[Sequence[str]] = ()
     """The methods that each migration of such values makes incompatible, even one that keeps their type."""
+    _replog_values_checked_since: ClassVar[int] = MIGRATED_VALUE_CHECKS
+    """The cluster version from which a node enforces that."""
     _replog_result_table: ClassVar[str] = ""
     """The attribute of the table that keeps the argument ``result`` of the part's command ``complete``, if any."""
     _replog_result_methods: ClassVar[Sequence[str]] = ()
@@ -61,6 +63,11 @@ def has_migrated_values(method: Method, old: int, new: int) -> bool:
     if not isinstance(part, Attachable) or method.name.rpartition(".")[2] not in part._replog_value_methods:
         return False
     return any(old < migration.to <= new for migration in part._replog_migrations)
+
+
+def values_checked_since(method: Method) -> int:
+    """Return the cluster version from which a method refuses the unconverted values of another version."""
+    return method.part._replog_values_checked_since if isinstance(method.part, Attachable) else 0
 
 
 def scope_of(cls: type) -> Mapping[str, Any]:

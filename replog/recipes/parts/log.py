@@ -73,6 +73,7 @@ class Log(ValuePart, Generic[ValueT]):
     _replog_value_variable: ClassVar = ValueT  # type: ignore[misc]
     _replog_value_tables = ("_records",)
     _replog_value_methods = ("append", "extend", "read")
+    _replog_values_checked_since = 0  # no release has a log without that check
     _replog_repair_with = ("append", "trim")
 
     _records = RecordTable[int, StoredRecord[ValueT]](name="records")

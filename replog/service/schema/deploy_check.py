@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Final, NamedTuple, cast
 
-from replog.apply.deploys.versions import FULL_PREPARATIONS, MIGRATED_VALUE_CHECKS, QUEUE_HANDLERS, Versions
+from replog.apply.deploys.versions import FULL_PREPARATIONS, QUEUE_HANDLERS, Versions
 from replog.errors import SchemaChanged
 from replog.service.calls.methods import ADDED_ATTRIBUTE, Method
-from replog.service.class_members import Layout, has_migrated_values
+from replog.service.class_members import Layout, has_migrated_values, values_checked_since
 from replog.service.context import Frame
 from replog.service.handlers import handlers_at
 from replog.service.values.value_codecs import pack
@@ -119,7 +119,7 @@ class ChangedCommands:
         methods = layout.at(old).methods
         self._added_in = [getattr(methods[name].function, ADDED_ATTRIBUTE, 0) for name in changed]
         self._unconverted = {
-            pack((name, None))[:-1]: name
+            pack((name, None))[:-1]: method
             for name, method in sorted(layout.at(new).methods.items())
             if method.is_command
             and name in methods
@@ -129,7 +129,7 @@ class ChangedCommands:
         """The commands that would take a value of the old version for a migrated one, by their timer prefix."""
         others = [prefix for prefix in self._unconverted if prefix not in self._forms]
         self.timer_prefixes += others
-        self._added_in += [MIGRATED_VALUE_CHECKS] * len(others)
+        self._added_in += [values_checked_since(self._unconverted[prefix]) for prefix in others]
 
     def timer_prefixes_at(self, cluster_version: int) -> list[bytes]:
         """Return the prefixes without those of the recipe commands that the release of ``cluster_version`` lacks.
@@ -142,8 +142,8 @@ class ChangedCommands:
     def timer_problem(self, versions: Versions, name: bytes, payload: bytes) -> str:
         """Return why the newer version would break one timer, or ""."""
         for prefix, command in self._unconverted.items():
-            if name.startswith(prefix) and versions.cluster >= MIGRATED_VALUE_CHECKS:
-                return f"it calls {command}, and the migration would not convert the value in its arguments"
+            if name.startswith(prefix) and versions.cluster >= values_checked_since(command):
+                return f"it calls {command.name}, and the migration would not convert the value in its arguments"
         for prefix, (before, after) in self._forms.items():
             if name.startswith(prefix):
                 view = cast(CheckedState, _SomeTimers(versions, lambda _: [payload]))

@@ -13,9 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from replog.apply.deploys.versions import MIGRATED_VALUE_CHECKS
 from replog.service.calls.methods import Method, Request
-from replog.service.class_members import Layout, has_migrated_values
+from replog.service.class_members import Layout, has_migrated_values, values_checked_since
 from replog.service.schema.facts import is_extension
 from replog.service.values.record_codecs import Record
 from replog.service.values.value_codecs import Choice, Shape
@@ -79,7 +78,7 @@ def check_caller(layout: Layout, method: Method, request: Request, version: int,
     if request.version > version:
         return
     last = min(version, method.until - 1) if method.until else version
-    only_types = cluster_version < MIGRATED_VALUE_CHECKS
+    only_types = cluster_version < values_checked_since(method)
     since = max(layout.oldest, compatible_since(layout, method.name, last, only_types=only_types))
     if request.version < since:
         raise TypeError(

@@ -172,7 +172,7 @@ class Trial:
             converted, undone = self._convert(table, stored_key, data)
         except (FaultyConversion, *NOT_THE_ROWS_FAULT):
             raise
-        except Exception:
+        except (Exception, SystemExit):
             return b""
         if self._observed.read:
             return b""

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 import replog
-from replog.recipes import KV, Job, Queue
+from replog.recipes import KV, Job, Log, Queue
 from replog.testing import Sandbox
 
 from .cluster_versions import unfinalized
@@ -58,6 +58,19 @@ def test_a_migration_that_keeps_the_type_refuses_the_clients_of_the_other_versio
 def test_cluster_version_12_still_accepts_them():
     (sandbox := unfinalized(Cents(), 12)).upgrade(Millicents())
     assert sandbox.call(Cents.prices.put, "tea", 5) == 1
+
+
+def test_a_log_refuses_them_also_at_cluster_version_12():
+    class Old(replog.Service):
+        fees = Log[int]()
+
+    class New(Old, version=2, previous=Old):
+        fees = Log[int]()
+        fees.migrate(to=2, old=int, up=lambda cents: cents * 1000)
+
+    (sandbox := unfinalized(Old(), 12)).upgrade(New())
+    with pytest.raises(replog.CommandFailed, match="did not run"):
+        sandbox.call(Old.fees.append, 5)
 
 
 def test_a_timer_with_such_a_value_is_converted_or_holds_the_activation_back():

@@ -48,7 +48,7 @@ MUTANTS = (
     _mutant(
         "a client of the old version sends a migrated value unconverted",
         "service/versions/caller_version_check.py",
-        "cluster_version < MIGRATED_VALUE_CHECKS",
+        "cluster_version < values_checked_since(method)",
         "True",
         VALUE_TESTS,
     ),

@@ -192,7 +192,8 @@ def _import_all(package: str) -> None:
 def _prepare_node(program: list[str], folder: str) -> None:
     """Import the state machine that a node's configuration file names, if it is one of ``_MACHINES``."""
     with suppress(ValueError, IndexError, OSError, AttributeError, ImportError):  # the node will report it
-        config = Path(folder, program[program.index("--config") + 1]).read_text()
+        path = Path(folder, program[program.index("--config") + 1])
+        config = path.read_text() if path.is_file() else ""  # reading a pipe or a device would block the server
         module, _, name = import_module("tomllib").loads(config).get("state_machine", "").partition(":")
         if module in _MACHINES:
             machine = getattr(import_module(module), name)

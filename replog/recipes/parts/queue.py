@@ -862,9 +862,24 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return _decoded(job)
 
     def _repeat_handler(self, job: Job[T]) -> bool:
-        if job.failed_handler == "on_done":
-            return self._end_done(job, self._unhandled_results[job.id])
-        return self._end_dead(job, failed_handler="", error=_own_error(job))
+        if job.failed_handler != "on_done":
+            return self._end_dead(job, failed_handler="", error=_own_error(job))
+        frame, result = current_frame("a queue"), self._unhandled_results[job.id]
+        of_command = frame.find_lossy_argument
+        frame.find_lossy_argument = lambda: self._lossy_result(result) or (of_command() if of_command else "")
+        try:
+            return self._end_done(job, result)
+        finally:
+            frame.find_lossy_argument = of_command
+
+    def _lossy_result(self, result: bytes) -> str:
+        """Name a kept result if ``down`` does not restore it, as ``lossy_argument`` does when the worker sends it."""
+        frame = current_frame("a queue")
+        with suppress(LookupError, TypeError, Mismatch):  # the result does not have the active version's type
+            method = frame.layout.form(f"{self._replog_path}complete", frame.version)
+            if lossy_argument(method, pack((method.name, {"result": unpack(result)})), frame.version):
+                return "the job's result"
+        return ""
 
     # --- all dead jobs ---
 

@@ -39,7 +39,7 @@ def misread_results(
                 found[path[:-1]] = (
                     f"job {table._key_of(stored_key)} of {path[:-1]} keeps a result for its failed on_done, and the "
                     f"new code has another result type; first {path}requeue each such job, or read {path}result_of and "
-                    f"{path}discard it"
+                    f"{path}discard it. If down= does not restore the result, roll back to the old code for that"
                 )
                 break
     return found

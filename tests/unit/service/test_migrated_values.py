@@ -124,3 +124,14 @@ def test_a_result_that_up_refuses_fails_the_handler_and_is_kept(ship, code, stor
     sandbox.restart(code())
     assert sandbox.call(Charging.charges.requeue, 1)
     assert sandbox.rows(code.receipts) == {1: stored}
+
+
+def test_requeue_does_not_store_a_kept_result_that_down_would_change():
+    (sandbox := Sandbox(Charging())).call(Charging.charges.push, 7)
+    with next(iter(Charging.charges.jobs(sandbox))) as job:
+        sandbox.restart(Corrected())
+        job.result = Text("16")
+    assert not sandbox.call(Charging.charges.requeue, 1)
+    sandbox.restart(Charging())
+    assert sandbox.call(Charging.charges.requeue, 1)
+    assert sandbox.rows(Charging.receipts) == {1: Text("16")}

@@ -78,6 +78,11 @@ def is_application_file(path: str) -> bool:
     return not path.startswith((_REPLOG, *_STANDARD)) and not _is_installed(path)
 
 
+def is_interruptible_file(path: str) -> bool:
+    """Return whether a file belongs neither to Python nor to replog, whose locks and caches must stay consistent."""
+    return not path.startswith(_REPLOG) and (not path.startswith(_STANDARD) or _is_installed(path))
+
+
 def _is_harmless(frame: FrameType) -> bool:
     """Return whether everything that this frame calls is harmless. A garbage collection can interrupt any line."""
     return (

@@ -70,11 +70,13 @@ class PurityCheck:
         Args:
             is_repeatable: Returns whether the tables that the conversion has read are still the same.
         """
+        pending = [one for one in table._migrations if one.to > self._old]
+        if not (pending or self._preparation.indexes_of(table.name)):  # the row is only decoded, and nothing is stored
+            return self._up_and_down(table, stored_key, data)
         first, undone = self.watched(self._up_and_down, table, stored_key, data)
         second, undone_again = self._up_and_down(table, stored_key, data)
         if (first.data, first.entries, undone) == (second.data, second.entries, undone_again) or not is_repeatable():
             return first, undone
-        pending = [one for one in table._migrations if one.to > self._old]
         functions: list[Any]
         if first.data != second.data:
             what, functions = f"up= of the table {table.name}", [one.up for one in pending]

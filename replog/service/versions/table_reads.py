@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from replog.apply.deploys.versions import EXACT_MIGRATIONS
 from replog.apply.execution.state_access import Reader, Rows
+from replog.determinism.line_budget import BudgetExceeded, run_with_line_budget
 from replog.errors import StorageError, Unavailable
 from replog.service.class_members import Layout
 from replog.service.context import Frame, entered
@@ -95,13 +96,15 @@ class TableReads:
             if (table := name.partition("#")[0]) not in self._dropped
             and (table in self._converted or before.get(name) != after.get(name))
         }
+        self._endless: set[tuple[str, int]] = set()
+        """The table and number of each probe that has exceeded its budget. Later rows skip it."""
         self.warnings: dict[str, str] = {}
 
     def check(
         self, state: Reader, table: Table[Any, Any], row: tuple[bytes, bytes], shown: ConvertedRow, read: set[str]
     ) -> None:
         """Raise ``FaultyConversion`` unless the migration can store ``shown``, which was computed from ``read``."""
-        subject, probe = f"the conversion of {table.name} reads", partial(self._probe, state, table.name, *row)
+        subject = f"the conversion of {table.name} reads"
         names = " and ".join(sorted({name.partition("#")[0] for name in read}))
         if read & self._dropped and state.versions.cluster < EXACT_MIGRATIONS:
             raise FaultyConversion(
@@ -114,14 +117,14 @@ class TableReads:
                 "that index or its table in another version"
             )
         if converted := read & self._converted:
-            later = probe(partial(self._migrated, state))
+            later = self._probe(state, table.name, *row, partial(self._migrated, state))
             if later is None or later.data != shown.data:
                 raise FaultyConversion(
                     f"{subject} {min(converted)}, and would have another result once that table is migrated too; read "
                     "it through the new class, or migrate it in a later version"
                 )
         indexes = self._preparation.indexes_of(table.name)
-        for other in filter(None, map(probe, _changes(state) if indexes else ())):
+        for other in self._with_other_values(state, table.name, row) if indexes else ():
             for index, entry, other_entry in zip(indexes, shown.entries, other.entries, strict=True):
                 if entry != other_entry or _names_changed_field(index, shown, other):
                     raise FaultyConversion(
@@ -138,6 +141,16 @@ class TableReads:
                 "reindex` after the migration"
             )
 
+    def _with_other_values(self, state: Reader, name: str, row: tuple[bytes, bytes]) -> Iterator[ConvertedRow]:
+        """Yield what each probe makes of a row, unless the conversion refuses the made-up values or does not end."""
+        for number, change in enumerate(_changes(state)):
+            if (name, number) not in self._endless:
+                try:
+                    if converted := run_with_line_budget(self._probe, state, name, *row, change):
+                        yield converted
+                except BudgetExceeded:
+                    self._endless.add((name, number))
+
     def _probe(self, state: Reader, name: str, stored_key: bytes, data: bytes, change: _Change) -> ConvertedRow | None:
         """Convert a row while the tables seem to have other values. Return None if the conversion refuses them."""
         observed: Any = ObservedState(state, change)
@@ -146,7 +159,7 @@ class TableReads:
                 return self._preparation.convert(name, stored_key, data)
         except NOT_THE_ROWS_FAULT:
             raise
-        except Exception:
+        except (Exception, SystemExit):
             return None
 
     def _migrated(self, state: Reader, key: bytes, value: bytes | None) -> bytes | None:

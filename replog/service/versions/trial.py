@@ -24,6 +24,7 @@ from replog.apply.deploys.versions import EXACT_MIGRATIONS
 from replog.apply.execution.state_access import Reader
 from replog.apply.machine_hooks import SampledRow, TrialReport
 from replog.apply.repairs import timer_etag
+from replog.determinism.line_budget import BudgetExceeded, run_with_line_budget
 from replog.errors import error_text
 from replog.service.class_members import Layout
 from replog.service.context import Frame, entered
@@ -168,11 +169,12 @@ class Trial:
 
     def _sampled_result(self, table: Table[Any, Any], stored_key: bytes, data: bytes, *, is_example: bool) -> bytes:
         """Return all that the conversions make of a row, or ``b""`` if they refuse it or read a table."""
+        convert = partial(self._convert, table, stored_key, data)
         try:
-            converted, undone = self._convert(table, stored_key, data)
+            converted, undone = run_with_line_budget(convert) if is_example else convert()
         except (FaultyConversion, *NOT_THE_ROWS_FAULT):
             raise
-        except (Exception, SystemExit):
+        except (Exception, SystemExit, BudgetExceeded):
             return b""
         if self._observed.read:
             return b""

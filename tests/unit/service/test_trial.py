@@ -320,3 +320,64 @@ def test_a_result_that_cluster_version_12_has_kept_in_the_new_type_stays_readabl
     job = keep_a_result(sandbox)
     finalize(sandbox, 13)
     assert sandbox.call(Charging.charges.result_of, job) == Receipt(250)
+
+
+@pytest.mark.timeout(60)
+@pytest.mark.parametrize("loads_all", [False, True])
+def test_a_conversion_that_follows_links_ends_on_made_up_rows_and_probes(loads_all):
+    """Both contain cycles, which the application's commands never store."""
+
+    def depth(parents, at):
+        count = 0
+        while at:
+            at, count = parents[at], count + 1
+        return count
+
+    class Linked(replog.Service):
+        parents = replog.Table[int, int]()
+        products = replog.Table[int, int]()
+        threads = replog.Table[int, dict[int, int]]()
+
+        @replog.command
+        def fill(self) -> None:
+            self.parents.update({1: 0, 2: 1})
+            self.products[1], self.threads[1] = 2, {1: 0, 2: 1}
+
+    def with_depth(category):
+        return category, depth(dict(Linked.parents.items()) if loads_all else Linked.parents, category)
+
+    class Measured(Linked, version=2, previous=Linked):
+        products = replog.Table[int, tuple[int, int]]()
+        products.migrate(to=2, old=int, up=with_depth)
+        by_category = products.index(lambda product: product[0])
+        threads = replog.Table[int, int]()
+        threads.migrate(to=2, old=dict[int, int], up=lambda replies: depth(replies, max(replies)))
+
+    (sandbox := Sandbox(Linked())).call(Linked.fill)
+    with pytest.warns(match="reads parents"):
+        sandbox.upgrade(Measured())
+    assert (sandbox.rows(Measured.products), sandbox.rows(Measured.threads)) == ({1: (2, 2)}, {1: 2})
+
+
+@pytest.mark.filterwarnings("ignore::replog.NondeterminismWarning")
+def test_a_validator_may_read_the_clock_in_a_table_that_is_not_converted():
+    @dataclass(frozen=True)
+    class Person:
+        born: date
+
+        def __post_init__(self):
+            assert self.born <= date.today()
+
+    class First(replog.Service):
+        people = replog.Table[int, Person]()
+
+        @replog.command
+        def add(self, person: Person) -> None:
+            self.people[1] = person
+
+    class Second(First, version=2, previous=First):
+        people = replog.Table[int, Person]()
+
+    (sandbox := Sandbox(First())).call(First.add, person := Person(date(2000, 1, 1)))
+    sandbox.upgrade(Second())
+    assert sandbox.rows(Second.people) == {1: person}

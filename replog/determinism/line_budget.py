@@ -1,0 +1,49 @@
+"""Stops application code that does not end, by counting its lines and calls with a trace hook (``sys.settrace``).
+
+A trial runs conversions on made-up data, on which correct code can loop for ever. An example is a function that
+follows the links to a category's parents, and gets a category that is its own parent.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from itertools import takewhile
+from traceback import walk_stack
+from types import FrameType
+from typing import Any, Final, TypeVar
+
+from .call_sites import is_interruptible_file
+
+_T = TypeVar("_T")
+_EVENTS_MAX: Final = 30_000
+
+
+class BudgetExceeded(BaseException):
+    """The function has run too many lines. An ``except Exception`` in its loop does not catch this."""
+
+
+def run_with_line_budget(function: Callable[..., _T], *arguments: Any) -> _T:
+    """Call a function, and raise ``BudgetExceeded`` in it if it runs too long. An import is never interrupted."""
+    left, entry, previous = _EVENTS_MAX, sys._getframe().f_back, sys.gettrace()
+
+    def on_call(frame: FrameType, _event: str, _argument: object) -> Any:
+        nonlocal left
+        left -= 1
+        return on_line if is_interruptible_file(frame.f_code.co_filename) else None
+
+    def on_line(frame: FrameType, event: str, _argument: object) -> Any:
+        nonlocal left
+        left -= 1
+        if left < 0 and event == "line":
+            callers = takewhile(lambda caller: caller[0] is not entry, walk_stack(frame))
+            if not any(caller.f_code.co_name in ("<module>", "__del__") for caller, _ in callers):
+                raise BudgetExceeded
+            left = _EVENTS_MAX
+        return on_line
+
+    sys.settrace(on_call)
+    try:
+        return function(*arguments)
+    finally:
+        sys.settrace(previous)

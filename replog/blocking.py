@@ -223,7 +223,7 @@ class _BlockingIterator(Iterator[_T]):
             )
         self._is_read = True
         try:
-            item = self._runner.call(self._step(threading.get_ident()))
+            item = self._runner.call(self._step(threading.current_thread()))
             # Make no function call after this line: a signal handler could run and lose the item.
             self._undelivered = None
             return item
@@ -232,7 +232,7 @@ class _BlockingIterator(Iterator[_T]):
         finally:
             self._is_read = False
 
-    async def _step(self, thread: int) -> _T:
+    async def _step(self, thread: object) -> _T:
         """Return the next item. This runs in the client's background thread, where signal handlers cannot interrupt it.
 
         A lock makes it wait for any earlier fetch that is still running because its caller was interrupted.
@@ -242,7 +242,7 @@ class _BlockingIterator(Iterator[_T]):
                 self._undelivered = await self._fetch(thread)
             return self._undelivered
 
-    async def _fetch(self, thread: int) -> _T:
+    async def _fetch(self, thread: object) -> _T:
         return await anext(self._items)
 
     def close(self) -> None:
@@ -284,7 +284,7 @@ class Watch(_BlockingIterator[WatchBatch[K_co, V_co]]):
         super().__init__(runner, batches, batches.aclose)
         self._batches = batches
 
-    async def _fetch(self, thread: int) -> WatchBatch[K_co, V_co]:
+    async def _fetch(self, thread: object) -> WatchBatch[K_co, V_co]:
         return await self._batches._next(thread)
 
     @property
@@ -307,7 +307,7 @@ class Watch(_BlockingIterator[WatchBatch[K_co, V_co]]):
 
     def wait_for(self, slot: int, *, timeout: float | None = None) -> None:
         """Wait until the thread that iterates has made its copy current at a slot. See ``replog.Watch.wait_for``."""
-        self._runner.call(self._batches._wait_for(slot, timeout, threading.get_ident()))
+        self._runner.call(self._batches._wait_for(slot, timeout, threading.current_thread()))
 
     def __enter__(self) -> Self:
         return self

@@ -233,8 +233,8 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
         self._name = b" and ".join(prefixes)
         """What the watch's cursors belong to."""
         self._state = WatchState.of(prefixes, *decode_cursor(self._name, after))
-        self._taker: int | None = None
-        """The id of the task or thread that may still be applying the last batch."""
+        self._taker: object = None
+        """The thread, or the task's coroutine, that may still be applying the last batch. An id could be reused."""
         self._slot_before_batch = 0
         self._io_loop = io_loop
         self._check_usable = check_usable
@@ -275,18 +275,18 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
             TimeoutError: The copy has not reached the slot in time.
             Unavailable: The watch was closed.
         """
-        await self._wait_for(slot, timeout, anyio.get_current_task().id)
+        await self._wait_for(slot, timeout, anyio.get_current_task().coro)
 
-    async def _wait_for(self, slot: int, timeout_s: float | None, caller: int) -> None:
+    async def _wait_for(self, slot: int, timeout_s: float | None, caller: object) -> None:
         slot = slot_checked(slot)
         with anyio.move_on_after(self._timeout_s if timeout_s is None else timeout_checked(timeout_s)):
             await self._wait_until(lambda: self._has_applied(slot, caller), slot)
         self._check_applied(slot, caller)
 
-    def _has_applied(self, slot: int, caller: int) -> bool:
+    def _has_applied(self, slot: int, caller: object) -> bool:
         return (self.slot if self._taker in (None, caller) else self._slot_before_batch) >= slot
 
-    def _check_applied(self, slot: int, caller: int) -> None:
+    def _check_applied(self, slot: int, caller: object) -> None:
         if not self._has_applied(slot, caller):
             self._check_open(slot)
             advice = "" if self._state.is_awaited else "; iterate over it in another task or thread, or use until()"
@@ -325,9 +325,9 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
                 self._state.listeners.remove(changed.set)
 
     async def __anext__(self) -> WatchBatch[K_co, V_co]:
-        return await self._next(anyio.get_current_task().id)
+        return await self._next(anyio.get_current_task().coro)
 
-    async def _next(self, taker: int) -> WatchBatch[K_co, V_co]:
+    async def _next(self, taker: object) -> WatchBatch[K_co, V_co]:
         with self._stepping():
             message = await self._wait()
         return self._take(message, taker)
@@ -344,7 +344,7 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
         finally:
             self._state.is_awaited = False
 
-    def _take(self, message: WatchChanges, taker: int) -> WatchBatch[K_co, V_co]:
+    def _take(self, message: WatchChanges, taker: object) -> WatchBatch[K_co, V_co]:
         """Decode the waiting message, and request the next one."""
         try:
             batch = self._batch(message)

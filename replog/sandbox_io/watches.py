@@ -112,7 +112,7 @@ class BlockingSandboxWatch(blocking.Watch[K_co, V_co]):
         with LOCK:
             if watch._is_closed or watch._state.batch is None:
                 raise StopIteration
-            return watch._take(watch._state.batch, threading.get_ident())
+            return watch._take(watch._state.batch, threading.current_thread())
 
     @property
     def slot(self) -> int:
@@ -125,7 +125,7 @@ class BlockingSandboxWatch(blocking.Watch[K_co, V_co]):
         return watch._is_before(slot)
 
     def wait_for(self, slot: int, *, timeout: float | None = None) -> None:
-        watch, slot, caller = self._watch, slot_checked(slot), threading.get_ident()
+        watch, slot, caller = self._watch, slot_checked(slot), threading.current_thread()
         end_s = time.monotonic() + (watch._timeout_s if timeout is None else timeout_checked(timeout))
         with watch._listening():
             watch._activity.wait(lambda: watch._is_closed or watch._has_applied(slot, caller), end_s)

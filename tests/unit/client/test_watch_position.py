@@ -106,3 +106,14 @@ def test_undecodable_changes_are_reported_table_by_table() -> None:
             next(watch)
         assert (caught.value.table, caught.value.keys) == (table, [1])
     assert rows(next(watch)) == [("notes", 1, False)]
+
+
+def test_a_new_thread_is_not_mistaken_for_the_ended_one_that_took_the_batch() -> None:
+    """The system reuses the ids of threads, and Python those of tasks."""
+    sandbox = Sandbox(Sales())
+    slot, watch = sandbox.call_with_slot(Sales.place, 1)[1], sandbox.watch(Sales.orders)
+    with ThreadPoolExecutor() as threads:
+        threads.submit(next, watch)
+    for _ in range(3):
+        with ThreadPoolExecutor() as threads, pytest.raises(TimeoutError):
+            threads.submit(watch.wait_for, slot, timeout=0.01).result()

@@ -19,7 +19,7 @@ from replog.errors import Unavailable
 from replog.recipes.record import ValueT, position_of
 
 from .log_requests import LogLink, LogRequests
-from .store_applier import CALLED_BY_STORE, StoreApplier
+from .store_applier import CALLED_BY_STORE, StoreApplier, is_cancellation
 
 _STORE_METHODS: Final = ("apply", "snapshot", "restore")
 
@@ -46,7 +46,8 @@ class Replicated(Generic[ValueT]):
 
         Raises:
             PositionMismatch: The log has another last position.
-            ResultLost: The record is committed, but a trim made the store get it from a checkpoint.
+            ResultLost: The record is committed, but a trim made the store get it from a checkpoint, or the block
+                has ended.
             ReplogError: See ``Client.submit``.
         """
         return await self._applier.submit(value, expect)
@@ -142,24 +143,26 @@ class Replication(Generic[ValueT]):
                 tasks.cancel_scope.cancel()
 
         own_error: BaseException | None = None
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(run)
-            try:
-                await applier.sync()
-                yield Replicated(applier)
-                await applier.stop_between_calls()
-            except anyio.get_cancelled_exc_class():
-                raise
-            except BaseException as error:
-                own_error = error  # raised below, because the task group would wrap it in a group
-                if isinstance(error, Exception):
+        try:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(run)
+                try:
+                    await applier.sync()
+                    yield Replicated(applier)
                     await applier.stop_between_calls()
-            finally:
-                applier.stop()
-        if applier.failure is not None:
-            raise applier.failure
-        if own_error is not None:
-            raise own_error
+                except BaseException as error:
+                    if is_cancellation(error):
+                        raise
+                    own_error = error  # raised below, because the task group would wrap it in a group
+                    if isinstance(error, Exception):
+                        await applier.stop_between_calls()
+                finally:
+                    applier.stop()
+        finally:  # a cancellation from outside must not hide these
+            if applier.failure is not None:
+                raise applier.failure
+            if own_error is not None:
+                raise own_error
 
     @contextmanager
     def _in_thread(self, runner: Runner) -> Iterator[BlockingReplicated[ValueT]]:

@@ -20,7 +20,7 @@ import anyio
 import anyio.lowlevel
 
 from replog.client import Client
-from replog.errors import Unavailable
+from replog.errors import ReplogError, Unavailable, leaves
 from replog.recipes.record import LogRecord, ResultLost, Trimmed, position_of
 
 from . import checkpoint_transfer
@@ -81,9 +81,9 @@ class StoreApplier:
                 except Trimmed:
                     if self.failure is not None or not await self._restore():
                         raise
-        except anyio.get_cancelled_exc_class():
-            raise
         except BaseException as error:
+            if is_cancellation(error):
+                raise
             self.stop(error)
         finally:
             self.stop()
@@ -168,10 +168,9 @@ class StoreApplier:
             self._store_task = anyio.get_current_task().id
             result = await self._call_store(function, *arguments)
             return await result if inspect.isawaitable(result) else result
-        except anyio.get_cancelled_exc_class():
-            raise
         except BaseException as error:
-            self.stop(error)
+            if not is_cancellation(error):
+                self.stop(error)
             raise
         finally:
             self._store_task = 0
@@ -195,14 +194,14 @@ class StoreApplier:
                 return self._results.pop(position)
         finally:
             del self._submits[key]
-        if self.failure is not None:
+        if not isinstance(self.failure, ReplogError | None):  # one of replog's errors would mean "not appended"
             raise self.failure
         reason = "a trim made the store get it from a checkpoint" if is_reached else "the block of replicate has ended"
         raise ResultLost(
             f"the record is committed at position {position} of the log {self._log.name}, but it has no result, "
             f"because {reason}. Do not submit it again",
             position=position,
-        )
+        ) from self.failure
 
     async def sync(self) -> int:
         """Wait until the store has every acknowledged record, and return its position."""
@@ -261,6 +260,11 @@ class StoreApplier:
             raise self.failure
         if self._is_stopped:
             raise Unavailable(f"the block that replicates the log {self._log.name} has ended; call replicate again")
+
+
+def is_cancellation(error: BaseException) -> bool:
+    """Return whether an exception is a cancellation, which a nursery may have wrapped in a group."""
+    return all(isinstance(leaf, anyio.get_cancelled_exc_class()) for leaf in leaves(error))
 
 
 def _lent(file: IO[bytes], mode: str) -> IO[bytes]:

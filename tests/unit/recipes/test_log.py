@@ -456,3 +456,43 @@ def test_a_slow_upload_does_not_expire_while_chunks_arrive() -> None:
         sandbox.call(NOTES._checkpoints.add_chunk, upload, chunk)
     sandbox.call(NOTES._finish_upload, upload, 2, crc32c(b"ab"), 0)
     assert sandbox.call(NOTES._checkpoints.chunk, upload, 1) == b"b"
+
+
+async def test_a_submit_whose_record_is_committed_never_raises_a_rejection() -> None:
+    sandbox, lost = Sandbox(Journal()), []
+
+    class Refusing(ListStore):
+        def apply(self, record: LogRecord[Note]) -> None:
+            raise replog.Rejected("by a call that the store has made")
+
+    async def submit() -> None:
+        async with NOTES.replicate(sandbox.async_client(), Refusing()) as replicated:
+            with anyio.CancelScope(shield=True), pytest.raises(ResultLost) as caught:
+                await replicated.submit(Note("a"))
+            lost.append(caught.value.position)
+
+    with pytest.raises(replog.Rejected):
+        await submit()
+    assert lost == [1]
+
+
+@pytest.mark.parametrize("error", [SystemExit, ValueError])
+async def test_the_exception_of_a_block_survives_the_cancellation_of_its_store(error: type[BaseException]) -> None:
+    sandbox, is_busy = Sandbox(Journal()), trio.Event()
+
+    class Busy(ListStore):
+        async def apply(self, record: LogRecord[Note]) -> None:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(trio.sleep_forever)
+                is_busy.set()
+
+    async def fail() -> None:
+        with trio.CancelScope() as scope:
+            async with NOTES.replicate(sandbox.async_client(), Busy()):
+                sandbox.call(NOTES.append, Note("a"))
+                await is_busy.wait()
+                scope.cancel()
+                raise error
+
+    with pytest.raises(error):
+        await fail()

@@ -7,6 +7,9 @@ job and finishing one, so two workers that take turns never wait for each other.
 Each worker still has its own lease and its own retries. If a batch is in doubt, or its sender is cancelled, each worker
 gets the error that its own command would have had. If the cluster refuses a batch, each sends its own command.
 
+A node sends no heartbeat during a command, so the handlers of one batch must not take long. The batcher allows two at
+first, and more while the replies are quick, like TCP's slow start. The remaining jobs get their own commands.
+
 A crash costs an attempt of each job that is on its way to the process. Jobs whose leases have run out together are also
 next to each other in line, so the same crash would hit them again. When such a job gets its last attempt, the other
 workers therefore wait a moment before they ask (a *quarantine*).
@@ -42,6 +45,9 @@ from .lease_stop import Stop
 
 CALLS_MAX: Final = 100
 """The most calls in one batch."""
+FIRST_HANDLERS_MAX: Final = 2
+HANDLERS_S_MAX: Final = 0.1
+"""How long a batch with handlers should take, including its round trip."""
 UNBATCHED_S: Final = 60.0
 """How long the workers send their own commands after a batch has failed, as each does below cluster version 13."""
 QUARANTINE_S_MAX: Final = 0.1
@@ -104,6 +110,7 @@ class JobBatcher:
         self._collector: JobCall | None = None
         """The sender that has not chosen its batch yet. Calls of both kinds can still join it."""
         self._unbatched_until_s = -math.inf
+        self._handlers_max = FIRST_HANDLERS_MAX
         self._quarantine_until_s: float | None = None
 
     def send(self, call: JobCall, until_s: float) -> Steps[bytes | BatchReply]:
@@ -180,8 +187,9 @@ class JobBatcher:
         asking, finishing = [one for one in batch if not one.finished], [one for one in batch if one.finished]
         idle, ahead = ([(taker, one.worker) for one in some for taker in one.takers] for some in (asking, finishing))
         results = [one.result for one in finishing] if since else []
+        finished, sent_at_s = [one.finished for one in finishing], self._now_s()
         try:
-            request = method.encode_call(([one.finished for one in finishing], idle, ahead, results, since), {})
+            request = method.encode_call((finished, idle, ahead, results, since, self._handlers_max), {})
         except (TypeError, ValueError):  # only the worker whose result is invalid may get this error
             return
         _set_outcomes(batch, _unanswered())  # it stays if the sender is cancelled
@@ -195,10 +203,17 @@ class JobBatcher:
             _set_outcomes(batch, error)
         else:
             self._quarantine_suspect(grants)
+            if ended:
+                self._adapt_handlers_max(len(ended), self._now_s() - sent_at_s)
             remaining = iter(grants)
             for call, is_ended in zip(asking + finishing, [False] * len(asking) + ended, strict=False):
                 call.outcome = BatchReply(is_ended, list(islice(remaining, len(call.takers))))
             _set_outcomes(finishing[len(ended) :], None)
+
+    def _adapt_handlers_max(self, count: int, took_s: float) -> None:
+        """Set the limit from a batch that has finished ``count`` jobs. It grows to at most twice that count."""
+        fitting = int(count * HANDLERS_S_MAX / max(took_s, HANDLERS_S_MAX / 2))
+        self._handlers_max = max(fitting, 1 if took_s > HANDLERS_S_MAX else self._handlers_max)
 
     def _quarantine_suspect(self, grants: list[Grant]) -> None:
         """Begin a quarantine if a reply has a suspect on its last attempt. A suspect is the only job of its reply."""

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from copy import deepcopy
 from datetime import timedelta
 from functools import partial
@@ -296,7 +297,9 @@ class JobRequests:
         try:
             if shape is not NONE:
                 self._completion = _encode(self._queue.complete, self.grant.id, self.grant.attempt, result)
-                self._result = deepcopy(result)  # a batch encodes it after other workers have run
+                self._result = result
+                with suppress(Exception):  # a valid result, such as a ``MappingProxyType``, may allow no copy
+                    self._result = deepcopy(result)  # a batch encodes it after other workers have run
         except (TypeError, ValueError):
             if result is None:
                 raise TypeError(f"the block has not set job.result, which must be {shape.name}") from None

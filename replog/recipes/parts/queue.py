@@ -567,6 +567,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         ahead: list[tuple[str, str]],
         results: list[R],
         result_since: int,
+        handlers_max: int = BATCH_JOBS_MAX,
     ) -> tuple[list[bool], list[Grant]]:
         """Acknowledge and lease jobs for several workers. If this fails, each worker sends its own command.
 
@@ -576,6 +577,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             ahead: The same for each job to take ahead.
             results: The result of each finished job, if ``result_since`` is set.
             result_since: See ``_next``.
+            handlers_max: How many jobs may finish if that runs the application's code, which may be slow.
 
         Returns:
             What ``ack`` returns for the first finished jobs, and the jobs of the first takers. The other finished jobs
@@ -583,7 +585,9 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """
         allow_on_full_disk()
         self._check_worker_results(result_since)
-        if result_since or type(self).ack is not Queue.ack or self._active_handler("on_done"):
+        if (type(self).ack, type(self).complete) != (Queue.ack, Queue.complete) or self._active_handler("on_done"):
+            ended = self._finish_each(finished[:handlers_max], results, result_since)
+        elif result_since:
             ended = self._finish_each(finished, results, result_since)
         else:
             ended = self._remove_finished(finished)

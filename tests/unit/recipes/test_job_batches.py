@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import random
 import time
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from types import MappingProxyType
 from typing import Any
 
 import anyio
@@ -14,6 +16,7 @@ import pytest
 
 import replog
 from replog.recipes import Job, Queue
+from replog.recipes.clients import job_batcher
 from replog.recipes.parts import queue as queue_module
 from replog.testing import Sandbox
 from tests.unit.service.cluster_versions import unfinalized
@@ -95,6 +98,7 @@ def test_an_older_cluster_gets_one_batch_and_then_single_commands(version: int) 
 @pytest.mark.parametrize("writes_max", [1, queue_module.BATCH_WRITES_MAX])
 def test_a_failed_handler_and_a_lost_lease_affect_no_other_job(monkeypatch: Any, writes_max: int) -> None:
     monkeypatch.setattr(queue_module, "BATCH_WRITES_MAX", writes_max)
+    monkeypatch.setattr(job_batcher, "FIRST_HANDLERS_MAX", 5)
 
     async def finish(job: Any) -> None:
         async with job:
@@ -336,3 +340,35 @@ def test_a_batch_that_leaves_a_job_unfinished_takes_none_ahead(monkeypatch: Any)
     fill(app, 4)
     app.call(batch, [], [("a", ""), ("b", "")], [], [], 1)
     assert app.call(batch, [(1, 1), (2, 1)], [], [("c", ""), ("d", "")], [1, 1], 1) == ([True], [])
+
+
+def test_a_batch_runs_more_handlers_only_while_its_replies_are_quick() -> None:
+    async def finish(job: Any) -> None:
+        async with job:
+            job.result = 1
+
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(client.app, 39)
+        batched = []
+        for latency_s in (0.001, 0.001, 0.5, 0.5, 0.001):
+            client.latency_s = 0.001
+            jobs = [await anext(Sums.mail.jobs(client)) for _ in range(8)]
+            client.sent, client.latency_s = [], latency_s
+            async with anyio.create_task_group() as group:
+                for job in jobs:
+                    group.start_soon(finish, job)
+            batched.append(8 - client.sent.count("mail.complete"))
+        assert batched == [2, 4, 8, 1, 1]
+        assert len(client.app.rows(Sums.shares)) == 40
+
+    run("trio", body, lambda _: Sandbox(Sums()))
+
+
+def test_a_result_need_not_allow_a_copy() -> None:
+    class Counts(replog.Service):
+        mail = Queue[str, Mapping[str, int]]()
+
+    (app := Sandbox(Counts())).call(Counts.mail.push, "a")
+    with next(Counts.mail.jobs(app)) as job:
+        job.result = MappingProxyType({"a": 1})
+    assert not app.call(Counts.mail.scan)

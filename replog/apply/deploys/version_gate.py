@@ -294,10 +294,12 @@ class VersionGate:
 
 
 def _is_abandoned(before: Versions, after: Versions) -> bool:
-    """Return whether a change of the versions leaves steps of a preparation that later code may not reproduce."""
+    """Return whether a change of the versions leaves steps that later code may not reproduce."""
     old, new = before.migration, after.migration
-    if old is None or not before.is_preparing:
+    if old is None:
         return False
+    if not before.is_preparing:
+        return new is not None and new.failures > old.failures
     if new is None or new.failures > old.failures:
         return True
     if old.is_stopped and not before.abandoned_at_ms:  # release 0.4 has not recorded that

@@ -139,6 +139,8 @@ CHECKED_DOWN_WRITES: Final = CLUSTER_VERSION_13
 """Each write through a migration's ``down`` is checked when it is made, and the written row must read back."""
 EXACT_MIGRATIONS: Final = CLUSTER_VERSION_13
 """A migration converts rows only up to its own version, and deletes the dropped tables last."""
+EXACT_REPLACED_ENTRIES: Final = CLUSTER_VERSION_13
+"""A preparation removes a replaced row's index entries, even if what its ``up`` reads is gone."""
 IDLE_WHILE_PAUSED: Final = CLUSTER_VERSION_13
 """Commands do no work for a paused preparation, so corrected code computes the same writes."""
 CURSORS_IN_RANGE: Final = CLUSTER_VERSION_13
@@ -231,7 +233,8 @@ class Versions(msgspec.Struct, array_like=True, frozen=True, dict=True):
     abandoned_at_ms: int = 0
     """The log time at which a preparation last failed, was aborted or met other code; 0 if none has.
 
-    Only the code of that time can replay its steps, so the archive of an earlier backup may no longer restore.
+    A failed step of a migration counts too. Only the code of that time can replay those steps, so the archive of an
+    earlier backup may no longer restore.
     """
 
     @cached_property

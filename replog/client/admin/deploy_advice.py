@@ -119,8 +119,8 @@ def backup_advice(members: Sequence[MemberReport]) -> list[str]:
     saved_ms = max((one.backup_log_time_ms for one in known), default=0)
     if any(one.abandoned_at_ms > saved_ms for one in known):
         return [
-            "take a new backup: the log has a preparation that failed, was aborted or began with other code, and only "
-            "the code of that time can replay it from the archive."
+            "take a new backup: the log has a preparation or migration that failed, was aborted or began with other "
+            "code, and only the code of that time can replay it from the archive."
         ]
     if any(one.lossy_down_at_ms > saved_ms for one in known):
         return [

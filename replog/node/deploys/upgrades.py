@@ -664,7 +664,7 @@ def _why_paused(versions: Versions, progress: MigrationProgress) -> str:
     return (
         f"state machine version {target} {phase} its migration is paused because step {progress.steps + 1:,} failed: "
         f"{progress.error}. The step's writes were undone. Deploy a corrected migrate_step, then activate the version "
-        "again."
+        "again. Take a new backup too: only the present code can replay the failed step from the archive."
     )
 
 

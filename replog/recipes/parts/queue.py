@@ -118,6 +118,8 @@ _MOVED_BACK: Final = "moved back"
 """The index by state lists a ready job under this value if the job was put behind the others, as by ``release``."""
 _EARLIER_RESULT: Final = 1
 """The MessagePack extension type of a stored ``UnconvertedResult`` from a worker of an earlier version."""
+_ACTIVE_RESULT: Final = 2
+"""The extension type of a result in the active version's type. Cluster version 12 did not record the type."""
 
 _F = TypeVar("_F", bound=Callable[..., object])
 _Event = Literal["on_done", "on_dead"]
@@ -761,19 +763,35 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             if not isinstance(form, ConvertedMethod) or form.until != kept.version + 1:
                 raise TypeError(f"the result has the type of version {kept.version}; deploy code that converts it")
             return cast("R", form.converting.parameters["result"].structure(kept.plain))
-        if (shape := self._kept_result_shape()) is not self._replog_result_shape():
-            try:
-                frame.layout.form(f"{self._replog_path}complete", frame.version).parameters["result"].structure(plain)
-            except (TypeError, Mismatch):
-                shape = self._replog_result_shape()
-        return cast("R", shape.structure(plain))
+        shape, newest = self._kept_result_shape(), self._replog_result_shape()
+        if (known := _without_mark(plain)) is not plain or shape is newest:
+            return cast("R", shape.structure(known))
+        encoded = pack(plain)
+        try:
+            frame.layout.form(f"{self._replog_path}complete", frame.version).parameters["result"].structure(plain)
+        except (TypeError, Mismatch):
+            return cast("R", newest.structure(unpack(encoded)))
+        result = other = shape.structure(unpack(encoded))
+        with suppress(TypeError, Mismatch):
+            other = newest.structure(unpack(encoded))
+        if not reads_back(newest, result, lambda: other):
+            raise TypeError(
+                f"cluster version 12 has kept the result {unpack(encoded)!r:.200}, which fits the old and the new "
+                "type. If the old code ran then, roll back and requeue the job. Otherwise do the handler's work "
+                "yourself, and discard the job"
+            )
+        return cast("R", result)
 
     def _encode_result(self, result: R) -> bytes:
         """Encode a result for ``_end_done``. Raise ``TypeError`` if ``down`` would lose a part of it."""
+        if isinstance(result, UnconvertedResult) and result.version < current_frame("a queue").version:
+            return pack(msgspec.msgpack.Ext(_EARLIER_RESULT, pack(tuple(result))))
+        encoded = pack(result.plain) if isinstance(result, UnconvertedResult) else self._in_kept_type(result)
+        is_marked = result is not None and has_cluster_version(VERSIONED_JOB_RESULTS)
+        return pack(msgspec.msgpack.Ext(_ACTIVE_RESULT, encoded)) if is_marked else encoded
+
+    def _in_kept_type(self, result: R) -> bytes:
         frame, shape = current_frame("a queue"), self._kept_result_shape()
-        if isinstance(result, UnconvertedResult):
-            is_earlier = result.version < frame.version
-            return pack(msgspec.msgpack.Ext(_EARLIER_RESULT, pack(tuple(result))) if is_earlier else result.plain)
         if not frame.request or shape is self._replog_result_shape():
             return pack(shape.unstructure(result))
         # What the worker has sent comes first, because ``down`` may not restore it.
@@ -881,7 +899,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         frame = current_frame("a queue")
         with suppress(LookupError, TypeError, Mismatch):  # the result does not have the active version's type
             method = frame.layout.form(f"{self._replog_path}complete", frame.version)
-            if lossy_argument(method, pack((method.name, {"result": unpack(result)})), frame.version):
+            if lossy_argument(method, pack((method.name, {"result": _without_mark(unpack(result))})), frame.version):
                 return "the job's result"
         return ""
 
@@ -1153,6 +1171,10 @@ def _decoded(job: Job[T]) -> Job[T]:
 def _handler_error(event: str, exception: str, job: Job[Any]) -> str:
     """Return the error of a job whose handler has failed: a line about that, and why its last attempt has failed."""
     return f"{event} raised {' '.join(exception.split())}\n{_own_error(job)}".rstrip()
+
+
+def _without_mark(result: Any) -> Any:
+    return unpack(result.data) if type(result) is msgspec.msgpack.Ext and result.code == _ACTIVE_RESULT else result
 
 
 def _own_error(job: Job[Any]) -> str:

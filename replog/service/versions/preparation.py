@@ -22,13 +22,19 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from replog.apply.deploys.versions import FULL_PREPARATIONS, IDLE_WHILE_PAUSED, VERSIONED_JOB_RESULTS, Versions
+from replog.apply.deploys.versions import (
+    EXACT_REPLACED_ENTRIES,
+    FULL_PREPARATIONS,
+    IDLE_WHILE_PAUSED,
+    VERSIONED_JOB_RESULTS,
+    Versions,
+)
 from replog.apply.repairs import timer_etag
 from replog.apply.timers.timer_table import Timer
 from replog.errors import SchemaChanged, error_text
 from replog.service.calls.methods import decode_request
 from replog.service.class_members import Layout
-from replog.service.context import Frame
+from replog.service.context import Frame, entered
 from replog.service.schema.checked_state import CheckedState
 from replog.service.schema.deploy_check import ChangedCommands
 from replog.service.schema.description import methods_at
@@ -41,6 +47,7 @@ from . import migration
 from .caller_version_check import classes_in
 from .converted_methods import ConvertedMethod
 from .migration import KeyRange
+from .observed_state import ObservedState
 from .upcoming_indexes import OWN, UpcomingIndexes
 
 SHOWN_PROBLEMS_MAX: Final = 5
@@ -130,9 +137,26 @@ class Preparation:
             return
         if old is not None and table in self._indexes.by_table:
             entries = self.entries(table, stored_key, old)
+            if isinstance(entries, Exception) and frame.state.versions.cluster >= EXACT_REPLACED_ENTRIES:
+                entries = self._entries_before_command(frame, table, stored_key, old)
             self._indexes.update(frame, table, stored_key, entries if isinstance(entries, list) else None, None)
         if new is not None:
             self._check_row(frame, table, stored_key, new)
+
+    def _entries_before_command(
+        self, frame: Frame, name: str, stored_key: bytes, data: bytes
+    ) -> list[bytes] | Exception:
+        """Return a replaced row's entries, for an ``up`` that looks up a row which the running command has deleted.
+
+        If an earlier command has deleted that row, the built entries cannot be found, so the preparation starts again.
+        """
+        before: Any = ObservedState(frame.state, lambda key, value: frame.staged.get_unchanged(key) or value)
+        with entered(Frame(self._after, before, self._new, None)):
+            entries = self.entries(name, stored_key, data)
+        is_built = not all(self._indexes.is_kept(frame, index) for index in self.indexes_of(name))
+        if isinstance(entries, Exception) and before.read and is_built:
+            self._indexes.request_restart(frame)
+        return entries
 
     def follow_timers(self, frame: Frame) -> None:
         """Check the timers that the running command has set."""
@@ -163,8 +187,12 @@ class Preparation:
 
     def convert(self, name: str, stored_key: bytes, data: bytes) -> ConvertedRow:
         """Do to a row what the migration will do, without a write. The application's code can raise any exception."""
+        return self.convert_decoded(name, stored_key, data, self._after.tables[name]._decode_row(data))
+
+    def convert_decoded(self, name: str, stored_key: bytes, data: bytes, row: Any) -> ConvertedRow:
+        """Do the rest of ``convert`` for the ``row`` that ``data`` decodes to."""
         table = self._after.tables[name]
-        key, row = stored_key[len(table._prefix) :], table._decode_row(data)
+        key = stored_key[len(table._prefix) :]
         entries = [index._entry(key, row) for index in self.indexes_of(name)]
         return ConvertedRow(row, table._migrated(data, row, self._new) if name in self._converted else None, entries)
 

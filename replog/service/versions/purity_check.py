@@ -71,9 +71,11 @@ class PurityCheck:
             is_repeatable: Returns whether the tables that the conversion has read are still the same.
         """
         pending = [one for one in table._migrations if one.to > self._old]
-        if not (pending or self._preparation.indexes_of(table.name)):  # the row is only decoded, and nothing is stored
-            return self._up_and_down(table, stored_key, data)
-        first, undone = self.watched(self._up_and_down, table, stored_key, data)
+        if pending:
+            first, undone = self.watched(self._up_and_down, table, stored_key, data)
+        else:  # the row is not stored again, so its class may read the clock to validate it
+            row = table._decode_row(data)
+            first, undone = self.watched(self._preparation.convert_decoded, table.name, stored_key, data, row), None
         second, undone_again = self._up_and_down(table, stored_key, data)
         if (first.data, first.entries, undone) == (second.data, second.entries, undone_again) or not is_repeatable():
             return first, undone

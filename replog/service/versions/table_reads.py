@@ -10,14 +10,14 @@ dependence that these probes miss shows when the nodes compare their indexes aft
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Final
 
 from replog.apply.deploys.versions import EXACT_MIGRATIONS
-from replog.apply.execution.state_access import Reader, Rows
+from replog.apply.execution.state_access import Reader
 from replog.determinism.line_budget import BudgetExceeded, run_with_line_budget
 from replog.errors import StorageError, Unavailable
 from replog.service.class_members import Layout
@@ -28,6 +28,7 @@ from replog.service.tables.index import Index
 from replog.service.tables.table import Table
 from replog.service.values.value_codecs import pack, unpack
 
+from .observed_state import Change, ObservedState, hidden, name_of
 from .preparation import ConvertedRow, Preparation
 from .purity_check import FaultyConversion
 
@@ -35,44 +36,6 @@ NOT_THE_ROWS_FAULT: Final = (MemoryError, StorageError, Unavailable)
 """The exceptions in a conversion that say nothing about the row or the code."""
 _PROBES_MAX: Final = 16
 """How many altered forms of the rows that it has read a conversion is tried with."""
-_Change = Callable[[bytes, bytes | None], bytes | None]
-
-
-class ObservedState:
-    """The state as a conversion sees it in a trial. It has the methods of ``Reader`` that tables and indexes use.
-
-    Args:
-        change: Returns the value to show in place of a key's stored one. None is no value.
-
-    Attributes:
-        read: The names of the tables that were read, and ``table#index`` for an index.
-    """
-
-    is_local = False
-
-    def __init__(self, state: Reader, change: _Change | None = None) -> None:
-        self._state, self._change, self.versions = state, change, state.versions
-        self.read: set[str] = set()
-
-    def get(self, key: bytes, default: bytes | None = None) -> bytes | None:
-        self.read.add(_name_of(key))
-        value = self._state.get(key) if self._change is None else self._change(key, self._state.get(key))
-        return default if value is None else value
-
-    def scan(self, prefix: bytes, **bounds: Any) -> Rows:
-        self.read.add(_name_of(prefix))
-        rows, change = self._state.scan(prefix, **bounds), self._change
-        if change is _hidden:
-            return iter(())
-        return rows if change is None else ((key, change(key, value) or value) for key, value in rows)
-
-    def first_row(self, prefix: bytes, start: bytes | None, stop: bytes | None) -> tuple[bytes, bytes] | None:
-        return next(self.scan(prefix, start=start, stop=stop), None)
-
-    def count(self, prefix: bytes, start: bytes | None = None, stop: bytes | None = None) -> int:
-        self.read.add(_name_of(prefix))
-        count = self._state.count(prefix, start, stop)
-        return int(not count) if self._change is _hidden else count
 
 
 class TableReads:
@@ -87,7 +50,7 @@ class TableReads:
         self._dropped = layout.at(old).tables.keys() - self._layout.tables.keys()
         self._converted = {name for name, one in self._layout.tables.items() if layout.is_converted(one, old, new)}
         before, after = (
-            {_name_of(index._prefix): bytecode_of(index) for index in layout.at(at).indexes if index._since <= at}
+            {name_of(index._prefix): bytecode_of(index) for index in layout.at(at).indexes if index._since <= at}
             for at in (old, new)
         )
         self._changing_indexes = {
@@ -151,7 +114,7 @@ class TableReads:
                 except BudgetExceeded:
                     self._endless.add((name, number))
 
-    def _probe(self, state: Reader, name: str, stored_key: bytes, data: bytes, change: _Change) -> ConvertedRow | None:
+    def _probe(self, state: Reader, name: str, stored_key: bytes, data: bytes, change: Change) -> ConvertedRow | None:
         """Convert a row while the tables seem to have other values. Return None if the conversion refuses them."""
         observed: Any = ObservedState(state, change)
         try:
@@ -163,7 +126,7 @@ class TableReads:
             return None
 
     def _migrated(self, state: Reader, key: bytes, value: bytes | None) -> bytes | None:
-        if value is not None and (name := _name_of(key)) in self._converted:
+        if value is not None and (name := name_of(key)) in self._converted:
             # The trial reports an unusable row when it reaches that row's own table.
             with suppress(Exception), entered(Frame(self._layout, state, self._new, None)):
                 return self._layout.tables[name]._converted_up_to(value, self._new)
@@ -187,24 +150,16 @@ def _differs_in(names: set[str], one: Any, other: Any) -> bool:
     )
 
 
-def _name_of(key: bytes) -> str:
-    return key.partition(b"/")[0].decode()
-
-
-def _hidden(key: bytes, value: bytes | None) -> None:
-    return None
-
-
-def _changes(state: Reader) -> Iterator[_Change]:
+def _changes(state: Reader) -> Iterator[Change]:
     """Yield the probes: no rows, the first or last row of a table in place of each, and rows with one altered value."""
 
     def replaced(is_last: bool, key: bytes, value: bytes | None) -> bytes | None:
-        name = _name_of(key)
+        name = name_of(key)
         rows = [] if "#" in name else state.first_rows(f"{name}/".encode(), 1, is_reverse=is_last)
         return rows[0][1] if rows else value
 
     def altered(number: int, key: bytes, value: bytes | None) -> bytes | None:
-        if value is not None and "#" not in _name_of(key):
+        if value is not None and "#" not in name_of(key):
             row_version, plain = unpack(value)
             for other in islice(_alterations(plain), number, None):
                 used.add(number)
@@ -212,7 +167,7 @@ def _changes(state: Reader) -> Iterator[_Change]:
         return value
 
     used: set[int] = set()
-    yield from (_hidden, partial(replaced, False), partial(replaced, True))
+    yield from (hidden, partial(replaced, False), partial(replaced, True))
     for number in range(_PROBES_MAX):
         yield partial(altered, number)
         if number not in used:

@@ -34,9 +34,10 @@ from replog.service.values.value_codecs import pack
 
 from .example_rows import example_rows
 from .migration import KeyRange
+from .observed_state import ObservedState
 from .preparation import SHOWN_PROBLEMS_MAX, ConvertedRow, Preparation, Problem, refusal_text, row_name
 from .purity_check import FaultyConversion, PurityCheck
-from .table_reads import NOT_THE_ROWS_FAULT, ObservedState, TableReads
+from .table_reads import NOT_THE_ROWS_FAULT, TableReads
 
 TIMERS: Final = "pending timers"
 REPEATED_VALUES_MAX: Final = 10_000

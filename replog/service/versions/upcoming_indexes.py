@@ -79,6 +79,10 @@ class UpcomingIndexes:
         """Raise the error of a refused row. If a deploy has corrected the code meanwhile, start again instead."""
         if (data := frame.state.get(stored_key)) is not None:
             self._entries(stored_key.partition(b"/")[0].decode(), stored_key, data)
+        self.request_restart(frame)
+
+    def request_restart(self, frame: Frame) -> None:
+        """Make the preparation start again after its next step."""
         frame.state.put(_restart_key(frame), b"")
 
     def take_restart(self, frame: Frame) -> bool:

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 import replog
-from replog.apply.submission_format import ActivateMachine
+from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.recipes import KV, Job, Queue
 from replog.service.versions import trial
 from replog.testing import Sandbox
@@ -377,7 +377,75 @@ def test_a_validator_may_read_the_clock_in_a_table_that_is_not_converted():
 
     class Second(First, version=2, previous=First):
         people = replog.Table[int, Person]()
+        by_birth = people.index(lambda person: person.born)
 
     (sandbox := Sandbox(First())).call(First.add, person := Person(date(2000, 1, 1)))
     sandbox.upgrade(Second())
     assert sandbox.rows(Second.people) == {1: person}
+
+
+@pytest.mark.parametrize("cluster_version", [12, 13])
+def test_a_kept_result_that_fits_both_types_is_never_converted_twice(cluster_version):
+    @dataclass(frozen=True)
+    class Cents:
+        fee: int
+
+    class Scaled(replog.Service, version=2):
+        charges = Queue[int, Cents]()
+        receipts = replog.Table[int, Cents]()
+        receipts.migrate(
+            to=2, old=Receipt, up=lambda old: Cents(old.fee * 100), down=lambda new: Receipt(new.fee // 100)
+        )
+
+        @charges.on_done
+        def charged(self, job, result):
+            raise ValueError
+
+    (sandbox := unfinalized(Charging(), cluster_version)).restart(Scaled())
+    job = keep_a_result(sandbox)
+    if cluster_version == 13:
+        assert sandbox.call(Charging.charges.result_of, job) == Receipt(250)
+        return
+    finalize(sandbox, 13)
+    with pytest.raises(replog.ReplogError, match="fits the old and the new type"):
+        sandbox.call(Charging.charges.result_of, job)
+
+
+class Deleting(Old):
+    @replog.command
+    def delete(self, tables: list[str]) -> None:
+        for table in tables:
+            del getattr(self, table)["ann"]
+
+
+class Merged(Deleting, version=2, previous=Deleting):
+    users = replog.Table[str, User]()
+    users.migrate(to=2, old=str, up=merged)
+    by_name = users.index(lambda user: user.name, unique=True)
+
+
+def with_prepared_row():
+    (sandbox := Sandbox(Deleting())).call(Deleting.add, "ann")
+    sandbox.restart(Merged())
+    sandbox._apply(ActivateMachine(2, 1))
+    sandbox._apply(MigrateStep(2, 0))
+    assert (sandbox._applier.versions.is_preparing, sandbox._applier.versions.migration.rows) == (True, 1)
+    return sandbox
+
+
+@pytest.mark.parametrize("commands", [[["addresses", "users"]], [["addresses"], ["users"]]])
+def test_a_row_that_is_deleted_after_the_one_that_up_reads_leaves_no_index_entry(commands):
+    sandbox = with_prepared_row()
+    for tables in commands:
+        sandbox.call(Deleting.delete, tables)
+    sandbox._apply(MigrateStep(2, 1))
+    assert sandbox._applier.versions.is_preparing == (len(commands) == 2)  # only then it starts again
+    assert not run(sandbox)
+    sandbox.restart(Merged())  # compares the index with the rows
+
+
+def test_a_failed_step_of_a_migration_asks_for_a_new_backup():
+    (sandbox := with_prepared_row()).call(Deleting.delete, ["addresses"])
+    assert "KeyError" in run(sandbox)
+    assert sandbox._applier.versions.machine == 2
+    assert sandbox._applier.versions.abandoned_at_ms

@@ -24,7 +24,6 @@ FORKED = tuple(
         "system/client/",
         "system/http_gateway/",
         "system/log_format_3/",
-        "system/platforms/test_windows.py",
         "system/processes/test_activation.py",
         "system/processes/test_blocking_client.py",
         "system/processes/test_faults.py",

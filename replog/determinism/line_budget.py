@@ -6,6 +6,7 @@ follows the links to a category's parents, and gets a category that is its own p
 
 from __future__ import annotations
 
+import inspect
 import sys
 from collections.abc import Callable
 from itertools import takewhile
@@ -25,7 +26,7 @@ class BudgetExceeded(BaseException):
 
 def run_with_line_budget(function: Callable[..., _T], *arguments: Any) -> _T:
     """Call a function, and raise ``BudgetExceeded`` in it if it runs too long. An import is never interrupted."""
-    left, entry, previous = _EVENTS_MAX, sys._getframe().f_back, sys.gettrace()
+    left, entry, previous = _EVENTS_MAX, inspect.currentframe(), sys.gettrace()
 
     def on_call(frame: FrameType, _event: str, _argument: object) -> Any:
         nonlocal left

@@ -9,7 +9,7 @@ the nondeterminism detector, which also finds a source that changes slowly, such
 
 from __future__ import annotations
 
-import sys
+import inspect
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -119,10 +119,11 @@ class PurityCheck:
 def _compiled_defaults(record: Record) -> Iterator[tuple[str, bytes]]:
     """Yield a text and the encoded field for each nondeterministic default that msgspec hides from the detector."""
     cls, shapes = record.classes[0], {field.name: field.shape for field in record.fields}
+    caller: Any = inspect.currentframe()
     with suppress(NameError, Mismatch):  # an annotation is a local name, or a default does not fit its field
         for field in msgspec.structs.fields(cls) if issubclass(cls, msgspec.Struct) else ():
             factory = field.default_factory
-            if isinstance(factory, BuiltinFunctionType) and (source := built_in_source(factory, sys._getframe())):
+            if isinstance(factory, BuiltinFunctionType) and (source := built_in_source(factory, caller)):
                 what = f"leaves {record.name}.{field.name} to its default, which calls {source.name}()"
                 yield what, pack(field.name) + pack(shapes[field.name].unstructure(factory()))
 

@@ -42,7 +42,7 @@ from .table_reads import NOT_THE_ROWS_FAULT, TableReads
 TIMERS: Final = "pending timers"
 REPEATED_VALUES_MAX: Final = 10_000
 """For how many repeated values of a table's unique indexes the trial counts the rows."""
-SAMPLED_ROWS_MAX: Final = 128
+COMPARED_ROWS_MAX: Final = 128
 """How many conversions the members compare. Their hashes must fit in a handshake."""
 SAMPLED_TABLE_ROWS_MAX: Final = 32
 
@@ -121,8 +121,8 @@ class Trial:
         subject, sample = TIMERS, list[SampledRow]()
         try:
             for subject in sampled:
-                yield from self._sample_table(tables[subject], SAMPLED_ROWS_MAX // len(sampled) or 1, sample)
-            self._sample = tuple(sample[:SAMPLED_ROWS_MAX])
+                yield from self._sample_table(tables[subject], COMPARED_ROWS_MAX // len(sampled) or 1, sample)
+            self._sample = tuple(sample[:COMPARED_ROWS_MAX])
             for subject in tables:
                 yield from self._try_table(tables[subject])
             subject = TIMERS

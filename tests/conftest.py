@@ -73,6 +73,7 @@ def pytest_collection_finish() -> None:
 @pytest.fixture(autouse=True, scope="module")
 def _isolated_file() -> None:
     """Start each file as if it ran alone, whichever files its worker has run before."""
+    isolation.reset_signals(is_worker=False)  # a node that has run in this process leaves SIGHUP ignored
     isolation.reset_logging()
     isolation.freeze_heap()
 

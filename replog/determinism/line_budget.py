@@ -1,6 +1,6 @@
 """Stops application code that does not end, by counting its lines and calls with a trace hook (``sys.settrace``).
 
-A trial runs conversions on made-up data, on which correct code can loop for ever. An example is a function that
+A trial runs conversions on made-up data, on which correct code can loop forever. An example is a function that
 follows the links to a category's parents, and gets a category that is its own parent.
 """
 

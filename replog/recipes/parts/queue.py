@@ -117,7 +117,7 @@ BATCH_PAUSE: Final = timedelta(milliseconds=1)
 _MOVED_BACK: Final = "moved back"
 """The index by state lists a ready job under this value if the job was put behind the others, as by ``release``."""
 _EARLIER_RESULT: Final = 1
-"""The MessagePack extension type of a stored ``UnconvertedResult`` from a worker of an earlier version."""
+"""The MessagePack extension type of a stored ``UnconvertedResult`` from a worker with an older service version."""
 _ACTIVE_RESULT: Final = 2
 """The extension type of a result in the active version's type. Cluster version 12 did not record the type."""
 

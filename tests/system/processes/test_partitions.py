@@ -20,7 +20,7 @@ SETTINGS = {"paxos": {"election_rounds": 8}}
 """With the default of three rounds, a busy machine causes elections of its own."""
 CUT_S_MIN = 8.0
 """Ten election timeouts, so that repeated elections exceed the limit."""
-CUT_WITH_DEFAULTS = "the leader hears nobody"
+CUT_WITH_DEFAULTS = "the leader receives nothing"
 """The partition that runs with the default settings."""
 DEFAULT_LEADER_CHANGES_MAX = 8
 """The same limit for each election timeout, of which the cut then lasts 27."""
@@ -34,13 +34,13 @@ CUTS: dict[str, tuple[tuple[str, str], ...]] = {
     "the leader from one follower": BOTH_WAYS_LEADER_ONE,
     "the followers from each other": BOTH_WAYS_ONE_OTHER,
     "one follower from everybody": (*BOTH_WAYS_LEADER_ONE, *BOTH_WAYS_ONE_OTHER),
-    "the leader hears nobody": (("leader", "one"), ("leader", "other")),
+    "the leader receives nothing": (("leader", "one"), ("leader", "other")),
     "nobody hears the leader": (("one", "leader"), ("other", "leader")),
     "the leader does not hear one follower": (("leader", "one"),),
     "one follower does not hear the leader": (("one", "leader"),),
 }
 """The partitions, as (receiver, sender) pairs whose packets are dropped. "one" and "other" are the followers."""
-FIRST = ("the leader from everybody", "the leader hears nobody", "one follower does not hear the leader")
+FIRST = ("the leader from everybody", "the leader receives nothing", "one follower does not hear the leader")
 """The partitions that ``make slow`` runs. ``make long`` covers the rest."""
 
 

@@ -29,11 +29,9 @@ def _polling_mutant(name: str, old: str, new: str) -> Mutant:
 
 MUTANTS = (
     _polling_mutant("an idle client keeps polling", "await self._park(self._poller)", "pass"),
+    _polling_mutant("a connected client never polls again", "if self._poller.waiter is not None:\n", "if False:\n"),
     _polling_mutant(
-        "a connected client stops polling for good", "if self._poller.waiter is not None:\n", "if False:\n"
-    ),
-    _polling_mutant(
-        "a disconnected client stops polling for good",
+        "a disconnected client never polls again",
         "self._wake(self._connector)\n            self._wake(self._poller)\n",
         "self._wake(self._connector)\n",
     ),

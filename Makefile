@@ -113,11 +113,11 @@ sim-migration: env  # migrate a service with indexes in the simulator on 200 see
 sim-keys: env  # repeat calls with idempotency keys in the simulator on 200 seeds
 	$(BIN)/replog sim --seeds 0:200 --state-machine replog.sim.keyed_calls:Ledger
 
-sim-leases: env  # simulate workers and lock holders on 2,000 seeds (about 15 minutes on two cores)
-	$(BIN)/replog sim --seeds 0:2000 --state-machine replog.sim.leases:Leased
+sim-leases: env  # simulate workers and lock holders on 2,000 seeds
+	$(BIN)/replog sim --seeds $(SEEDS) --state-machine replog.sim.leases:Leased
 
 sim-payments: env  # simulate a payment in three steps, with crashing workers and raising handlers, on 2,000 seeds
-	$(BIN)/replog sim --seeds 0:2000 --state-machine replog.sim.payments:Payments
+	$(BIN)/replog sim --seeds $(SEEDS) --state-machine replog.sim.payments:Payments
 
 fuzz: env  # fuzz running drivers and bare replicas (several minutes)
 	FUZZ_EXAMPLES=1000 $(BIN)/python -m pytest -q tests/verification/fuzz

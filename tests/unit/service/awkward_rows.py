@@ -18,7 +18,8 @@ def leftovers(*prefixes):
 
 
 def up(text):
-    if text == "5":
+    # Few seeds write a 5 between the trial and the preparation's last step. So a 4 passes the trial and fails later.
+    if text == "5" or (text == "4" and current_frame("up").state.versions.newest_machine == 2):
         raise ValueError("an awkward row")
     return int(text)
 

@@ -5,7 +5,6 @@ import pytest
 from replog.apply.deploys.version_gate import VersionGate
 from replog.service.versions import migration
 from replog.service.versions.postponed_timers import postpone_timer
-from replog.service.versions.trial import Trial
 from replog.sim import shrinking
 from replog.sim.faults import upgrades
 from replog.sim.runner import run_seed
@@ -37,8 +36,6 @@ def test_every_index_matches_its_table_during_a_migration(monkeypatch):
 )
 def test_preparations_pause_and_are_aborted_and_a_command_is_added_during_faults(monkeypatch, service, habits, wanted):
     monkeypatch.setattr(upgrades, "_HABITS", habits)
-    if "paused" in wanted:  # few seeds write their first awkward row after the trial, so let it overlook earlier ones
-        monkeypatch.setattr(Trial, "_add", lambda *_: None)
     monkeypatch.setattr(shrinking, "EXTRA_COMMANDS", 1)
     seen, set_versions = set(), VersionGate._set
 

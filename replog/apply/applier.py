@@ -654,6 +654,10 @@ class Applier:
         is_current = self._scrubbed_versions == (self.versions.machine, self.versions.reindexes)
         return not self._hooks.is_service or (is_current and self._scrub_cursor is None)
 
+    def restart_index_check(self) -> None:
+        """Make ``scrub_indexes`` begin again at the first row."""
+        self._scrub_cursor = ScrubCursor()
+
     def scrub_indexes(self) -> str | None:
         """Compare the next few rows of a service with its indexes. It starts again after a migration or a reindex.
 

@@ -19,7 +19,8 @@ class EraseRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7
     Attributes:
         step: ``mark`` makes the leader propose an ``Erase`` entry. ``log`` and ``state`` compact that store so that it
             keeps nothing that was deleted up to the slot ``through``. ``indexes`` makes the node compare its indexes
-            with their rows at full speed for a moment, and needs wire version 6.
+            with their rows at full speed for a moment. The node refuses it until a comparison that began after
+            ``through`` has passed. That step needs wire version 6.
     """
 
     request: int

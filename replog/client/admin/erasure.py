@@ -16,13 +16,14 @@ The nodes keep no plan. An interrupted erasure has harmed nothing, and another o
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import anyio
 import anyio.lowlevel
 import attrs
 
-from replog.apply.deploys.versions import ERASURE
+from replog.apply.deploys.versions import ERASURE, INDEX_CHECK_REQUESTS
 from replog.apply.erasure_mark import ErasureMark
 from replog.errors import Refused, Unavailable
 from replog.wire.erasure_messages import EraseRequest
@@ -102,6 +103,7 @@ class _Erasure:
         self._addresses = set(statuses)
         self._answering: dict[str, tuple[str, NodeStatus]] = {}
         """The address and status of each member that answered the last poll."""
+        self._applied_at_start = max(status.applied_through for status in statuses.values())
         self._accepted_through = 0
         self._mark: ErasureMark | None = None
         self._erased: dict[str, str] = {}
@@ -190,14 +192,22 @@ class _Erasure:
             raise Refused(
                 f"nothing was erased, because the nodes cannot rule out index entries of deleted rows: {problem}."
             )
-        steps = [one.index_check_steps for one in known]
-        if None in steps:
-            return _Wait([])
-        if comparing := [one for one in self._answering.values() if one[1].role != "witness"]:
-            address, status = max(comparing, key=lambda one: one[1].versions.index_check_steps or 0)
-            await request_compaction(address, status, EraseRequest(1, "indexes"), timeout_s=self._request_timeout_s)
+        able = [
+            (address, status)
+            for address, status in self._answering.values()
+            if status.role != "witness" and status.versions.cluster_max >= INDEX_CHECK_REQUESTS
+        ]
+        if known and not able:
+            return _Wait([])  # an earlier release only reports what its background comparison has found
+        if current := [one for one in able if one[1].applied_through >= self._applied_at_start]:
+            address, status = max(current, key=lambda one: one[1].versions.index_check_steps or 0)
+            request = EraseRequest(1, "indexes", self._applied_at_start)
+            with suppress(Unavailable):
+                await request_compaction(address, status, request, timeout_s=self._request_timeout_s)
+                return _Wait([])
         reason = "no member has finished comparing the indexes with their rows; see `replog status`"
-        return _Wait([*self._absent(self._members), reason], sum(filter(None, steps)))
+        steps = max((one.index_check_steps or 0 for one in known), default=0)
+        return _Wait([*self._absent(self._members), reason], steps)
 
     async def _find_highest_slot(self) -> _Wait:
         old = [status for status in self._statuses if status.versions.cluster_max < ERASURE]

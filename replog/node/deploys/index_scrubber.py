@@ -25,15 +25,25 @@ class IndexScrubber:
         """How many steps have found no problem."""
         self._problem, self._reindexes = "", 0
         self._hurries_until_s = now_s
+        self._began_after = 0
+        """A slot that was applied before the current comparison began."""
 
     @property
     def problem(self) -> str:
         """The first index that does not match its rows, and what to do. Empty if none is known since a reindex."""
         return self._problem if self._problem and self._reindexes == self._position.applier.versions.reindexes else ""
 
-    def hurry(self, now_s: float) -> None:
-        """Run a step in every turn for a while, because an erasure waits for the result."""
+    def hurry(self, through: int, now_s: float) -> bool:
+        """Run a step in every turn for a while. Return whether a comparison that began after slot ``through`` passed.
+
+        An erasure cannot trust an earlier one, because an impure index function can leave an entry at any delete.
+        """
+        applier = self._position.applier
+        if self._began_after < through:
+            applier.restart_index_check()
+            self._began_after = applier.applied_through
         self.due_s, self._hurries_until_s = now_s, now_s + HURRY_S
+        return applier.are_indexes_checked
 
     def step(self, now_s: float) -> bool:
         applier = self._position.applier

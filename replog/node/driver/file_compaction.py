@@ -60,8 +60,7 @@ class FileCompaction:
         if request.step == "mark":
             return self._propose_mark()
         if request.step == "indexes":
-            self._index_scrubber.hurry(now_s)
-            return ""
+            return "" if self._index_scrubber.hurry(request.through, now_s) else "it is still comparing its indexes"
         through = Slot(request.through)
         if obstacle := self._obstacle(through, now_s):
             return obstacle

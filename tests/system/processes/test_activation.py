@@ -82,3 +82,39 @@ async def test_status_names_a_changed_index_and_a_reindex_corrects_it(tmp_path: 
         assert "corrected" in await run("upgrade", "reindex")
         await run("compact", "--erase")
         await run("schema", "check", "--state-machine", f"{indexed.__name__}:Signed")
+
+
+class Mailing(replog.Service):
+    addresses = replog.Table[int, str]()
+    orders = replog.Table[int, int]()
+    by_address = orders.index(lambda user: Mailing.addresses.get(user, ""))  # impure, so a delete misses the entry
+
+    @replog.command
+    def add(self) -> None:
+        self.addresses[1], self.orders[1] = "ann@example.org", 1
+
+    @replog.command
+    def forget(self) -> None:
+        del self.addresses[1], self.orders[1]
+
+
+async def test_an_erasure_finds_an_entry_that_became_stale_after_the_last_comparison() -> None:
+    async with (
+        replog.local_cluster(replicas=1, state_machine=f"{__name__}:Mailing", settings=SETTINGS) as cluster,
+        cluster.client(options=PATIENT) as client,
+    ):
+        erase = [
+            sys.executable,
+            "-m",
+            "replog",
+            "compact",
+            "--erase",
+            "--timeout=120",
+            "--endpoints",
+            *cluster.endpoints,
+        ]
+        await client.call(Mailing.add)
+        await trio.run_process(erase, capture_stdout=True)
+        await client.call(Mailing.forget)
+        refused = await trio.run_process(erase, capture_stderr=True, check=False)
+        assert (refused.returncode, b"reindex" in refused.stderr) == (4, True)

@@ -118,6 +118,28 @@ async def test_an_archive_that_is_given_up_holds_nothing_up(
     assert (await cluster.erase(needs_archive=needs_archive)).is_complete
 
 
+async def test_an_up_to_date_member_compares_the_indexes_for_as_long_as_it_makes_progress(
+    cluster, monkeypatch, autojump_clock
+):
+    def versions(steps):
+        return evolve(VERSIONS, cluster_max=13, index_check_steps=steps)
+
+    async def request(name, _status, request, **_named):
+        if request.step != "indexes":
+            await cluster._propose()
+            return
+        asked.append((name, request.through))
+        cluster.changed = {"n3": {"versions": versions(len(asked))}}
+        if len(asked) < 30:
+            raise Unavailable("still comparing")
+
+    asked = []
+    cluster.changed = {"n2": {"versions": versions(1), "applied_through": 9}, "n3": {"versions": versions(None)}}
+    monkeypatch.setattr(erasure, "request_compaction", request)
+    assert (await cluster.erase()).is_complete
+    assert asked == [("n3", 10)] * 30
+
+
 async def test_an_archiver_without_a_segment_is_waited_for(cluster: Cluster, autojump_clock: MockClock) -> None:
     cluster.knowing_archiver.add("n2")
     with pytest.raises(Refused, match="no segment yet"):

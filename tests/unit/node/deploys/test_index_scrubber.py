@@ -59,3 +59,15 @@ def test_the_comparison_takes_no_pause_while_an_erasure_waits():
     node.request(EraseRequest(1, "indexes"))
     cluster.settle()
     assert node.driver.applier.are_indexes_checked
+
+
+def test_an_erasure_restarts_the_comparison_once_and_only_counts_one_after_its_slot():
+    cluster, node = node_with_one_row(abs)
+    scrubber, applier = node.driver.index_scrubber, node.driver.applier
+
+    def passes(through):
+        cluster.until(lambda: applier.are_indexes_checked)
+        return scrubber.hurry(through, 0.0)
+
+    slot = applier.applied_through
+    assert [passes(through) for through in (slot, slot, slot + 1000, slot + 1000)] == [False, True, False, False]

@@ -104,13 +104,13 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
 
 
 def test_deploy_replace_a_node_and_restore_to_a_point_in_time(hosts: Hosts) -> None:
-    init, check, serve, _ = steps("deploy", "Start three nodes")
+    init, serve_without_file, _, check, serve = steps("deploy", "Start three nodes")
     nodes = {}
     for host in (1, 2, 3):
         hosts.run(host, init.replace("--node n1", f"--node n{host}"))
         hosts.configure(host, "deploy", "Start three nodes")
         hosts.run(host, check)
-        nodes[host] = hosts.start(host, serve)
+        nodes[host] = hosts.start(host, serve if host == 2 else serve_without_file)
     wait_until(hosts.is_healthy)
     hosts.run(1, "replog submit 5 --timeout 120")
     for command in steps("backup", "Take backups"):

@@ -36,6 +36,7 @@ from .clients.client import ClientParameters, SimulatedClient
 from .clients.repairer import REPAIRER, Repairer
 from .clients.session_hijacker import SessionHijacker
 from .clients.subscriber import Subscriber
+from .clients.watcher import WATCHERS_MAX
 from .code_versions import Behaviour, releases
 from .disk import SimDisk
 from .faults.injector import FaultInjector
@@ -48,7 +49,7 @@ from .payments import Payments
 from .payments.clients import PaymentClients
 from .scheduler import Scheduler, Trace
 from .shrinking import check_service, check_unfinished
-from .swarm import BUFFER_BYTES, FAR_S, NEAR_S, WATCHERS_MAX, draw
+from .swarm import BUFFER_BYTES, FAR_S, NEAR_S, draw
 from .workload import TIMER_DELAY_MS_MAX, Findings, RegisterWorkload, UsersWorkload, Workload, joined, load_workload
 
 EPOCH_MS = 1_764_547_200_000

@@ -23,6 +23,7 @@ from replog.storage.log.journal.store import CHECKPOINT_AGE_S
 
 from .clients.client import ClientParameters
 from .clients.links import LinkFaultParameters
+from .clients.watcher import WATCHERS_MAX
 from .disk import JOURNAL_BYTES_LARGE, JOURNAL_BYTES_SMALL
 from .host.options import HostOptions
 from .network import NetworkFaultParameters
@@ -35,9 +36,6 @@ NEAR_S = 0.005
 BUFFER_BYTES = 2**26
 """A client write buffer size that no simulated client can fill."""
 
-
-WATCHERS_MAX = 2
-"""The most clients that watch in one simulation."""
 
 PREVIOUS_CLUSTER_RATE = 0.1
 """The share of seeds that start at the cluster version before the newest, unless they start at the oldest."""

@@ -23,7 +23,11 @@ from .io_loop import SimIoLoop
 
 PREFIXES = ((b"",), (b"",), (b"r",), (b"count/r1", b"count/r2", b"r1"), (b"r1",))
 """The prefixes that one watcher may have. All but the empty one belong to the built-in workload."""
+WATCHERS_MAX = 2
+"""The most clients that watch in one simulation."""
 RETRY_S = 0.1
+UNREAD_WATCH_S = 1.0
+"""How long an application keeps the watches that it never reads."""
 
 
 class Watcher:
@@ -64,7 +68,16 @@ class Watcher:
         self.state.listeners.append(self._record_slot)
         self.state.is_export = self._is_export
         self._floor = self._history.floor[0]
+        if self._scheduler.stream("unread watches").random() < 0.1:
+            self._start_unread_watches()
         self._ask(self.state)
+
+    def _start_unread_watches(self) -> None:
+        """Use up the watches of a node with a low limit for a while, so that it refuses the real one."""
+        for _ in range(WATCHERS_MAX):
+            unread = WatchState.of(self._prefixes, 0, b"")
+            self._io_loop.watches.want(unread, math.inf)
+            self._scheduler.after(UNREAD_WATCH_S, self._io_loop.watches.close, unread)
 
     def has_copy_of(self, store: StateStore) -> bool:
         """Return whether the copy equals ``store``, and the watch has reported the slot that was waited for."""

@@ -191,7 +191,7 @@ def _import_all(package: str) -> None:
 
 def _prepare_node(program: list[str], folder: str) -> None:
     """Import the state machine that a node's configuration file names, if it is one of ``_MACHINES``."""
-    with suppress(ValueError, IndexError, OSError, AttributeError, ImportError):  # the node will report it
+    with suppress(Exception):  # the node will report it
         path = Path(folder, program[program.index("--config") + 1])
         config = path.read_text() if path.is_file() else ""  # reading a pipe or a device would block the server
         module, _, name = import_module("tomllib").loads(config).get("state_machine", "").partition(":")
@@ -293,6 +293,8 @@ def _run_as_main(
 
 
 if __name__ == "__main__":
-    _serve(socket.socket(fileno=int(sys.argv[1])))
+    # A failing server closes its socket first. Only then does the caller read the traceback, which can fill a pipe.
+    with socket.socket(fileno=int(sys.argv[1])) as caller:
+        _serve(caller)
 else:
     atexit.register(stop_servers)

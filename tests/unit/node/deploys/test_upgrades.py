@@ -232,6 +232,7 @@ def test_the_leader_refuses_an_activation_that_would_break_pending_timers() -> N
     answer = ask(cluster, leader, 2)
     assert (answer.state, answer.machine_version) == (UpgradeState.REFUSED, 1)
     assert "_expire" in answer.reason
+    assert "replog schema check" in answer.reason, "the check of the declarations comes before the trial"
     assert leader.driver.applied_through == applied_through
 
 

@@ -133,10 +133,13 @@ class Series:
         return statistics.median(each.client_cpu_us_per_op for each in self._answered)
 
     def server_cpu_us_per_op(self) -> list[float]:
-        """Return each server's median CPU microseconds per operation, highest first."""
+        """Return the median CPU microseconds per operation of the busiest server, of the second busiest, and so on.
+
+        Each round ranks its own servers, because the rounds can have different leaders.
+        """
         names = self.rounds[0].server_cpu_s
-        medians = [statistics.median(each.server_cpu_us_per_op(name) for each in self._answered) for name in names]
-        return sorted(medians, reverse=True)
+        ranked = [sorted(map(each.server_cpu_us_per_op, names), reverse=True) for each in self._answered]
+        return [statistics.median(same_rank) for same_rank in zip(*ranked, strict=True)]
 
     @property
     def _answered(self) -> Sequence[Measurement]:

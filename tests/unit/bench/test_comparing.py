@@ -60,3 +60,9 @@ def test_the_median_outage_is_exact_only_if_most_outages_ended_in_time() -> None
 
     assert said(300.0, 320.0, 4_000.0) == "320"
     assert said(300.0, 4_000.0, 4_000.0) == "over 4,000"
+
+
+def test_the_busiest_server_keeps_its_cpu_time_if_each_round_has_another_leader() -> None:
+    idle = dict.fromkeys(("n1", "n2", "n3"), 0.01)
+    rounds = [attrs.evolve(measurement("replog"), server_cpu_s=idle | {leader: 0.09}) for leader in idle]
+    assert [round(cpu_us) for cpu_us in Series(rounds).server_cpu_us_per_op()] == [90, 10, 10]

@@ -122,7 +122,7 @@ sim-payments: env  # simulate a payment in three steps, with crashing workers an
 fuzz: env  # fuzz running drivers and bare replicas (several minutes)
 	FUZZ_EXAMPLES=1000 $(BIN)/python -m pytest -q tests/verification/fuzz
 
-fuzz-decoders: env  # feed ten million inputs to every decoder of untrusted bytes (ten minutes)
+fuzz-decoders: env  # feed ten million inputs to every decoder of untrusted bytes (half an hour)
 	$(BIN)/python -m tests.verification.fuzz.decoders
 
 COVERING := tests/unit/paxos tests/unit/apply tests/unit/client tests/verification/scenarios tests/system/log_format_3/test_replay.py \
@@ -138,7 +138,7 @@ coverage: env  # require 95% statement and branch coverage of the core, applier,
 model: env  # check the TLA+ model; needs Java and tlacli, and is skipped without them
 	$(BIN)/python -m tests.verification.model
 
-edges: env  # run the real commands with invalid arguments, environments, disks and streams (ten minutes)
+edges: env  # run the real commands with invalid arguments, environments, disks and streams
 	$(BIN)/python -m tests.system.edges
 
 web: .venv/.web .venv/.nginx  # test the shop and the gateway in Chromium, behind nginx, and with schemathesis; needs Debian and Chromium (several minutes)

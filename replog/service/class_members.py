@@ -19,6 +19,7 @@ from .calls.method_lookup import METHOD_ATTRIBUTE
 from .calls.methods import ADDED_ATTRIBUTE, MARKER_ATTRIBUTE, Marker, Method, Request
 from .tables.atomic import Fallback
 from .tables.index import Index
+from .tables.stored_form import StoredTable
 from .tables.table import RowMigration, Table
 from .values.annotations import Resolver, type_variables
 from .values.lazy_annotations import annotations_of, unhide_types
@@ -225,6 +226,7 @@ class Layout:
         for name, table in self.tables.items():
             if previous is not None and previous.tables.get(name, table) is not table:
                 table._inherit_migrations(previous.tables[name])
+        self.stored_tables = {name: StoredTable(table) for name, table in self.tables.items()}
         self._check_versions()
 
     def _collect(self, cls: type, part: Attachable | None, resolver_of: Callable[[type], Resolver]) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from replog.service.class_members import Layout
+from replog.service.tables.stored_form import StoredTable
 from replog.service.tables.table import Table
 
 from .checked_state import CheckedState
@@ -35,9 +36,10 @@ def misread_results(
             continue
         shapes = layout.methods[f"{path}complete"].parameters["result"].walk()
         if any(differences(old, new)) or any(cls in migrated for shape in shapes for cls in shape.classes):
-            for stored_key, _ in view.scan(table._prefix):
+            results = StoredTable(table)
+            for stored_key, _ in view.scan(results.prefix):
                 found[path[:-1]] = (
-                    f"job {table._key_of(stored_key)} of {path[:-1]} keeps a result for its failed on_done, and the "
+                    f"job {results.key_of(stored_key)} of {path[:-1]} keeps a result for its failed on_done, and the "
                     f"new code has another result type; first {path}requeue each such job, or read {path}result_of and "
                     f"{path}discard it. If down= does not restore the result, roll back to the old code for that"
                 )

@@ -125,5 +125,5 @@ def stale_indexes(frame: Frame, skipped_tables: Container[str], *, is_complete: 
     """Yield each index that does not match its rows. Without ``is_complete``, only the first rows are compared."""
     matches = all_entries_match if is_complete else first_rows_match
     for index in stored_indexes(frame):
-        if index._table.name not in skipped_tables and not matches(frame, index):
-            yield TableProblem(index._table.name, INDEX + index.name, "computes other values than it has stored")
+        if index.table.name not in skipped_tables and not matches(frame, index):
+            yield TableProblem(index.table.name, INDEX + index.name, "computes other values than it has stored")

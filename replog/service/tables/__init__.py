@@ -1,6 +1,7 @@
 """Typed tables in the replicated state.
 
 - ``table`` reads and writes rows, and ``index`` keeps their secondary indexes.
+- ``stored_form`` is the interface through which trials, migrations and index checks use both.
 - ``pages`` reads a table or an index one page at a time.
 - ``row_batches`` decodes many rows at once for a query, or copies them into its reply.
 - ``index_functions`` inspects the function of an index.

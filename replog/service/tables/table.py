@@ -388,7 +388,10 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         The indexes need the replaced and the new row. Each is decoded, unless the caller passes an equivalent one.
         """
         if frame.time_ms is None:
-            raise TypeError(f"a query cannot write to the table {self.name}; make the method a @replog.command")
+            raise TypeError(
+                f"a query cannot write to the table {self.name}, and neither can up= or an index function; write in a "
+                "@replog.command"
+            )
         is_indexed = self.name not in frame.layout.unindexed
         replaced = frame.state.get(stored_key) if is_indexed or frame.upcoming is not None else None
         changes = [(stored_key, data)]

@@ -12,7 +12,7 @@ from decimal import Decimal
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from replog.service.tables.table import Table
+from replog.service.tables.stored_form import StoredTable
 from replog.service.values.record_codecs import Record
 from replog.service.values.value_codecs import Choice, Fixed, Items, Nullable, Pairs, Parsed, Shape, Union, pack
 
@@ -37,14 +37,14 @@ _STYLES: Final = (
 )
 
 
-def example_rows(table: Table[Any, Any], version: int) -> Iterator[tuple[bytes, bytes]]:
+def example_rows(table: StoredTable, version: int) -> Iterator[tuple[bytes, bytes]]:
     """Yield a few stored keys and rows, as ``version`` of the service could have written them."""
     for style in _STYLES:
         row = None
         with suppress(Exception):  # the type has no example, or its key class refuses it
-            key = table._codec.key.structure(_plain(table._codec.key, style))
-            plain = _plain(table._row_shape(version), style)
-            row = table._stored_key(key), pack((table._row_version_at(version), plain))
+            key = table.key_shape.structure(_plain(table.key_shape, style))
+            plain = _plain(table.row_shape(version), style)
+            row = table.stored_key(key), pack((table.row_version_at(version), plain))
         if row is not None:
             yield row
 

@@ -8,12 +8,12 @@ the background. ``replog upgrade reindex`` corrects the entries through the log,
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from replog.apply.machine_hooks import ScrubCursor
 from replog.service.context import Frame
 from replog.service.schema.index_check import entry_for, is_stale_entry, lacks_entry, stored_indexes
-from replog.service.tables.index import Index
+from replog.service.tables.stored_form import StoredIndex
 
 from . import migration
 from .migration import KeyRange
@@ -30,36 +30,36 @@ def scrub_step(frame: Frame, cursor: ScrubCursor) -> tuple[ScrubCursor | None, s
     if cursor.number >= len(passes):
         return None, ""
     (index, has_rows), size = passes[cursor.number], 0
-    found = frame.state.scan(index._table._prefix if has_rows else index._prefix, start=cursor.key)
+    found = frame.state.scan(index.table.prefix if has_rows else index.prefix, start=cursor.key)
     for count, (key, value) in enumerate(found):
         if count == SCRUBBED_KEYS_MAX or size >= SCRUBBED_BYTES_MAX:
             return cursor._replace(key=key), ""
         if problem := (_row_problem if has_rows else _entry_problem)(frame, index, key, value):
             return cursor._replace(key=key), problem
-        size += len(value if has_rows else frame.state.get(index._table._prefix + value, b""))
+        size += len(value if has_rows else frame.state.get(index.table.prefix + value, b""))
     return ScrubCursor(cursor.number + 1), ""
 
 
-def _row_problem(frame: Frame, index: Index[Any, Any, Any], stored_key: bytes, data: bytes) -> str:
+def _row_problem(frame: Frame, index: StoredIndex, stored_key: bytes, data: bytes) -> str:
     if not lacks_entry(frame, index, stored_key, data):
         return ""
-    if not entry_for(frame, index, stored_key[len(index._table._prefix) :], data):
+    if not entry_for(frame, index, stored_key[len(index.table.prefix) :], data):
         return f"the function of the index {index.name} fails for {row_name(stored_key)}; repair the row or the code"
     return _mismatch(index, stored_key)
 
 
-def _entry_problem(frame: Frame, index: Index[Any, Any, Any], entry: bytes, key: bytes) -> str:
-    prefix = index._table._prefix
+def _entry_problem(frame: Frame, index: StoredIndex, entry: bytes, key: bytes) -> str:
+    prefix = index.table.prefix
     if is_stale_entry(frame, index, entry, key):
         return _mismatch(index, prefix + key)
-    for other_entry, other in index._duplicates(frame, b"", entry, key):
+    for other_entry, other in index.duplicates(frame, b"", entry, key):
         if not is_stale_entry(frame, index, other_entry, other):
             rows = f"{row_name(prefix + key)} and {row_name(prefix + other)}"
             return f"the unique index {index.name} has the same value for {rows}; change or delete one of these rows"
     return ""
 
 
-def _mismatch(index: Index[Any, Any, Any], stored_key: bytes) -> str:
+def _mismatch(index: StoredIndex, stored_key: bytes) -> str:
     return (
         f"the index {index.name} does not match {row_name(stored_key)}, so its lookups can be wrong. Its function has "
         "probably changed; once every node has the right code, run `replog upgrade reindex`"
@@ -70,17 +70,17 @@ def reindex_step(frame: Frame, cursor: bytes) -> bytes | None:
     """Add some missing entries, or delete some stale ones. Return the next cursor, or None after the last step."""
     ranges = []
     for index in stored_indexes(frame):
-        ranges.append(KeyRange(index._table._prefix, partial(_add_entry, frame, index)))
-        ranges.append(KeyRange(index._prefix, partial(_delete_if_stale, frame, index)))
+        ranges.append(KeyRange(index.table.prefix, partial(_add_entry, frame, index)))
+        ranges.append(KeyRange(index.prefix, partial(_delete_if_stale, frame, index)))
     return migration.checked_step(frame, ranges, cursor)
 
 
-def _add_entry(frame: Frame, index: Index[Any, Any, Any], stored_key: bytes, data: bytes) -> None:
-    key = stored_key[len(index._table._prefix) :]
+def _add_entry(frame: Frame, index: StoredIndex, stored_key: bytes, data: bytes) -> None:
+    key = stored_key[len(index.table.prefix) :]
     if (entry := entry_for(frame, index, key, data)) and frame.state.get(entry) is None:
         frame.state.put(entry, key)
 
 
-def _delete_if_stale(frame: Frame, index: Index[Any, Any, Any], entry: bytes, key: bytes) -> None:
+def _delete_if_stale(frame: Frame, index: StoredIndex, entry: bytes, key: bytes) -> None:
     if is_stale_entry(frame, index, entry, key):
         frame.state.delete(entry)

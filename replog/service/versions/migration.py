@@ -17,7 +17,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from replog.apply.deploys.versions import (
     BOUNDED_STEP_RANGES,
@@ -29,8 +29,8 @@ from replog.apply.deploys.versions import (
 from replog.apply.execution.state_access import Reader
 from replog.service.class_members import Layout
 from replog.service.context import Frame
-from replog.service.tables.index import CHANGED, COPY, Index, shortened
-from replog.service.tables.table import Table
+from replog.service.tables.index import CHANGED, COPY, shortened
+from replog.service.tables.stored_form import StoredIndex, StoredTable
 from replog.service.values.value_codecs import pack, unpack
 
 from .upcoming_indexes import OWN, REFUSED, UpcomingIndexes
@@ -114,7 +114,7 @@ def preparation_step(frame: Frame, upcoming: UpcomingIndexes, cursor: bytes) -> 
     """
     ranges = deletions(frame, [COPY, *sorted(upcoming.added)])  # an earlier attempt may have left entries
     for name in sorted(upcoming.by_table):
-        ranges.append(KeyRange(frame.layout.tables[name]._prefix, partial(upcoming.visit, frame, name)))
+        ranges.append(KeyRange(frame.layout.stored_tables[name].prefix, partial(upcoming.visit, frame, name)))
     ranges.append(KeyRange(REFUSED, partial(upcoming.report, frame)))
     checksum = upcoming.checksum
     position = _step(frame, ranges, cursor[len(checksum) :] if cursor.startswith(checksum) else b"")
@@ -233,49 +233,51 @@ def _is_prepared(key: bytes, value: bytes) -> bool:
 
 
 def _dropped_tables(layout: Layout, old: int) -> set[bytes]:
-    return {table._prefix for name, table in layout.at(old).tables.items() if name not in layout.tables}
+    return {table.prefix for name, table in layout.at(old).stored_tables.items() if name not in layout.tables}
 
 
 def _prepared_ranges(frame: Frame, old: int) -> list[KeyRange]:
     """List the work that is left after a preparation: of the indexes, only the changed ones are rebuilt."""
     layout: Layout = frame.layout
     new = frame.version
-    affected = layout.rebuilt_indexes(old, new)
-    changed = [index for index in affected if index._is_changed(frame)]
+    affected = list(map(StoredIndex, layout.rebuilt_indexes(old, new)))
+    changed = [index for index in affected if index.is_changed(frame)]
     dropped = _dropped_tables(layout, old) | (layout.index_prefixes(old) - layout.index_prefixes(new))
     ranges, last = list[KeyRange](), deletions(frame, sorted(dropped))
     if frame.state.versions.cluster < EXACT_MIGRATIONS:
         ranges, last = last, []
     for index in affected:
-        ranges += deletions(frame, [index._prefix]) if index in changed else [KeyRange(index._prefix, None)]
+        ranges += deletions(frame, [index.prefix]) if index in changed else [KeyRange(index.prefix, None)]
     for name, table in sorted(layout.tables.items(), key=lambda item: item[0]):
         is_converted = layout.is_converted(table, old, new)
-        if is_converted or any(index._table.name == name for index in affected):
-            built = [index for index in changed if index._table.name == name]
-            rewrite = partial(_rewrite, frame, table, built, is_converted, layout.indexes_of(table, new))
-            ranges.append(KeyRange(table._prefix, rewrite if built or is_converted else None))
+        if is_converted or any(index.table.name == name for index in affected):
+            built = [index for index in changed if index.table.name == name]
+            stored, maintained = StoredTable(table), list(map(StoredIndex, layout.indexes_of(table, new)))
+            rewrite = partial(_rewrite, frame, stored, built, is_converted, maintained)
+            ranges.append(KeyRange(stored.prefix, rewrite if built or is_converted else None))
     return ranges + last + cleanups(frame, [CHANGED, COPY])  # lookups leave the second copies before their deletion
 
 
 def _unprepared_ranges(frame: Frame, old: int) -> list[KeyRange]:
     layout: Layout = frame.layout
-    rebuilt = layout.rebuilt_indexes(old, frame.version)
-    outdated = [*rebuilt, *(index for index in layout.at(old).indexes if index not in layout.indexes)]
-    ranges = deletions(frame, sorted({index._prefix for index in outdated} | _dropped_tables(layout, old)))
+    rebuilt = list(map(StoredIndex, layout.rebuilt_indexes(old, frame.version)))
+    outdated = [*rebuilt, *(StoredIndex(index) for index in layout.at(old).indexes if index not in layout.indexes)]
+    ranges = deletions(frame, sorted({index.prefix for index in outdated} | _dropped_tables(layout, old)))
     for name, table in sorted(layout.tables.items(), key=lambda item: item[0]):
-        built = [index for index in rebuilt if index._table.name == name]
+        built = [index for index in rebuilt if index.table.name == name]
         is_converted = layout.is_converted(table, old, frame.version)
         if built or is_converted:
-            ranges.append(KeyRange(table._prefix, partial(_rewrite, frame, table, built, is_converted, [])))
+            stored = StoredTable(table)
+            ranges.append(KeyRange(stored.prefix, partial(_rewrite, frame, stored, built, is_converted, [])))
     return ranges
 
 
 def _rewrite(
     frame: Frame,
-    table: Table[Any, Any],
-    built: list[Index[Any, Any, Any]],
+    table: StoredTable,
+    built: list[StoredIndex],
     is_converted: bool,
-    maintained: list[Index[Any, Any, Any]],
+    maintained: list[StoredIndex],
     stored_key: bytes,
     data: bytes,
 ) -> None:
@@ -284,19 +286,19 @@ def _rewrite(
     A converted row can read back with another indexed value than ``up`` returned, such as a float for an int. Its
     entries then move in the indexes ``maintained``, as after any write.
     """
-    key, row = stored_key[len(table._prefix) :], table._decode_row(data)
+    key, row = stored_key[len(table.prefix) :], table.decode_row(data)
     entries = {}
-    if is_converted and (converted := table._migrated(data, row, frame.version)) != data:
+    if is_converted and (converted := table.migrated(data, row, frame.version)) != data:
         frame.state.put(stored_key, converted)
-        returned, row = row, table._decode_row(converted)
+        returned, row = row, table.decode_row(converted)
         for index in maintained:
-            before = index._entry(key, returned)
-            after = entries[index] = index._entry(key, row)
+            before = index.entry(key, returned)
+            after = entries[index.prefix] = index.entry(key, row)
             if before != after:
-                for entry, value in index._in_each_copy(frame, [(before, None), (after, key)]):
+                for entry, value in index.in_each_copy(frame, [(before, None), (after, key)]):
                     if value is None:
                         frame.state.delete(entry)
                     else:
                         frame.state.put(entry, value)
     for index in built:
-        frame.state.put(entries.get(index) or index._entry(key, row), key)
+        frame.state.put(entries.get(index.prefix) or index.entry(key, row), key)

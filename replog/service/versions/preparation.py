@@ -39,7 +39,8 @@ from replog.service.schema.checked_state import CheckedState
 from replog.service.schema.deploy_check import ChangedCommands
 from replog.service.schema.description import methods_at
 from replog.service.schema.result_check import misread_results
-from replog.service.tables.index import CHANGED, COPY, Index, shortened
+from replog.service.tables.index import CHANGED, COPY, shortened
+from replog.service.tables.stored_form import StoredIndex, StoredTable
 from replog.service.values import keys
 from replog.state_machine import VALUE_BYTES_MAX
 
@@ -120,10 +121,10 @@ class Preparation:
     def _ranges(self, frame: Frame) -> list[KeyRange]:
         ranges = _prepared_entries(frame, self._before, self._old)
         for name in sorted(self.tables):
-            ranges.append(KeyRange(self._after.tables[name]._prefix, partial(self._check_row, frame, name)))
+            ranges.append(KeyRange(self._after.stored_tables[name].prefix, partial(self._check_row, frame, name)))
             for index in self._indexes.by_table.get(name, ()):
                 is_kept = self._indexes.is_kept(frame, index)
-                ranges.append(KeyRange(index._prefix, partial(self._check_entry, frame, index) if is_kept else None))
+                ranges.append(KeyRange(index.prefix, partial(self._check_entry, frame, index) if is_kept else None))
         check_timer = partial(self._check_timer, frame)
         prefixes = self._commands.timer_prefixes_at(frame.state.versions.cluster)
         ranges += [KeyRange(prefix, check_timer, has_timers=True) for prefix in prefixes]
@@ -175,10 +176,10 @@ class Preparation:
         if not entries:
             return None
         self._indexes.update(frame, name, stored_key, None, entries)
-        prefix, problem = self._after.tables[name]._prefix, None
+        prefix, problem = self._after.stored_tables[name].prefix, None
         for index, entry in zip(self._indexes.by_table[name], entries, strict=True):
-            copy = self._indexes.copy_of(frame, index) if index._is_unique else b""
-            for _, other in islice(index._duplicates(frame, copy, entry, stored_key[len(prefix) :]), 1):
+            copy = self._indexes.copy_of(frame, index) if index.is_unique else b""
+            for _, other in islice(index.duplicates(frame, copy, entry, stored_key[len(prefix) :]), 1):
                 _add_suspect(frame, _SUSPECT_ROW, stored_key)
                 _add_suspect(frame, _SUSPECT_ROW, prefix + other)
                 reason = f"the unique index {index.name} has the same value for {row_name(prefix + other)}"
@@ -187,26 +188,26 @@ class Preparation:
 
     def convert(self, name: str, stored_key: bytes, data: bytes) -> ConvertedRow:
         """Do to a row what the migration will do, without a write. The application's code can raise any exception."""
-        return self.convert_decoded(name, stored_key, data, self._after.tables[name]._decode_row(data))
+        return self.convert_decoded(name, stored_key, data, self._after.stored_tables[name].decode_row(data))
 
     def convert_decoded(self, name: str, stored_key: bytes, data: bytes, row: Any) -> ConvertedRow:
         """Do the rest of ``convert`` for the ``row`` that ``data`` decodes to."""
-        table = self._after.tables[name]
-        key = stored_key[len(table._prefix) :]
-        entries = [index._entry(key, row) for index in self.indexes_of(name)]
-        return ConvertedRow(row, table._migrated(data, row, self._new) if name in self._converted else None, entries)
+        table = self._after.stored_tables[name]
+        key = stored_key[len(table.prefix) :]
+        entries = [index.entry(key, row) for index in self.indexes_of(name)]
+        return ConvertedRow(row, table.migrated(data, row, self._new) if name in self._converted else None, entries)
 
     def check_converted(self, name: str, stored_key: bytes, converted: ConvertedRow) -> None:
         """Raise if the migration could not store a converted row, read it back, or keep its index entries right."""
-        table, data = self._after.tables[name], converted.data
+        table, data = self._after.stored_tables[name], converted.data
         if data is None:
             return
         if len(data) > VALUE_BYTES_MAX:
             raise ValueError(f"the converted row has {len(data):,} bytes, and the limit is {VALUE_BYTES_MAX:,}")
-        key, row = stored_key[len(table._prefix) :], table._decode_row(data)
+        key, row = stored_key[len(table.prefix) :], table.decode_row(data)
         for index, entry in zip(self.indexes_of(name), converted.entries, strict=True):
             # The migration moves such an entry when it stores the row, which is too late to refuse a duplicate.
-            if index._entry(key, row) != entry and index._is_unique:
+            if index.entry(key, row) != entry and index.is_unique:
                 raise ValueError(f"the value in the unique index {index.name} changes when the result of up= is stored")
 
     def entries(self, name: str, stored_key: bytes, data: bytes) -> list[bytes] | Exception:
@@ -222,20 +223,20 @@ class Preparation:
     def misread_results(self, state: CheckedState) -> dict[str, str]:
         """Return a message for each queue that keeps a job's result which the new version would misread."""
         before, after = methods_at(self._before, self._old), methods_at(self._after, self._new)
-        tables = (self._after.tables[name] for name in self._converted)
-        migrated = (classes_in(one._codec.row) - classes_in(one._row_shape(self._old)) for one in tables)
+        tables = (self._after.stored_tables[name] for name in self._converted)
+        migrated = (classes_in(one.newest_row_shape) - classes_in(one.row_shape(self._old)) for one in tables)
         return misread_results(state, self._after, before, after, set().union(*migrated))
 
-    def indexes_of(self, name: str) -> list[Index[Any, Any, Any]]:
+    def indexes_of(self, name: str) -> list[StoredIndex]:
         """Return the indexes of a table for which ``convert`` returns entries, in the same order."""
         return self._indexes.by_table.get(name, [])
 
-    def _check_entry(self, frame: Frame, index: Index[Any, Any, Any], entry: bytes, key: bytes) -> None:
+    def _check_entry(self, frame: Frame, index: StoredIndex, entry: bytes, key: bytes) -> None:
         """Mark an index as changed if the new version would not have this stored entry."""
-        table = self._after.tables[index._table.name]
-        data = frame.state.get(table._prefix + key)
+        table = self._after.stored_tables[index.table.name]
+        data = frame.state.get(table.prefix + key)
         try:
-            if data is not None and index._entry(key, table._decode_row(data)) == entry:
+            if data is not None and index.entry(key, table.decode_row(data)) == entry:
                 return
         except _TRANSIENT_ERRORS:
             raise
@@ -338,8 +339,8 @@ def _prepared_entries(frame: Frame, layout: Layout, old: int) -> list[KeyRange]:
     (copies,) = migration.cleanups(frame, [COPY])
     ranges = [copies]
     for _, table in sorted(layout.tables.items(), key=lambda item: item[0]):
-        entries, start = copies._replace(prefix=table._prefix[:-1] + b"#"), b""
-        for prefix in sorted(index._prefix for index in layout.indexes_of(table, old)):
+        entries, start = copies._replace(prefix=StoredTable(table).prefix[:-1] + b"#"), b""
+        for prefix in sorted(StoredIndex(index).prefix for index in layout.indexes_of(table, old)):
             ranges.append(entries._replace(start=start, stop=prefix))
             start = prefix[:-1] + b"0"  # the character after "/"
         ranges.append(entries._replace(start=start))

@@ -23,7 +23,7 @@ import msgspec
 from replog.determinism.detector import Detector
 from replog.determinism.sources import Kind, built_in_source
 from replog.service.class_members import Layout
-from replog.service.tables.table import Table
+from replog.service.tables.stored_form import StoredTable
 from replog.service.values.record_codecs import Record
 from replog.service.values.value_codecs import Mismatch, pack
 
@@ -63,18 +63,18 @@ class PurityCheck:
                 raise FaultyConversion(self._found[self._old])
 
     def convert(
-        self, table: Table[Any, Any], stored_key: bytes, data: bytes, is_repeatable: Callable[[], bool]
+        self, table: StoredTable, stored_key: bytes, data: bytes, is_repeatable: Callable[[], bool]
     ) -> tuple[ConvertedRow, bytes | None]:
         """Convert a row like ``Preparation.convert``, and back if it has a ``down``. Raises ``FaultyConversion``.
 
         Args:
             is_repeatable: Returns whether the tables that the conversion has read are still the same.
         """
-        pending = [one for one in table._migrations if one.to > self._old]
+        pending = [one for one in table.migrations if one.to > self._old]
         if pending:
             first, undone = self.watched(self._up_and_down, table, stored_key, data)
         else:  # the row is not stored again, so its class may read the clock to validate it
-            row = table._decode_row(data)
+            row = table.decode_row(data)
             first, undone = self.watched(self._preparation.convert_decoded, table.name, stored_key, data, row), None
         second, undone_again = self._up_and_down(table, stored_key, data)
         if (first.data, first.entries, undone) == (second.data, second.entries, undone_again) or not is_repeatable():
@@ -87,29 +87,29 @@ class PurityCheck:
         else:
             entries = zip(self._preparation.indexes_of(table.name), first.entries, second.entries, strict=True)
             index = next(index for index, one, other in entries if one != other)
-            what, functions = f"the index {index.name}", [index._value_of]
+            what, functions = f"the index {index.name}", [index.value_of]
         places = " or ".join(map(_place, functions))
         raise FaultyConversion(f"{what} ({places}) gives two different results for one row. {_RULE}")
 
-    def places(self, table: Table[Any, Any]) -> str:
+    def places(self, table: StoredTable) -> str:
         """Return where the functions that convert and index a table's rows are defined, or "" if it has none."""
-        functions = [function for one in table._migrations if one.to > self._old for function in (one.up, one.down)]
-        functions += [index._value_of for index in self._preparation.indexes_of(table.name)]
+        functions = [function for one in table.migrations if one.to > self._old for function in (one.up, one.down)]
+        functions += [index.value_of for index in self._preparation.indexes_of(table.name)]
         return " or ".join(dict.fromkeys(_place(function) for function in functions if function is not None))
 
-    def check_defaults(self, table: Table[Any, Any], example: bytes, converted: ConvertedRow) -> None:
+    def check_defaults(self, table: StoredTable, example: bytes, converted: ConvertedRow) -> None:
         """Raise ``FaultyConversion`` if a made-up row has got a value such as today's date from a field's default."""
-        for record in table._codec.row.walk() if converted.data else ():
+        for record in table.newest_row_shape.walk() if converted.data else ():
             for what, encoded in _compiled_defaults(record) if isinstance(record, Record) else ():
                 if encoded in (converted.data or b"") and encoded not in example:
                     raise FaultyConversion(f"up= of the table {table.name} ({self.places(table)}) {what}. {_RULE}")
 
-    def _up_and_down(self, table: Table[Any, Any], stored_key: bytes, data: bytes) -> tuple[ConvertedRow, bytes | None]:
-        converted, migrations = self._preparation.convert(table.name, stored_key, data), table._migrations
+    def _up_and_down(self, table: StoredTable, stored_key: bytes, data: bytes) -> tuple[ConvertedRow, bytes | None]:
+        converted, migrations = self._preparation.convert(table.name, stored_key, data), table.migrations
         if not migrations or migrations[-1].to <= self._old or migrations[-1].down is None:
             return converted, None
         try:
-            return converted, table._encode_row(converted.row, self._old)
+            return converted, table.encode_row(converted.row, self._old)
         except MemoryError:
             raise
         except Exception:  # ``down`` may refuse a row, which only the callers of the old version notice

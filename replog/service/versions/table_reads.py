@@ -24,8 +24,7 @@ from replog.service.class_members import Layout
 from replog.service.context import Frame, entered
 from replog.service.schema.description import names_used_by
 from replog.service.schema.index_check import bytecode_of
-from replog.service.tables.index import Index
-from replog.service.tables.table import Table
+from replog.service.tables.stored_form import StoredIndex, StoredTable
 from replog.service.values.value_codecs import pack, unpack
 
 from .observed_state import Change, ObservedState, hidden, name_of
@@ -50,7 +49,11 @@ class TableReads:
         self._dropped = layout.at(old).tables.keys() - self._layout.tables.keys()
         self._converted = {name for name, one in self._layout.tables.items() if layout.is_converted(one, old, new)}
         before, after = (
-            {name_of(index._prefix): bytecode_of(index) for index in layout.at(at).indexes if index._since <= at}
+            {
+                name_of(index.prefix): bytecode_of(index)
+                for index in map(StoredIndex, layout.at(at).indexes)
+                if index.since <= at
+            }
             for at in (old, new)
         )
         self._changing_indexes = {
@@ -64,7 +67,7 @@ class TableReads:
         self.warnings: dict[str, str] = {}
 
     def check(
-        self, state: Reader, table: Table[Any, Any], row: tuple[bytes, bytes], shown: ConvertedRow, read: set[str]
+        self, state: Reader, table: StoredTable, row: tuple[bytes, bytes], shown: ConvertedRow, read: set[str]
     ) -> None:
         """Raise ``FaultyConversion`` unless the migration can store ``shown``, which was computed from ``read``."""
         subject = f"the conversion of {table.name} reads"
@@ -129,15 +132,15 @@ class TableReads:
         if value is not None and (name := name_of(key)) in self._converted:
             # The trial reports an unusable row when it reaches that row's own table.
             with suppress(Exception), entered(Frame(self._layout, state, self._new, None)):
-                return self._layout.tables[name]._converted_up_to(value, self._new)
+                return self._layout.stored_tables[name].converted_up_to(value, self._new)
         return value
 
 
-def _names_changed_field(index: Index[Any, Any, Any], one: ConvertedRow, other: ConvertedRow) -> bool:
+def _names_changed_field(index: StoredIndex, one: ConvertedRow, other: ConvertedRow) -> bool:
     """Return whether an index function names a field in which two conversions of a row differ."""
     if one.data is None or other.data is None or one.data == other.data:
         return False
-    return _differs_in(set(names_used_by(index._value_of).split(", ")), unpack(one.data)[1], unpack(other.data)[1])
+    return _differs_in(set(names_used_by(index.value_of).split(", ")), unpack(one.data)[1], unpack(other.data)[1])
 
 
 def _differs_in(names: set[str], one: Any, other: Any) -> bool:

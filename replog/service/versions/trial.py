@@ -29,7 +29,7 @@ from replog.errors import error_text
 from replog.service.class_members import Layout
 from replog.service.context import Frame, entered
 from replog.service.tables.down_check import round_trip
-from replog.service.tables.table import Table
+from replog.service.tables.stored_form import StoredTable
 from replog.service.values.value_codecs import pack
 
 from .example_rows import example_rows
@@ -116,7 +116,7 @@ class Trial:
 
     def _run(self) -> Iterator[None]:
         """Do the whole trial. This generator yields at the end of each step."""
-        tables = {f"table {name}": self._layout.tables[name] for name in sorted(self._preparation.tables)}
+        tables = {f"table {name}": self._layout.stored_tables[name] for name in sorted(self._preparation.tables)}
         sampled = {subject: table for subject, table in tables.items() if self._purity.places(table)}
         subject, sample = TIMERS, list[SampledRow]()
         try:
@@ -154,11 +154,11 @@ class Trial:
 
     # --- the sample ---
 
-    def _sample_table(self, table: Table[Any, Any], count: int, sample: list[SampledRow]) -> Iterator[None]:
+    def _sample_table(self, table: StoredTable, count: int, sample: list[SampledRow]) -> Iterator[None]:
         """Convert the examples and the first rows of a table, and add up to ``count`` of them to ``sample``."""
         subject, found = f"{table.name} ({self._purity.places(table)})", list[SampledRow]()
         examples = list(example_rows(table, self._old))
-        stored = () if self._is_remote else self._state.scan(table._prefix)  # only members compare samples
+        stored = () if self._is_remote else self._state.scan(table.prefix)  # only members compare samples
         keys = [key for key, _ in islice(stored, min(count, SAMPLED_TABLE_ROWS_MAX))]
         for stored_key, example in [*examples, *((key, b"") for key in keys)]:
             data = example or self._state.get(stored_key)
@@ -168,7 +168,7 @@ class Trial:
                 yield
         sample += found[:count]
 
-    def _sampled_result(self, table: Table[Any, Any], stored_key: bytes, data: bytes, *, is_example: bool) -> bytes:
+    def _sampled_result(self, table: StoredTable, stored_key: bytes, data: bytes, *, is_example: bool) -> bytes:
         """Return all that the conversions make of a row, or ``b""`` if they refuse it or read a table."""
         convert = partial(self._convert, table, stored_key, data)
         try:
@@ -185,17 +185,17 @@ class Trial:
 
     # --- rows ---
 
-    def _convert(self, table: Table[Any, Any], stored_key: bytes, data: bytes) -> tuple[ConvertedRow, bytes | None]:
+    def _convert(self, table: StoredTable, stored_key: bytes, data: bytes) -> tuple[ConvertedRow, bytes | None]:
         read = self._observed.read = set()
         return self._purity.convert(table, stored_key, data, lambda: not (self._is_remote and read))
 
-    def _try_table(self, table: Table[Any, Any]) -> Iterator[None]:
+    def _try_table(self, table: StoredTable) -> Iterator[None]:
         seen = _SeenValues()
-        yield from self._visit(KeyRange(table._prefix, partial(self._try_row, table, seen)))
+        yield from self._visit(KeyRange(table.prefix, partial(self._try_row, table, seen)))
         if seen.repeated:
             yield from self._find_duplicates(table, seen.repeated)
 
-    def _try_row(self, table: Table[Any, Any], seen: _SeenValues, stored_key: bytes, data: bytes) -> None:
+    def _try_row(self, table: StoredTable, seen: _SeenValues, stored_key: bytes, data: bytes) -> None:
         try:
             converted, undone = self._convert(table, stored_key, data)
             self._preparation.check_converted(table.name, stored_key, converted)
@@ -205,11 +205,11 @@ class Trial:
             self._add(f"table {table.name}", Problem(row_name(stored_key), error_text(error).decode(), error))
             return
         if self._writes_through_down and converted.data and undone != data and not self._has_lossy_rows:
-            self._has_lossy_rows = round_trip(table, data, self._old) == "changed"
+            self._has_lossy_rows = round_trip(self._layout.tables[table.name], data, self._old) == "changed"
         if read := self._observed.read:
             self._reads.check(self._state, table, (stored_key, data), converted, read)
-        is_inexact = self._observed.versions.cluster < EXACT_MIGRATIONS and table._awaits_activation(self._new)
-        if is_inexact and converted.data not in (None, table._converted_up_to(data, self._new)):
+        is_inexact = self._observed.versions.cluster < EXACT_MIGRATIONS and table.awaits_activation(self._new)
+        if is_inexact and converted.data not in (None, table.converted_up_to(data, self._new)):
             raise FaultyConversion(
                 f"the migration would pass {row_name(stored_key)} through the down= of a later version, which does not "
                 "restore it; run `replog upgrade finalize`"
@@ -217,15 +217,15 @@ class Trial:
         for position in self._unique_values(table, stored_key, converted.entries):
             seen.add(position)
 
-    def _unique_values(self, table: Table[Any, Any], stored_key: bytes, entries: list[bytes]) -> dict[bytes, str]:
+    def _unique_values(self, table: StoredTable, stored_key: bytes, entries: list[bytes]) -> dict[bytes, str]:
         """Return the name of each unique index by the row's position in it."""
         pairs, key = (
             zip(self._preparation.indexes_of(table.name), entries, strict=True),
-            stored_key[len(table._prefix) :],
+            stored_key[len(table.prefix) :],
         )
-        return {position: index.name for index, entry in pairs if (position := index._unique_position(entry, key))}
+        return {position: index.name for index, entry in pairs if (position := index.unique_position(entry, key))}
 
-    def _find_duplicates(self, table: Table[Any, Any], repeated: set[bytes]) -> Iterator[None]:
+    def _find_duplicates(self, table: StoredTable, repeated: set[bytes]) -> Iterator[None]:
         """Read the table again, to name the rows that have the values ``repeated``."""
         holders: dict[bytes, bytes] = {}
         reported: set[bytes] = set()
@@ -249,7 +249,7 @@ class Trial:
                     self._add(f"table {table.name}", Problem(row_name(one), reason))
             reported.update(one for one in pairs if one != stored_key or is_holder)
 
-        return self._visit(KeyRange(table._prefix, compare))
+        return self._visit(KeyRange(table.prefix, compare))
 
     # --- timers ---
 

@@ -21,12 +21,13 @@ therefore listed under ``REFUSED``. The last step fails if such a row is still t
 from __future__ import annotations
 
 import zlib
-from typing import Any, Final
+from typing import Final
 
 from replog.apply.deploys.versions import FULL_PREPARATIONS
 from replog.service.class_members import Layout
 from replog.service.context import Frame
-from replog.service.tables.index import CHANGED, COPY, Index, shortened
+from replog.service.tables.index import CHANGED, COPY, shortened
+from replog.service.tables.stored_form import StoredIndex
 
 OWN: Final = b"replog:"
 """Follows ``COPY`` or ``CHANGED`` in the records of a preparation, from cluster version 12 on.
@@ -52,13 +53,13 @@ class UpcomingIndexes:
     """
 
     def __init__(self, layout: Layout, old: int, new: int) -> None:
-        self._layout, indexes = layout.at(new), layout.at(new).rebuilt_indexes(old, new)
-        self.added = {index._prefix for index in indexes} - layout.index_prefixes(old)
-        self.checksum = zlib.crc32(b"".join(sorted(index._prefix for index in indexes))).to_bytes(4)
+        self._layout, indexes = layout.at(new), list(map(StoredIndex, layout.at(new).rebuilt_indexes(old, new)))
+        self.added = {index.prefix for index in indexes} - layout.index_prefixes(old)
+        self.checksum = zlib.crc32(b"".join(sorted(index.prefix for index in indexes))).to_bytes(4)
         self._old, self._new = old, new
-        self.by_table: dict[str, list[Index[Any, Any, Any]]] = {}
+        self.by_table: dict[str, list[StoredIndex]] = {}
         for index in indexes:
-            self.by_table.setdefault(index._table.name, []).append(index)
+            self.by_table.setdefault(index.table.name, []).append(index)
 
     def visit(self, frame: Frame, table: str, stored_key: bytes, data: bytes) -> None:
         """Build or check the entries of a stored row."""
@@ -92,12 +93,12 @@ class UpcomingIndexes:
         return is_due
 
     def _entries(self, name: str, stored_key: bytes, data: bytes) -> list[bytes]:
-        table = self._layout.tables[name]
-        key, row = stored_key[len(table._prefix) :], table._decode_row(data)
-        if self._layout.is_converted(table, self._old, self._new):
+        table = self._layout.stored_tables[name]
+        key, row = stored_key[len(table.prefix) :], table.decode_row(data)
+        if self._layout.is_converted(self._layout.tables[name], self._old, self._new):
             # A wrong conversion must fail now. Its correction changes the entries, and only a preparation starts again.
-            table._encode_row(row, self._new)
-        return [index._entry(key, row) for index in self.by_table[name]]
+            table.encode_row(row, self._new)
+        return [index.entry(key, row) for index in self.by_table[name]]
 
     def _entries_or_none(self, name: str, stored_key: bytes, data: bytes | None) -> list[bytes] | None:
         """Return a row's entries, or None if there is no row or the next version's code refuses it."""
@@ -108,27 +109,27 @@ class UpcomingIndexes:
         except Exception:
             return None
 
-    def is_kept(self, frame: Frame, index: Index[Any, Any, Any]) -> bool:
+    def is_kept(self, frame: Frame, index: StoredIndex) -> bool:
         """Return whether an index is stored already, and no row has shown so far that its entries change."""
-        return index._prefix not in self.added and not index._is_changed(frame)
+        return index.prefix not in self.added and not index.is_changed(frame)
 
-    def copy_of(self, frame: Frame, index: Index[Any, Any, Any]) -> bytes:
+    def copy_of(self, frame: Frame, index: StoredIndex) -> bytes:
         """Return the key prefix of the copy that has the next version's entries: ``COPY`` or ``b""``."""
-        return COPY if index._prefix not in self.added and index._is_changed(frame) else b""
+        return COPY if index.prefix not in self.added and index.is_changed(frame) else b""
 
-    def mark_changed(self, frame: Frame, index: Index[Any, Any, Any]) -> None:
+    def mark_changed(self, frame: Frame, index: StoredIndex) -> None:
         """Give an index a second copy. The preparation starts again to fill it."""
-        frame.state.put(CHANGED + index._prefix, b"")
+        frame.state.put(CHANGED + index.prefix, b"")
         frame.state.put(_restart_key(frame), b"")
 
     def update(
         self, frame: Frame, table: str, stored_key: bytes, before: list[bytes] | None, after: list[bytes] | None
     ) -> None:
         """Replace a row's entries ``before`` with ``after``. Each has one entry for each index in ``by_table``."""
-        state, key = frame.state, stored_key[len(self._layout.tables[table]._prefix) :]
+        state, key = frame.state, stored_key[len(self._layout.stored_tables[table].prefix) :]
         for number, index in enumerate(self.by_table[table]):
             if not self.is_kept(frame, index):
-                place = b"" if index._prefix in self.added else COPY
+                place = b"" if index.prefix in self.added else COPY
                 if before is not None:
                     state.delete(place + before[number])
                 if after is not None:

@@ -1,0 +1,71 @@
+"""The interface through which trials, migrations and index checks use tables and indexes.
+
+An application works with keys and rows, and ``Table`` and ``Index`` offer it nothing else. Those three work with the
+stored bytes. A *stored key* is the table's prefix, followed by the row's *encoded key*.
+
+The functions are bound methods. A wrapper would change the depth at which an ``up`` gets a ``RecursionError``.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from replog.service.values.value_codecs import Shape
+
+from .index import Index
+from .table import RowMigration, Table
+
+
+class StoredTable:
+    """The stored form of a table's rows.
+
+    Attributes:
+        stored_key, key_of: Convert between a key and its stored key.
+        decode_row: Returns the row for stored bytes, after each ``up`` that it still needs.
+        encode_row: Returns the bytes that a version stores for a row, after each later ``down``.
+        row_shape, row_version_at: Return the row type and the row version that a version stores.
+        awaits_activation: Returns whether a migration comes after a version.
+        converted_up_to: Returns stored bytes after the migrations up to a version.
+        migrated: Returns what the migration to a version stores. Below cluster version 13, that can differ.
+    """
+
+    def __init__(self, table: Table[Any, Any]) -> None:
+        self._table, self.name, self.prefix = table, table.name, table._prefix
+        self.stored_key, self.key_of = table._stored_key, table._key_of
+        self.decode_row, self.encode_row = table._decode_row, table._encode_row
+        self.row_shape, self.row_version_at = table._row_shape, table._row_version_at
+        self.awaits_activation = table._awaits_activation
+        self.converted_up_to, self.migrated = table._converted_up_to, table._migrated
+
+    @property
+    def migrations(self) -> list[RowMigration]:
+        """The declared conversions, oldest first."""
+        return self._table._migrations
+
+    @property
+    def key_shape(self) -> Shape:
+        return self._table._codec.key
+
+    @property
+    def newest_row_shape(self) -> Shape:
+        return self._table._codec.row
+
+
+class StoredIndex:
+    """The stored form of an index. Each row has one *entry*, a key whose value is the row's encoded key.
+
+    Attributes:
+        value_of: The application's index function.
+        entry: Returns the entry for an encoded key and its row.
+        unique_position: Returns the start of an entry that no other row may share, or ``b""``.
+        duplicates: Yields the other rows that a unique index has for the value of an entry.
+        is_changed: Returns whether the preparation has found that the new version has other entries.
+        source: Returns the prefix of the copy that lookups read, or None if no copy is complete.
+        in_each_copy: Repeats writes of entries for the second copy, if there is one.
+    """
+
+    def __init__(self, index: Index[Any, Any, Any]) -> None:
+        self.name, self.prefix, self.table = index.name, index._prefix, StoredTable(index._table)
+        self.value_of, self.is_unique, self.since = index._value_of, index._is_unique, index._since
+        self.entry, self.unique_position, self.duplicates = index._entry, index._unique_position, index._duplicates
+        self.is_changed, self.source, self.in_each_copy = index._is_changed, index._source, index._in_each_copy

@@ -310,9 +310,8 @@ def _is_abandoned(before: Versions, after: Versions) -> bool:
 def _aborted(versions: Versions, entry: AbortActivation) -> Versions:
     """Return the versions after a request to abort an activation. It also resumes a paused abort."""
     progress = versions.migration
-    is_early = progress is None and entry.version > versions.machine and not entry.is_dry_run
-    if is_early and versions.cluster >= COUNTED_EARLY_ABORTS:
-        return replace(versions, aborts=versions.aborts + 1)
+    if progress is None and not entry.is_dry_run and versions.cluster >= COUNTED_EARLY_ABORTS:
+        return replace(versions, aborts=versions.aborts + 1, early_aborts=versions.early_aborts + 1)
     if progress is None or not versions.is_preparing or entry.version != versions.newest_machine:
         return versions
     if entry.is_dry_run and not progress.is_dry_run:
@@ -335,7 +334,7 @@ def _after_step(versions: Versions, progress: MigrationProgress, reply: bytes, *
     if reply != _DONE:
         return replace(versions, migration=replace(progress, steps=progress.steps + 1, cursor=reply[len(_MORE) :]))
     if progress.is_aborting:
-        return replace(versions, migration=None, aborts=versions.aborts + 1)
+        return replace(versions, migration=None, aborts=versions.aborts + 1, early_aborts=0)
     if progress.is_dry_run:
         return replace(versions, migration=replace(progress, has_passed=True, failures=progress.failures + 1))
     rest = replace(progress, steps=progress.steps + 1, cursor=b"") if versions.is_preparing else None

@@ -150,7 +150,7 @@ PUBLIC_METHOD_LIST: Final = CLUSTER_VERSION_13
 BOUNDED_STEP_RANGES: Final = CLUSTER_VERSION_13
 """The steps of a service stop at the key that was last when they began a range, and count their rows."""
 COUNTED_EARLY_ABORTS: Final = CLUSTER_VERSION_13
-"""The abort of an activation that is still in its trial counts in ``Versions.aborts``, so later leaders know of it."""
+"""An abort that meets no migration counts in ``Versions.aborts``, so it stops a trial under any leader."""
 VERSIONED_JOB_RESULTS: Final = CLUSTER_VERSION_13
 """A queue keeps a job's result in the type of the active version. A version that would misread it does not start."""
 UNCONVERTED_JOB_RESULTS: Final = CLUSTER_VERSION_13
@@ -227,7 +227,7 @@ class Versions(msgspec.Struct, array_like=True, frozen=True, dict=True):
     machine: int = 1
     migration: MigrationProgress | None = None
     aborts: int = 0
-    """The number of activations whose abort has finished."""
+    """The number of finished aborts. An activation that was requested before one of them cannot begin."""
     reindexes: int = 0
     """How often ``replog upgrade reindex`` has begun."""
     commands: CommandTable | None = None
@@ -238,6 +238,8 @@ class Versions(msgspec.Struct, array_like=True, frozen=True, dict=True):
     A failed step of a migration counts too. Only the code of that time can replay those steps, so the archive of an
     earlier backup may no longer restore.
     """
+    early_aborts: int = 0
+    """How many of the latest ``aborts`` have met no preparation. No member has to flush those before a rollback."""
 
     @cached_property
     def allowed_commands(self) -> frozenset[str] | None:

@@ -14,7 +14,8 @@ the membership that was checked, and has no effect if another membership precede
 
 A service's activation is proposed only after its read-only trial has passed (``trials``). A dry run is only that.
 
-An abort always goes through the log, because an activation may be in the log and not applied yet.
+An abort always goes through the log, because an activation may be in the log and not applied yet. Its client
+may also have begun the trial under another leader.
 
 An abort is done only when every member has flushed its last step. A member that restarts replays its log from the last
 flush, and the old code would stop at the slots of the preparation. A member that reaches those slots anyway, such as
@@ -370,7 +371,7 @@ class Upgrades:
             self._log.info("versions_activated", cluster_version=after.cluster, machine_version=after.machine)
         if after.migration is not None and after.migration.error:
             self._log.warning("migration_paused", machine_version=after.newest_machine, reason=after.migration.error)
-        elif after.aborts > before.aborts:
+        elif after.aborts > before.aborts and (not after.early_aborts or self._term.has_stopped_activation):
             self._log.info("activation_aborted", machine_version=after.machine)
         elif after.migration is None and before.migration is not None:
             self._log.info("migration_finished", machine_version=after.machine)
@@ -446,8 +447,8 @@ class Upgrades:
         is_dry_run = request.action is UpgradeAction.DRY_RUN
         if request.aborts is None and not is_dry_run:
             self._term.is_cancelled = False
-        is_cancelled = self._term.is_cancelled and not is_dry_run and target > versions.machine
-        if versions.is_aborting or is_cancelled or request.aborts not in (None, versions.aborts):
+        is_cancelled = (self._term.is_cancelled and not is_dry_run) or request.aborts not in (None, versions.aborts)
+        if versions.is_aborting or (is_cancelled and target > versions.machine):
             return UpgradeState.REFUSED, "the activation was aborted; see `replog upgrade status`", None
         if is_dry_run and (reason := self._why_no_dry_run(target, versions)):
             return UpgradeState.REFUSED, reason, None
@@ -585,9 +586,10 @@ class Upgrades:
     def _await_flushed_abort(self, versions: Versions) -> _Plan:
         membership = self._replica.membership
         profiles = self._profiles_of(node for node in membership.members if node not in membership.witnesses)
-        if behind := [name for name, one in profiles.items() if one and one.durable_aborts < versions.aborts]:
+        needed = versions.aborts - versions.early_aborts
+        if behind := [name for name, one in profiles.items() if one and one.durable_aborts < needed]:
             return UpgradeState.PROPOSED, f"the abort is not on the disk of {', '.join(behind)} yet", None
-        if versions.aborts and (absent := ", ".join(name for name, one in profiles.items() if one is None)):
+        if needed and (absent := ", ".join(name for name, one in profiles.items() if one is None)):
             reason = (
                 f"the cluster has aborted it, but the leader is not connected to {absent}, which may still need the "
                 "new code to replay its log. Start every member with the new code, and run this command again"

@@ -80,8 +80,8 @@ MUTANTS = (
     _mutant(
         "the preparation goes on after it has found a changed index",
         UPCOMING,
-        'index._prefix, b"")\n        frame.state.put(_restart_key(frame), b"")',
-        'index._prefix, b"")',
+        'index.prefix, b"")\n        frame.state.put(_restart_key(frame), b"")',
+        'index.prefix, b"")',
     ),
     _mutant(
         "a row that the next version cannot index is left out",
@@ -200,6 +200,14 @@ MUTANTS = (
         "AbortActivation(version,",
         "AbortActivation(versions.machine,",
         OPERATED,
+    ),
+    _mutant("an abort without a preparation needs every member", UPGRADES, " - versions.early_aborts", "", OPERATED),
+    _mutant(
+        "a restore continues from a state past its target",
+        "backup/unfinished_restore.py",
+        "saved.slot <= through",
+        "saved.slot",
+        ("tests/unit/backup/test_unfinished_restore.py",),
     ),
     _mutant("a writer outruns the steps", UPGRADES, "written // KEYS_PER_EXTRA_STEP", "0", OPERATED),
     _mutant("a late entry undoes an abort", GATE, " or entry.aborts != before.aborts", "", TRIED),

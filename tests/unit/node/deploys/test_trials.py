@@ -74,6 +74,37 @@ def test_an_abort_stops_an_activation_that_is_in_its_trial(one_row_a_slice) -> N
     cluster.until(lambda: ask(cluster, leader, 2).state is UpgradeState.DONE)
 
 
+def test_an_abort_stops_an_activation_whose_trial_its_leader_has_not_seen(one_row_a_slice) -> None:
+    cluster = deployed(1)
+    assert ask(cluster, cluster.wait_for_leader(), 2).state is UpgradeState.PROPOSED
+    deploy(cluster, numbers(1), 1)
+    leader = cluster.wait_for_leader()
+    cluster.until(lambda: ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.DONE)
+    deploy(cluster, numbers(1), 1)
+    assert ask(cluster, cluster.wait_for_leader(), 2, aborts=0).state is UpgradeState.REFUSED
+
+
+@pytest.mark.parametrize("was_prepared", [False, True])
+def test_an_abort_needs_every_member_only_after_a_preparation(was_prepared) -> None:
+    leader = (cluster := deployed(3)).wait_for_leader()
+    if was_prepared:
+        pass_trial(cluster, leader)
+        leader.request(UpgradeRequest(1, 2))
+    ask(cluster, leader, action=UpgradeAction.ABORT)
+    idle(cluster)
+    cluster.stop(follower_of(cluster).number)
+    exchange_profiles(cluster)
+    states = {ask(cluster, leader, action=UpgradeAction.ABORT).state for _ in range(6)}
+    assert states - {UpgradeState.WAITING} == {UpgradeState.UNREACHED if was_prepared else UpgradeState.DONE}
+
+
+def test_an_abort_after_the_migration_does_not_fail_the_activation_that_has_yet_to_ask() -> None:
+    leader = (cluster := deployed(1)).wait_for_leader()
+    cluster.until(lambda: ask(cluster, leader, 2).state is UpgradeState.DONE)
+    cluster.until(lambda: ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.DONE)
+    assert ask(cluster, leader, 2, aborts=0).state is UpgradeState.DONE
+
+
 def test_an_abort_stops_an_activation_that_is_not_applied_yet() -> None:
     leader = (cluster := deployed(3)).wait_for_leader()
     pass_trial(cluster, leader)

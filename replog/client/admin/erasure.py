@@ -202,7 +202,7 @@ class _Erasure:
         if current := [one for one in able if one[1].applied_through >= self._applied_at_start]:
             address, status = max(current, key=lambda one: one[1].versions.index_check_steps or 0)
             request = EraseRequest(1, "indexes", self._applied_at_start)
-            with suppress(Unavailable):
+            with suppress(Unavailable):  # the node also answers that while it is still comparing
                 await request_compaction(address, status, request, timeout_s=self._request_timeout_s)
                 return _Wait([])
         reason = "no member has finished comparing the indexes with their rows; see `replog status`"

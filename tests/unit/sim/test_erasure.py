@@ -9,18 +9,27 @@ from typing import Any
 import pytest
 
 from replog.node.driver.file_compaction import FileCompaction
+from replog.service.versions import index_repair
 from replog.sim import run_seed
 from replog.sim.faults.disk import DiskFaults, _Operator
 from replog.wire.erasure_messages import EraseRequest
 
 SEEDS = range(int(os.environ.get("ERASURE_SEEDS", "20")))
+STEPS = "indexes", "mark", "log", "state"
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-def test_erasures_violate_no_invariant(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("options", [{}, {"state_machine": "tests.unit.service.migrating:Second", "steps": 10_000}])
+def test_erasures_violate_no_invariant(monkeypatch: pytest.MonkeyPatch, options: dict[str, Any]) -> None:
     begun: set[str] = set()
     erase, init = FileCompaction.erase, DiskFaults.__init__
+    findings, scrub = set(), index_repair.scrub_step
+
+    def recorded(*arguments: Any) -> Any:
+        cursor, problem = scrub(*arguments)
+        findings.add(problem)
+        return cursor, problem
 
     def counted(compaction: FileCompaction, request: EraseRequest, now_s: float) -> str:
         obstacle = erase(compaction, request, now_s)
@@ -32,7 +41,7 @@ def test_erasures_violate_no_invariant(monkeypatch: pytest.MonkeyPatch) -> None:
             for host in targets.hosts.values():
                 if host.is_up and not host.release.is_previous:
                     through = host.driver.applier.durable_through
-                    steps = [EraseRequest(1, step, through) for step in ("mark", "log", "state")]
+                    steps = [EraseRequest(1, step, through) for step in STEPS]
                     host.open_client(_Operator()).receive(steps)
             return inject()
 
@@ -41,6 +50,8 @@ def test_erasures_violate_no_invariant(monkeypatch: pytest.MonkeyPatch) -> None:
             kinds.update({name: lambda inject=inject: erasing(inject) for name, inject in kinds.items()})
 
     monkeypatch.setattr(FileCompaction, "erase", counted)
+    monkeypatch.setattr(index_repair, "scrub_step", recorded)
     monkeypatch.setattr(DiskFaults, "__init__", with_erasures)
-    assert [(seed, result.violation) for seed in SEEDS if (result := run_seed(seed)).violation] == []
-    assert begun == {"mark", "log", "state"}
+    assert [(seed, result.violation) for seed in SEEDS if (result := run_seed(seed, **options)).violation] == []
+    assert begun == set(STEPS)
+    assert findings == ({""} if options else set()), "steps must run, and find no mismatch in a correct service"

@@ -86,13 +86,14 @@ class Replay:
     Attributes:
         began_after: The last slot that the state had applied before.
         compared_through: The last slot at which the digest matched the replicas'; 0 if no digest was compared.
+        compared_digest: The digest at that slot.
     """
 
     def __init__(self, applier: Applier, digests: Mapping[Slot, str] = MappingProxyType({})) -> None:
         self.applier, self._digests = applier, digests
         self.began_after = applier.applied_through
         self.compared_through = self._last_run_slot = self._first_failed_slot = BEFORE_LOG
-        self._first_error = ""
+        self.compared_digest, self._first_error = b"", ""
 
     @property
     def verified_through(self) -> Slot:
@@ -128,15 +129,23 @@ class Replay:
             self._last_run_slot = slot
         if applier.refutation is not None:
             raise _refuted(applier.refutation, code_state)
-        if applier.code_state is not None and applier.code_state.certified_slot > self.began_after:
-            self.compared_through = max(self.compared_through, applier.code_state.certified_slot)
+        if (state := applier.code_state) and state.certified_slot > max(self.began_after, self.compared_through):
+            self.compared_through, self.compared_digest = state.certified_slot, state.certified_digest
         if applier.commands_failed and not self._first_failed_slot:
             self._first_failed_slot, self._first_error = slot, _first_error(slot, outcomes)
         if slot in self._digests:
             _compare(slot, applier.digest.hex(), self._digests[slot])
-            self.compared_through = slot
+            self.compared_through, self.compared_digest = slot, applier.digest
         if applier.unflushed_keys >= UNFLUSHED_KEYS_MAX:
             _flush(applier)
+
+    def run(self, slots: Iterable[tuple[Slot, bytes]], through: Slot | None, until_ms: int | None = None) -> Replayed:
+        """Apply ``slots`` up to either limit, and finish. See ``replay``."""
+        for slot, value in slots:
+            if (through is not None and slot > through) or (until_ms is not None and stamp_of(value) > until_ms):
+                break
+            self.apply(slot, value)
+        return self.finish()
 
     def finish(self) -> Replayed:
         """Flush the state, and return the counts."""
@@ -171,12 +180,7 @@ def replay(
         StorageError: The state cannot be read or written.
         KeyboardInterrupt: Ctrl-C was pressed. It is raised only between slots.
     """
-    running = Replay(applier, digests)
-    for slot, value in slots:
-        if (through is not None and slot > through) or (until_ms is not None and stamp_of(value) > until_ms):
-            break
-        running.apply(slot, value)
-    return running.finish()
+    return Replay(applier, digests).run(slots, through, until_ms)
 
 
 def _refuted(refutation: Refutation, before: CodeState | None) -> Diverged:
@@ -185,7 +189,7 @@ def _refuted(refutation: Refutation, before: CodeState | None) -> Diverged:
     return Diverged(
         f"the replayed state differs from the replicas' state: this state machine computes other results in "
         f"{refutation.slots}. {theirs}. Name that state machine (--state-machine or --config), or stop before slot "
-        f"{refutation.first_slot}. If the archive spans a change of behaviour, use a backup made after the change; "
+        f"{refutation.first_slot}. If the archive spans a change of behaviour, "
         'see "Restore across a change of code" in docs/operate/upgrade.md.',
         refutation.last_slot,
     )

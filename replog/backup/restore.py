@@ -5,8 +5,11 @@ Only the replay needs the state machine. ``check_backup`` verifies a backup by r
 
 from __future__ import annotations
 
+import shutil
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,15 +17,16 @@ import attrs
 
 from replog.apply.applier import Applier
 from replog.apply.metadata import Meta, begin_new_timeline, read_meta
-from replog.apply.offline_replay import Replayed, refuse_other_python, replay
+from replog.apply.offline_replay import Diverged, Replay, Replayed, refuse_other_python
 from replog.apply.sessions.session_table import SessionOptions
 from replog.backup.segment_file import Segment, chain_from, digests_of, read_segment, slots_after
-from replog.errors import Damaged, Refused, StorageFull
+from replog.backup.unfinished_restore import find_progress, save_progress
+from replog.errors import Damaged, Refused, StorageFull, UnsupportedVersion
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.values import stamp_of
 from replog.storage.datadir.from_snapshot import found_cluster
-from replog.storage.datadir.layout import Identity
+from replog.storage.datadir.layout import STATE_FOLDER, Identity
 from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
 from replog.storage.state.lmdb_store import LmdbStateStore
 
@@ -79,7 +83,7 @@ def restore_backup(
     """Format ``directory`` for a founder of a new cluster that starts with the backup's state.
 
     An interrupted call can be repeated. The new cluster refuses the nodes and clients of the cluster that was backed
-    up.
+    up. If the state machine replays only the start of the archive, a call with the next build continues from there.
 
     Args:
         path: The backup file.
@@ -102,26 +106,55 @@ def restore_backup(
 
         def bring_in(folder: Path) -> bytes:
             nonlocal stood, replayed
-            store = LmdbStateStore.open(folder)
-            try:
-                load_into(store, backup, directory, progress)
-                if point is not None:
-                    options = session_options(facts.terms)
-                    applier = Applier(point.make_machine(), store, options)
-                    slots = archived_slots(segments, facts.slot, progress)
-                    replayed = replay(
-                        applier, slots, through=point.slot, until_ms=point.time_ms, digests=digests_of(segments)
-                    )
+            if point is not None:
+                replayed = _replay_archive(backup, directory, point, segments, progress)
+            with closing(LmdbStateStore.open(folder)) as store:
+                if point is None:
+                    load_into(store, backup, directory, progress)
                 stood = read_meta(store)
                 begin_new_timeline(store, bytes.fromhex(facts.cluster_id))
-            finally:
-                store.close()
             return stood.digest
 
         membership = Membership(version=1, voters=founders)
         identity = found_cluster(directory, node=node, membership=membership, cluster=cluster, bring_in=bring_in)
     archived_ms = max([facts.log_time_ms, *(segment.facts.time_ms for segment in segments)])
     return Restored(identity=identity, facts=facts, stood=stood, archived_ms=archived_ms, replayed=replayed)
+
+
+def _replay_archive(
+    backup: BackupFile, directory: Path, point: RestoreTarget, segments: Sequence[Segment], progress: Progress
+) -> Replayed:
+    """Write the state at ``point`` into ``directory``. If the code fits only the first slots, save their result."""
+    folder, origin = directory / STATE_FOLDER, backup.facts
+    last_slot = point.slot or (segments[-1].facts.last_slot if segments else origin.slot)
+    with BackupFile(find_progress(directory, origin, last_slot, point.time_ms) or backup.path) as start:
+        slots = partial(archived_slots, segments, start.facts.slot, progress)
+        if start.facts.slot != origin.slot:
+            _check_same_log(segments, start.facts, point.archive)
+
+        def begin(store: LmdbStateStore, digests: dict[Slot, str]) -> Replay:
+            load_into(store, start, directory, progress)
+            return Replay(Applier(point.make_machine(), store, session_options(origin.terms)), digests)
+
+        with closing(LmdbStateStore.open(folder)) as store:
+            running = begin(store, digests_of(segments))
+            try:
+                return running.run(slots(), point.slot, point.time_ms)
+            except (Diverged, UnsupportedVersion) as error:
+                if not running.compared_through:
+                    raise
+                stop = error
+        shutil.rmtree(folder)  # that state is past the last verified slot
+        verified = running.compared_through
+        with closing(LmdbStateStore.open(folder)) as store:
+            # Compare again, because nondeterministic code may have matched only once.
+            begin(store, {verified: running.compared_digest.hex()}).run(slots(), verified)
+            save_progress(store, origin, directory)
+        stop.args = (
+            f"{stop} The state up to slot {verified:,} is verified, and saved in {directory}. To continue from there, "
+            "run this command again with the code that the cluster ran next.",
+        )
+        raise stop
 
 
 def load_into(

@@ -45,7 +45,8 @@ def restore(
 
     With one `--member`, the cluster starts with one node and the others are added with `replog join`. With several, run
     this command on each host; the first run prints the commands for the others. If interrupted, run the same command
-    again to start over.
+    again to start over. If the archive spans a change of behaviour, run it with each build that the cluster ran, oldest
+    first. Each run continues from the last slot that the run before it has verified.
 
     Example: `replog restore latest.backup data --member n1=10.0.0.1:7101`
 

@@ -124,8 +124,8 @@ def backup_advice(members: Sequence[MemberReport]) -> list[str]:
         ]
     if any(one.lossy_down_at_ms > saved_ms for one in known):
         return [
-            "take a new backup: the log has calls with a value that up= and down= do not restore, and the old and the "
-            "new code cannot replay each other's results of them from the archive."
+            "take a new backup: the log has calls with a value that up= and down= do not restore, so a restore of an "
+            "earlier backup with its archive needs both the old and the new code."
         ]
     return []
 

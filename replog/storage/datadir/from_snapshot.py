@@ -38,6 +38,7 @@ from .layout import (
     LOG_FOLDER,
     ORIGIN_FILE,
     STATE_FOLDER,
+    UNFINISHED_RESTORE_FILE,
     create_log_and_identity,
     formatting,
     make_empty_folder,
@@ -84,7 +85,7 @@ def found_cluster(
 def _restoring(path: Path) -> Iterator[None]:
     """Provide an empty directory for a restore, with a marker file that blocks node startup during the block.
 
-    If the block fails, the directory is emptied again.
+    If the block fails, the directory is emptied again, except for what ``backup.unfinished_restore`` has saved.
     """
     make_folder(path)
     with _locked(path):
@@ -98,6 +99,7 @@ def _restoring(path: Path) -> Iterator[None]:
             with suppress(OSError):
                 _clear(path)
             raise
+        (path / UNFINISHED_RESTORE_FILE).unlink(missing_ok=True)
         (path / FOUNDING_FILE).unlink()
         fsync_directory(path)
 

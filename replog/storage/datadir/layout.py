@@ -74,6 +74,7 @@ IDENTITY_FILE: Final = IDENTITY_KEY.decode()
 ORIGIN_FILE: Final = "origin"
 REJOIN_FILE: Final = "rejoin"
 FOUNDING_FILE: Final = "founding"
+UNFINISHED_RESTORE_FILE: Final = "unfinished-restore.backup"
 LOG_FOLDER: Final = "log"
 STATE_FOLDER: Final = "state"
 
@@ -346,7 +347,7 @@ def _refuse_contents(path: Path, *, is_restoring: bool) -> None:
             f"{path} is already formatted for {owner}; start it with `replog serve`. "
             "To replace that node, give the new node an empty directory."
         )
-    names = entries_of(path)
+    names = [name for name in entries_of(path) if not (is_restoring and name == UNFINISHED_RESTORE_FILE)]
     if FOUNDING_FILE in names:
         raise Refused(f"{path}: {_HALF_RESTORED}")
     if names and is_restoring:
@@ -504,7 +505,7 @@ def _describe_unformatted(path: Path, *, is_starting: bool) -> str:
             f"{path} is not formatted. If this node has run before, check that its disk is mounted and do not run "
             f"`replog init`. If it is a new node, run `{command}` once, then start the node."
         )
-    if (path / FOUNDING_FILE).exists():
+    if (path / FOUNDING_FILE).exists() or (path / UNFINISHED_RESTORE_FILE).exists():
         return f"{path}: {_HALF_RESTORED}"
     if (path / LOG_FOLDER).exists():
         return (

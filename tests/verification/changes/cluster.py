@@ -11,6 +11,7 @@ import msgspec
 
 from replog.apply.applier import Applier
 from replog.apply.metadata import begin_new_timeline
+from replog.apply.offline_replay import replay
 from replog.apply.submission_format import decode_submission
 from replog.node.deploys.upgrades import Upgrades, audited_name
 from replog.paxos.membership import Membership
@@ -56,12 +57,15 @@ class Cluster(Sandbox):
 
     def __init__(self, code: type) -> None:
         self.archive: list[bytes] = []
+        self.builds: list[tuple[int, type]] = []
+        """Each class that has run, with the last slot before its start."""
         super().__init__(code())
 
     def _start(self, machine: Any) -> None:
         super()._start(machine)
         self._observed.detector.is_enabled = False  # a node does not watch its commands
         self.code = type(machine)
+        self.builds.append((len(self.archive), self.code))
         self._applier.code = self.code.build
         self._applier._reads.clock = itertools.count(step=0.0005).__next__  # a step of a trial has about ten rows
         self.leader = Leader(self._applier)
@@ -104,6 +108,15 @@ class Cluster(Sandbox):
         applier = Applier(code(), backup.store())
         for slot, value in enumerate(self.archive[backup.slot :], backup.slot + 1):
             applier.apply(slot, value)
+        return applier.digest
+
+    def replay_with_each_build(self, backup: Backup) -> bytes:
+        """Restore a backup, let each build continue from the stored state of the one before, and return the digest."""
+        store, ends = backup.store(), [slot for slot, _ in self.builds[1:]]
+        for (_, code), end in zip(self.builds, [*ends, len(self.archive)], strict=True):
+            if end >= backup.slot:
+                after = (applier := Applier(code(), store)).applied_through
+                replay(applier, enumerate(self.archive[after:end], after + 1))
         return applier.digest
 
 

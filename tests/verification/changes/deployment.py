@@ -7,8 +7,9 @@ or erase. The rules are:
 - A correctly declared change whose data is in order is not refused.
 - An acknowledged write reads back.
 - The code that last ran starts.
-- A backup with its archive restores, unless a logged preparation was given up. The cluster must then say so.
-  A deploy with ``down`` also needs a new backup if some values do not survive. The cluster says so at each refusal.
+- A backup with its archive restores, if each build replays the slots that it ran.
+- The last build alone is enough, unless a logged preparation was given up or a deploy has changed what a call does. The
+  cluster must ask for a new backup after such a preparation, and after each call that a lossy ``down`` refuses.
 """
 
 from __future__ import annotations
@@ -115,8 +116,9 @@ class Deployment:
         self._is_deployed = self._is_active = self._is_corrected = False
         self._client = self._classes.old
         self._next_code = 100
-        self._backup = self._cluster.back_up()
-        """The oldest backup that must restore with the archive."""
+        self._first_backup = self._cluster.back_up()
+        self._backup = self._first_backup
+        """The oldest backup that must restore with the archive and the last build alone."""
         self._abandoned_at_ms = 0
         self._has_had_cause = False
         """Whether the activation has had a reason to fail at some time during the operator's present command."""
@@ -300,7 +302,7 @@ class Deployment:
     # --- the operator ---
 
     def _deploy(self, code: Any) -> None:
-        """Restart with other code. If that changes what a call does, the manual asks for a new backup."""
+        """Restart with other code. If that changes what a call does, it can replay only the later slots."""
         self._cluster.restart(code())
         if self._is_undeclared or (self.pair.style == "down" and self._awkward_rate):
             self._backup = self._cluster.back_up()
@@ -450,6 +452,8 @@ class Deployment:
     def _check_restore(self) -> None:
         cluster, kind = self._cluster, "a backup with its archive does not restore"
         try:
+            if self._backup is not self._first_backup:
+                require(cluster.replay_with_each_build(self._first_backup) == cluster.digest, kind)
             require(cluster.replay(self._backup, cluster.code) == cluster.digest, kind)
         except replog.ReplogError as error:
             raise Violation(kind, error) from error

@@ -1,0 +1,78 @@
+"""``replog restore`` replays the archive of a real cluster whose builds cannot replay each other's calls."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from replog import CommandFailed, Service, Table, command, local_cluster
+from tests.system.backup.test_archiver import archived
+from tests.system.processes.test_deploys import PATIENT, SETTINGS, deploy, until_code_is
+from tests.unit.cli.conftest import CommandResult, Replog, replog
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+__all__ = ["replog"]
+
+
+class Cents(Service):
+    prices = Table[str, int]()
+
+    @command
+    def set_odd(self, name: str) -> None:
+        self.prices[name] = 105
+
+
+class Dimes(Service, version=2):
+    prices = Table[str, int]()
+    prices.migrate(to=2, old=int, up=lambda cents: cents // 10, down=lambda dimes: dimes * 10)
+
+    @command
+    def set_odd(self, name: str) -> None:
+        self.prices[name] = 10
+
+
+async def test_a_backup_from_before_a_lossy_down_restores_with_each_build(replog: Replog, quick_path: Path) -> None:
+    async def run(*words: object) -> CommandResult:
+        return await trio.to_thread.run_sync(partial(replog, *words))
+
+    async def deploy_everywhere(name: str) -> None:
+        for node in cluster.nodes:
+            await deploy(cluster, node, f"{__name__}:{name}")
+        await until_code_is(cluster, "n1", is_guarded=False)
+
+    backup, archive, directory = quick_path / "first.backup", quick_path / "archive", quick_path / "restored"
+    async with (
+        local_cluster(state_machine=f"{__name__}:Cents", data_dir=quick_path / "nodes", settings=SETTINGS) as cluster,
+        cluster.client(options=PATIENT) as client,
+    ):
+        endpoints = ("--endpoints", ",".join(cluster.endpoints))
+        await client.call(Cents.set_odd, "tea")
+        assert (await run("backup", "create", backup, *endpoints)).code == 0
+        await client.call(Cents.set_odd, "tea")
+        await deploy_everywhere("Dimes")
+        with pytest.raises(CommandFailed, match="would lose"):
+            await client.call(Cents.set_odd, "tea")
+        assert (await run("upgrade", "activate", "--timeout=120", *endpoints)).code == 0
+        await client.call(Dimes.set_odd, "milk")
+        async with archived(cluster, archive):
+            last = await client.status()
+            await client.call(Dimes.set_odd, "bread")
+
+    restore = (
+        "restore",
+        backup,
+        directory,
+        "--archive",
+        archive,
+        "--slot",
+        last.applied_through,
+        "--json",
+        "--state-machine",
+    )
+    runs = [await run(*restore, f"{__name__}:{name}") for name in ("Dimes", "Cents", "Cents", "Dimes")]
+    assert [one.code for one in runs] == [4, 4, 4, 0], runs
+    assert runs[-1].fields["digest"] == last.digest

@@ -1,0 +1,86 @@
+"""A restore continues with another build, and only from a state that it has verified."""
+
+from __future__ import annotations
+
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from replog.apply.applier import Applier
+from replog.apply.offline_replay import Diverged
+from replog.backup.restore import RestoreTarget, check_backup, restore_backup
+from replog.backup.segment_file import SegmentWriter
+from replog.errors import Refused
+from replog.paxos.values import stamp_of
+from replog.storage.datadir.layout import UNFINISHED_RESTORE_FILE, refuse_unstartable
+from tests.unit.node.machines import Ledger
+
+from .sample_backups import CLUSTER, MADE_AT_MS, sample_history, save
+
+
+class Changed(Ledger):
+    def apply(self, state, command):
+        return super().apply(state, command) + b"!"
+
+
+class History:
+    """A backup at slot 4. ``Changed`` runs the slots 7 and 8, and ``Ledger`` all others up to 10."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.saved = folder, folder / "data" / UNFINISHED_RESTORE_FILE
+        life = sample_history(folder / "life")
+        save(life, folder / "a.backup")
+        save(life, folder / "other.backup", made_at_ms=MADE_AT_MS + 1)
+        (folder / "archive").mkdir()
+        self.log, self.digests, segment = life.log, {}, None
+        for first, build in ((5, Ledger), (7, Changed), (9, Ledger)):
+            life.flush()
+            life.applier, writer = (
+                Applier(build(), life.store),
+                SegmentWriter(folder / "archive", CLUSTER.hex(), segment),
+            )
+            for slot in (first, first + 1):
+                life.slot(life.commands(slot - 1, b"a"))
+                writer.add(slot, life.log[slot])
+                self.digests[slot] = life.applier.digest.hex()
+            segment = writer.finish(self.digests)
+
+    def restore(self, build, backup: str = "a.backup", **limit) -> str:
+        point = RestoreTarget(archive=self.folder / "archive", make_machine=build, **limit)
+        restored = restore_backup(self.folder / backup, self.saved.parent, node=1, founders=(1,), point=point)
+        return restored.stood.digest.hex()
+
+    def saved_slot_after(self, build, backup: str = "a.backup") -> int | None:
+        with pytest.raises(Diverged):
+            self.restore(build, backup)
+        return check_backup(self.saved)[0].slot if self.saved.exists() else None
+
+
+@pytest.fixture
+def history(quick_path: Path) -> History:
+    return History(quick_path)
+
+
+def test_each_build_continues_and_a_wrong_one_changes_nothing(history: History) -> None:
+    assert [history.saved_slot_after(build) for build in (Changed, Ledger, Ledger, Changed)] == [None, 6, 6, 8]
+    with pytest.raises(Refused, match="restore"):
+        refuse_unstartable(history.saved.parent)
+    assert (history.restore(Ledger), history.saved.exists()) == (history.digests[10], False)
+
+
+@pytest.mark.parametrize("slot", [5, 6])
+@pytest.mark.parametrize("is_by_time", [False, True])
+def test_the_saved_state_is_not_taken_past_the_target(history: History, slot: int, is_by_time: bool) -> None:
+    history.saved_slot_after(Ledger)
+    limit = {"time_ms": stamp_of(history.log[slot])} if is_by_time else {"slot": slot}
+    assert history.restore(Ledger, **limit) == history.digests[slot]
+
+
+def test_the_restore_of_another_backup_starts_over(history: History) -> None:
+    assert history.saved_slot_after(Ledger) == history.saved_slot_after(Changed, "other.backup") == 6
+
+
+def test_a_state_that_nondeterministic_code_has_matched_only_once_is_not_saved(history: History) -> None:
+    runs = count()
+    assert history.saved_slot_after(lambda: Changed() if next(runs) else Ledger()) is None

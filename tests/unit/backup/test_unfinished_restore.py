@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import shutil
 from itertools import count
 from pathlib import Path
 
 import pytest
 
 from replog.apply.applier import Applier
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.offline_replay import Diverged
+from replog.apply.submission_format import ActivateCluster
 from replog.backup.restore import RestoreTarget, check_backup, restore_backup
 from replog.backup.segment_file import SegmentWriter
-from replog.errors import Refused
+from replog.errors import Refused, UnsupportedVersion
 from replog.paxos.values import stamp_of
 from replog.storage.datadir.layout import UNFINISHED_RESTORE_FILE, refuse_unstartable
 from tests.unit.node.machines import Ledger
@@ -45,6 +48,14 @@ class History:
                 writer.add(slot, life.log[slot])
                 self.digests[slot] = life.applier.digest.hex()
             segment = writer.finish(self.digests)
+
+    def replace_archive(self, log: dict[int, bytes]) -> None:
+        shutil.rmtree(archive := self.folder / "archive")
+        archive.mkdir()
+        writer = SegmentWriter(archive, CLUSTER.hex(), None)
+        for slot, value in log.items():
+            writer.add(slot, value)
+        writer.finish({})
 
     def restore(self, build, backup: str = "a.backup", **limit) -> str:
         point = RestoreTarget(archive=self.folder / "archive", make_machine=build, **limit)
@@ -84,3 +95,34 @@ def test_the_restore_of_another_backup_starts_over(history: History) -> None:
 def test_a_state_that_nondeterministic_code_has_matched_only_once_is_not_saved(history: History) -> None:
     runs = count()
     assert history.saved_slot_after(lambda: Changed() if next(runs) else Ledger()) is None
+
+
+def test_a_run_that_meets_a_version_which_its_build_lacks_saves_its_state(quick_path: Path) -> None:
+    life, archive, directory = sample_history(quick_path / "life"), quick_path / "archive", quick_path / "data"
+    save(life, quick_path / "a.backup")
+    archive.mkdir()
+    life.slot(life.commands(4, b"a"))
+    (writer := SegmentWriter(archive, CLUSTER.hex(), None)).add(5, life.log[5])
+    writer = SegmentWriter(archive, CLUSTER.hex(), writer.finish({5: life.applier.digest.hex()}))
+    with pytest.raises(UnsupportedVersion):
+        life.slot(ActivateCluster(NEWEST_CLUSTER_VERSION + 1))
+    writer.add(6, life.log[6])
+    writer.finish({})
+    point = RestoreTarget(archive=archive, make_machine=Ledger)
+    with pytest.raises(UnsupportedVersion):
+        restore_backup(quick_path / "a.backup", directory, node=1, founders=(1,), point=point)
+    assert check_backup(directory / UNFINISHED_RESTORE_FILE)[0].slot == 5
+
+
+def test_the_saved_state_is_not_taken_past_the_end_of_the_archive(history: History) -> None:
+    history.saved_slot_after(Ledger)
+    history.replace_archive({5: history.log[5]})
+    assert history.restore(Ledger) == history.digests[5]
+
+
+def test_the_saved_state_does_not_continue_with_another_log(history: History) -> None:
+    history.saved_slot_after(Ledger)
+    other = sample_history(history.folder / "other", commands=6, began_later_ms=1)
+    history.replace_archive({slot: other.log[slot] for slot in (5, 6, 7)})
+    with pytest.raises(Refused, match="another cluster"):
+        history.restore(Ledger)

@@ -6,15 +6,18 @@ import sys
 from types import SimpleNamespace
 from uuid import uuid4
 
+import msgspec
 import pytest
 
 import replog
 from replog.apply.applier import Applier
 from replog.apply.deploys import trial_runner
 from replog.apply.offline_replay import replay
-from replog.apply.submission_format import AbortActivation
+from replog.apply.submission_format import AbortActivation, FoundCluster
 from replog.client.admin.deploy_advice import backup_advice
 from replog.node.deploys.trials import UNASKED_S_MAX
+from replog.paxos.values import Batch, encode_value
+from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import NoteSafe
 from replog.wire.status import NodeVersions
 from replog.wire.upgrade_messages import UpgradeAction, UpgradeRequest, UpgradeState
@@ -96,6 +99,25 @@ def test_an_abort_needs_every_member_only_after_a_preparation(was_prepared) -> N
     exchange_profiles(cluster)
     states = {ask(cluster, leader, action=UpgradeAction.ABORT).state for _ in range(6)}
     assert states - {UpgradeState.WAITING} == {UpgradeState.UNREACHED if was_prepared else UpgradeState.DONE}
+
+
+def test_a_flushed_early_abort_does_not_count_for_the_abort_of_a_later_preparation() -> None:
+    (cluster := Cluster(Events)).restart(Indexed())
+    cluster._apply(AbortActivation(1, 0))
+    Request(cluster, UpgradeAction.ACTIVATE, 2).ask()
+    cluster.turn()
+    cluster._apply(AbortActivation(2, 1))
+    for _ in range(20):
+        cluster.turn()
+    assert (cluster.versions.aborts, cluster.versions.early_aborts) == (2, 0)
+
+
+@pytest.mark.parametrize(("cluster_version", "aborts"), [(12, 0), (13, 1)])
+def test_an_abort_without_a_preparation_counts_from_cluster_version_13(cluster_version, aborts) -> None:
+    applier = Applier(Events(), MemoryStateStore())
+    for slot, entry in enumerate([FoundCluster(cluster_version, 1), AbortActivation(1, 0)], 1):
+        applier.apply(slot, encode_value(Batch(slot, [msgspec.msgpack.encode(entry)])))
+    assert (applier.versions.cluster, applier.versions.aborts) == (cluster_version, aborts)
 
 
 def test_an_abort_after_the_migration_does_not_fail_the_activation_that_has_yet_to_ask() -> None:

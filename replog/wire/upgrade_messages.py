@@ -85,7 +85,7 @@ class UpgradeAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
         reason: Why the request is not done, and what to do.
         cluster_version, machine_version: The versions in force.
         failures: How many steps of the unfinished migration have failed.
-        aborts: How many activations have been aborted in this cluster.
+        aborts: How many aborts have finished in this cluster.
         reindexes: How often a reindex has begun in this cluster.
         warning: What the trial of the version has found that does not keep it from being activated.
     """

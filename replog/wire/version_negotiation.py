@@ -52,7 +52,7 @@ class Profile(msgspec.Struct, array_like=True, frozen=True):
         machine: The state machine's class as ``module:Class``. Empty if it is unknown or the node is a witness.
         machine_min, machine_max: The range of versions that the state machine declares.
         oldest_machine: The oldest machine version that the node's state still needs (``Versions.oldest_machine``).
-        durable_aborts: The number of aborted activations that the node's state on disk has passed.
+        durable_aborts: The number of aborts that the node's state on disk has passed.
         commands_hash: A hash of the names of a service's commands. Empty for any other state machine.
         wanted_sample: The machine version that the node is trying as the leader, or 0.
         sample_version, sample: The answer to that: hashes of some rows and their conversions (``conversion_samples``).

@@ -447,7 +447,10 @@ class Upgrades:
         is_dry_run = request.action is UpgradeAction.DRY_RUN
         if request.aborts is None and not is_dry_run:
             self._term.is_cancelled = False
-        is_cancelled = (self._term.is_cancelled and not is_dry_run) or request.aborts not in (None, versions.aborts)
+        if is_dry_run:
+            is_cancelled = request.aborts is not None and request.aborts < versions.aborts - versions.early_aborts
+        else:
+            is_cancelled = self._term.is_cancelled or request.aborts not in (None, versions.aborts)
         if versions.is_aborting or (is_cancelled and target > versions.machine):
             return UpgradeState.REFUSED, "the activation was aborted; see `replog upgrade status`", None
         if is_dry_run and (reason := self._why_no_dry_run(target, versions)):

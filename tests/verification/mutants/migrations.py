@@ -201,7 +201,13 @@ MUTANTS = (
         "AbortActivation(versions.machine,",
         OPERATED,
     ),
-    _mutant("an abort without a preparation needs every member", UPGRADES, " - versions.early_aborts", "", OPERATED),
+    _mutant(
+        "an abort without a preparation needs every member",
+        UPGRADES,
+        "needed = versions.aborts - versions.early_aborts",
+        "needed = versions.aborts",
+        OPERATED,
+    ),
     _mutant(
         "a restore continues from a state past its target",
         "backup/unfinished_restore.py",

@@ -127,6 +127,13 @@ def test_an_abort_after_the_migration_does_not_fail_the_activation_that_has_yet_
     assert ask(cluster, leader, 2, aborts=0).state is UpgradeState.DONE
 
 
+def test_an_abort_without_a_preparation_spares_a_dry_run() -> None:
+    leader = (cluster := deployed(1)).wait_for_leader()
+    ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN)
+    cluster.until(lambda: ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.DONE)
+    cluster.until(lambda: ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN, aborts=0).state is UpgradeState.PASSED)
+
+
 def test_an_abort_stops_an_activation_that_is_not_applied_yet() -> None:
     leader = (cluster := deployed(3)).wait_for_leader()
     pass_trial(cluster, leader)

@@ -20,13 +20,13 @@ from replog.apply.metadata import Meta, begin_new_timeline, read_meta
 from replog.apply.offline_replay import Diverged, Replay, Replayed, refuse_other_python
 from replog.apply.sessions.session_table import SessionOptions
 from replog.backup.segment_file import Segment, chain_from, digests_of, read_segment, slots_after
-from replog.backup.unfinished_restore import find_progress, save_progress
+from replog.backup.unfinished_restore import advising_on_progress, find_progress, save_progress
 from replog.errors import Damaged, Refused, StorageFull, UnsupportedVersion
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.values import stamp_of
 from replog.storage.datadir.from_snapshot import found_cluster
-from replog.storage.datadir.layout import STATE_FOLDER, Identity
+from replog.storage.datadir.layout import STATE_FOLDER, UNFINISHED_RESTORE_FILE, Identity
 from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
 from replog.storage.state.lmdb_store import LmdbStateStore
 
@@ -107,7 +107,8 @@ def restore_backup(
         def bring_in(folder: Path) -> bytes:
             nonlocal stood, replayed
             if point is not None:
-                replayed = _replay_archive(backup, directory, point, segments, progress)
+                with advising_on_progress(directory):
+                    replayed = _replay_archive(backup, directory, point, segments, progress)
             with closing(LmdbStateStore.open(folder)) as store:
                 if point is None:
                     load_into(store, backup, directory, progress)
@@ -116,7 +117,11 @@ def restore_backup(
             return stood.digest
 
         membership = Membership(version=1, voters=founders)
-        identity = found_cluster(directory, node=node, membership=membership, cluster=cluster, bring_in=bring_in)
+        is_continuable = point is not None and path.resolve().parent != directory.resolve()  # never delete the input
+        kept = UNFINISHED_RESTORE_FILE if is_continuable else ""
+        identity = found_cluster(
+            directory, node=node, membership=membership, cluster=cluster, bring_in=bring_in, progress_file=kept
+        )
     archived_ms = max([facts.log_time_ms, *(segment.facts.time_ms for segment in segments)])
     return Restored(identity=identity, facts=facts, stood=stood, archived_ms=archived_ms, replayed=replayed)
 
@@ -150,10 +155,6 @@ def _replay_archive(
             # Compare again, because nondeterministic code may have matched only once.
             begin(store, {verified: running.compared_digest.hex()}).run(slots(), verified)
             save_progress(store, origin, directory)
-        stop.args = (
-            f"{stop} The state up to slot {verified:,} is verified, and saved in {directory}. To continue from there, "
-            "run this command again with the code that the cluster ran next.",
-        )
         raise stop
 
 

@@ -2,12 +2,13 @@
 
 No single build replays an archive that spans a change of behaviour, and two builds cannot share a process. So a restore
 that meets other results saves its last verified state in the data directory, as a backup. The next run starts from it.
-Only a state that has matched a digest of the replicas is saved, so a run with a wrong build does no harm.
+Only a state that has matched a digest of the replicas is saved, so a wrong build cannot change its data.
 """
 
 from __future__ import annotations
 
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 from replog.apply.deploys.compatibility_parameters import CLUSTER_VERSION_LABEL
 from replog.apply.deploys.versions import read_versions
 from replog.apply.metadata import read_meta
+from replog.errors import ReplogError
 from replog.paxos.ballot import Slot
 from replog.storage.datadir.layout import STATE_FOLDER, UNFINISHED_RESTORE_FILE
 from replog.storage.state.backup_file import BackupFacts, BackupFile, BackupWriter
@@ -57,3 +59,17 @@ def find_progress(directory: Path, origin: BackupFacts, through: Slot, until_ms:
     if (saved.cluster_id, saved.genesis, saved.made_at_ms) != (origin.cluster_id, origin.genesis, origin.made_at_ms):
         return None
     return path if origin.slot < saved.slot <= through and (until_ms is None or saved.log_time_ms <= until_ms) else None
+
+
+@contextmanager
+def advising_on_progress(directory: Path) -> Iterator[None]:
+    """Add to an error of the block how to continue or start over, if a state is saved."""
+    try:
+        yield
+    except ReplogError as error:
+        if (path := directory / UNFINISHED_RESTORE_FILE).exists():
+            error.args = (
+                f"{error} The verified part of the replay is saved as {path}. To continue from there, run this command "
+                "again with the code that the cluster ran next. To start over with the oldest code, delete that file.",
+            )
+        raise

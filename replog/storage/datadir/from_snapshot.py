@@ -38,7 +38,6 @@ from .layout import (
     LOG_FOLDER,
     ORIGIN_FILE,
     STATE_FOLDER,
-    UNFINISHED_RESTORE_FILE,
     create_log_and_identity,
     formatting,
     make_empty_folder,
@@ -50,7 +49,13 @@ _HALF: Final = 8
 
 
 def found_cluster(
-    path: Path, *, node: NodeId, membership: Membership, cluster: bytes, bring_in: Callable[[Path], bytes]
+    path: Path,
+    *,
+    node: NodeId,
+    membership: Membership,
+    cluster: bytes,
+    bring_in: Callable[[Path], bytes],
+    progress_file: str = "",
 ) -> Identity:
     """Format ``path`` for an initial member of a new cluster that starts from an existing state.
 
@@ -60,6 +65,7 @@ def found_cluster(
         cluster: The cluster id that the call for the first member returned; empty for the first member.
         bring_in: Durably writes the state into the given directory. Returns a fingerprint of the state, which must be
             equal for all members.
+        progress_file: The name of a file that ``bring_in`` keeps in the directory between calls. Success deletes it.
 
     Returns:
         The identity of the new node.
@@ -69,7 +75,7 @@ def found_cluster(
             from those that ``cluster`` was created with.
         StorageError: The directory cannot be written.
     """
-    with formatting(path), _restoring(path):
+    with formatting(path), _restoring(path, progress_file):
         content = bring_in(path / STATE_FOLDER)
         own = _cluster_id(cluster[:_HALF] or secrets.token_bytes(_HALF), content, membership)
         if cluster and own != cluster:
@@ -82,15 +88,15 @@ def found_cluster(
 
 
 @contextmanager
-def _restoring(path: Path) -> Iterator[None]:
+def _restoring(path: Path, progress_file: str) -> Iterator[None]:
     """Provide an empty directory for a restore, with a marker file that blocks node startup during the block.
 
-    If the block fails, the directory is emptied again, except for what ``backup.unfinished_restore`` has saved.
+    If the block fails, the directory is emptied again, except for ``progress_file``.
     """
     make_folder(path)
     with _locked(path):
         _clear(path)
-        make_empty_folder(path, is_restoring=True)
+        make_empty_folder(path, is_restoring=True, ignored=progress_file)
         (path / FOUNDING_FILE).touch(mode=0o600)
         fsync_directory(path)
         try:
@@ -99,7 +105,8 @@ def _restoring(path: Path) -> Iterator[None]:
             with suppress(OSError):
                 _clear(path)
             raise
-        (path / UNFINISHED_RESTORE_FILE).unlink(missing_ok=True)
+        if progress_file:
+            (path / progress_file).unlink(missing_ok=True)
         (path / FOUNDING_FILE).unlink()
         fsync_directory(path)
 

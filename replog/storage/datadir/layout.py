@@ -10,6 +10,7 @@ DIR/            mode 0700
   genesis       identifies the first batch of the cluster's log, once that is known (``cluster_fingerprint_file``)
   revealed      the newest result that the node has revealed; valid until the next boot (``revealed_file``)
   founding      exists only during a restore (``from_snapshot``); blocks startup
+  unfinished-restore.backup  exists only between two runs of a restore (``backup.unfinished_restore``)
   candidate     exists only while a node in bootstrap mode waits to format the directory (``bootstrap_marker``)
   second-cluster  exists only if the node founded a second cluster (``replog.bootstrap``); blocks startup
   migrated      exists only if the first release formatted the directory (``migration``)
@@ -132,18 +133,19 @@ def format_directory(
             raise
 
 
-def make_empty_folder(path: Path, *, is_restoring: bool = False) -> None:
+def make_empty_folder(path: Path, *, is_restoring: bool = False, ignored: str = "") -> None:
     """Create the directory ``path`` with access for its owner only.
 
     Args:
         is_restoring: Word a refusal for a restore rather than for ``replog init``.
+        ignored: The name of a file that may exist.
 
     Raises:
         Refused: The directory exists and is not empty.
         OSError: The directory cannot be created.
     """
     make_folder(path)
-    _refuse_contents(path, is_restoring=is_restoring)
+    _refuse_contents(path, ignored, is_restoring=is_restoring)
     with suppress(PermissionError):  # a mount point may belong to another user
         path.chmod(0o700)
 
@@ -337,7 +339,7 @@ def make_folder(path: Path) -> None:
         fsync_directory(folder.parent)
 
 
-def _refuse_contents(path: Path, *, is_restoring: bool) -> None:
+def _refuse_contents(path: Path, ignored: str, *, is_restoring: bool) -> None:
     if (path / IDENTITY_FILE).exists():
         identity = read_identity(path)
         owner = f"node {node_name(identity.node)} of cluster {identity.cluster.hex()}" if identity else "a node"
@@ -347,7 +349,7 @@ def _refuse_contents(path: Path, *, is_restoring: bool) -> None:
             f"{path} is already formatted for {owner}; start it with `replog serve`. "
             "To replace that node, give the new node an empty directory."
         )
-    names = [name for name in entries_of(path) if not (is_restoring and name == UNFINISHED_RESTORE_FILE)]
+    names = [name for name in entries_of(path) if name != ignored]
     if FOUNDING_FILE in names:
         raise Refused(f"{path}: {_HALF_RESTORED}")
     if names and is_restoring:
@@ -505,8 +507,10 @@ def _describe_unformatted(path: Path, *, is_starting: bool) -> str:
             f"{path} is not formatted. If this node has run before, check that its disk is mounted and do not run "
             f"`replog init`. If it is a new node, run `{command}` once, then start the node."
         )
-    if (path / FOUNDING_FILE).exists() or (path / UNFINISHED_RESTORE_FILE).exists():
+    if (path / FOUNDING_FILE).exists():
         return f"{path}: {_HALF_RESTORED}"
+    if (path / UNFINISHED_RESTORE_FILE).exists():
+        return f"{path}: a restore is unfinished; run its command again with the code that the cluster ran next."
     if (path / LOG_FOLDER).exists():
         return (
             f"{path / IDENTITY_FILE} is missing. If this node has run before, {_REPLACE}. "

@@ -14,7 +14,7 @@ from replog.apply.offline_replay import Diverged
 from replog.apply.submission_format import ActivateCluster
 from replog.backup.restore import RestoreTarget, check_backup, restore_backup
 from replog.backup.segment_file import SegmentWriter
-from replog.errors import Refused, UnsupportedVersion
+from replog.errors import Damaged, Refused, UnsupportedVersion
 from replog.paxos.values import stamp_of
 from replog.storage.datadir.layout import UNFINISHED_RESTORE_FILE, refuse_unstartable
 from tests.unit.node.machines import Ledger
@@ -126,3 +126,18 @@ def test_the_saved_state_does_not_continue_with_another_log(history: History) ->
     history.replace_archive({slot: other.log[slot] for slot in (5, 6, 7)})
     with pytest.raises(Refused, match="another cluster"):
         history.restore(Ledger)
+
+
+def test_a_restore_does_not_delete_its_own_input(history: History) -> None:
+    history.saved_slot_after(Ledger)
+    with pytest.raises(Refused, match="not empty"):
+        history.restore(Changed, str(history.saved), slot=8)
+    moved = history.saved.rename(history.folder / "moved.backup")
+    assert history.restore(Changed, moved.name, slot=8) == history.digests[8]
+
+
+def test_a_damaged_saved_state_gets_the_advice_to_delete_it(history: History) -> None:
+    history.saved_slot_after(Ledger)
+    history.saved.write_bytes(history.saved.read_bytes()[:-1])
+    with pytest.raises(Damaged, match="delete that file"):
+        history.restore(Changed)

@@ -141,3 +141,25 @@ def test_a_damaged_saved_state_gets_the_advice_to_delete_it(history: History) ->
     history.saved.write_bytes(history.saved.read_bytes()[:-1])
     with pytest.raises(Damaged, match="delete that file"):
         history.restore(Changed)
+
+
+def test_a_restore_does_not_delete_an_input_that_is_named_through_a_link(history: History) -> None:
+    history.saved_slot_after(Ledger)
+    (history.folder / "latest.backup").symlink_to(history.saved)
+    with pytest.raises(Refused, match="not empty"):
+        history.restore(Changed, "latest.backup", slot=8)
+    assert history.saved.exists()
+
+
+def test_a_restore_without_an_archive_does_not_delete_the_saved_state(history: History) -> None:
+    history.saved_slot_after(Ledger)
+    with pytest.raises(Refused, match="not empty"):
+        restore_backup(history.folder / "a.backup", history.saved.parent, node=1, founders=(1,))
+    assert history.saved.exists()
+
+
+def test_an_error_names_the_saved_state_only_if_it_exists(history: History) -> None:
+    for build, is_saved in ((Changed, False), (Ledger, True)):
+        with pytest.raises(Diverged) as raised:
+            history.restore(build)
+        assert (str(history.saved) in str(raised.value)) is is_saved

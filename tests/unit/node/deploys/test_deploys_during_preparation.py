@@ -45,9 +45,9 @@ def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(migration, "STEP_KEYS_MAX", 2)
 
 
-def deployed(nodes: int) -> Drivers:
+def deployed(nodes: int, cluster_version: int = NEWEST_CLUSTER_VERSION) -> Drivers:
     codes = dict.fromkeys(range(1, nodes + 1), "Texts")
-    cluster = Drivers(nodes, lambda _clock: Texts(), NEWEST_CLUSTER_VERSION, codes, flush_interval_s=0.05)
+    cluster = Drivers(nodes, lambda _clock: Texts(), cluster_version, codes, flush_interval_s=0.05)
     assert call(cluster, "fill")
     deploy(cluster, numbers(1), *codes)
     return cluster

@@ -134,6 +134,23 @@ def test_an_abort_without_a_preparation_spares_a_dry_run() -> None:
     cluster.until(lambda: ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN, aborts=0).state is UpgradeState.PASSED)
 
 
+def test_the_abort_of_a_preparation_stops_an_earlier_dry_run() -> None:
+    leader = (cluster := deployed(3)).wait_for_leader()
+    ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN)
+    pass_trial(cluster, leader)
+    leader.request(UpgradeRequest(1, 2))
+    ask(cluster, leader, action=UpgradeAction.ABORT)
+    idle(cluster)
+    assert ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN, aborts=0).state is UpgradeState.REFUSED
+
+
+def test_an_abort_stops_a_trial_at_cluster_version_12(one_row_a_slice) -> None:
+    leader = (cluster := deployed(1, cluster_version=12)).wait_for_leader()
+    ask(cluster, leader, 2)
+    cluster.until(lambda: ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.DONE)
+    assert ask(cluster, leader, 2, aborts=0).state is UpgradeState.REFUSED
+
+
 def test_an_abort_stops_an_activation_that_is_not_applied_yet() -> None:
     leader = (cluster := deployed(3)).wait_for_leader()
     pass_trial(cluster, leader)

@@ -15,7 +15,7 @@ from replog.net.tls.credentials import TlsOptions, absolute_path
 from replog.paxos.ballot import NodeId, parse_node
 from replog.paxos.option_validation import with_type_checks
 from replog.paxos.options import PaxosOptions
-from replog.storage.datadir.members_file import read_members_file
+from replog.storage.datadir.members_file import MEMBERS_FILE, read_members_file
 from replog.storage.log.space import LogLimits
 from replog.wire.addresses import check_address, check_member_address
 
@@ -278,7 +278,9 @@ def _check_members(_config: object, _attribute: object, members: Mapping[NodeId,
 def _stored_members(data_dir: Path) -> dict[NodeId, str]:
     if not (members := _by_node(read_members_file(data_dir))):
         raise ValueError(
-            'members is missing; name every node, like members = {n1 = "10.0.0.1:7101", n2 = "10.0.0.2:7101"}'
+            f"members is missing, and {data_dir} has no {MEMBERS_FILE}; check the path and the mount. "
+            "For a new node, `replog init` or `replog join` writes that file. "
+            'Otherwise name every node, like members = {n1 = "10.0.0.1:7101", n2 = "10.0.0.2:7101"}'
         )
     _check_members(None, None, members)
     return members

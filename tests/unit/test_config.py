@@ -184,7 +184,6 @@ def test_an_error_in_a_table_names_the_key(file: Path, text: str, problem: str) 
     ("text", "problem"),
     [
         (MEMBERS, 'data_dir is missing; name a directory that `replog init` formatted: data_dir = "/var/lib/replog".'),
-        (TOP, 'members is missing; name every node, like members = {n1 = "10.0.0.1:7101", n2 = "10.0.0.2:7101"}.'),
         ("data_dir = 3\n" + MEMBERS, 'data_dir must be a path in quotes, like "/var/lib/replog", not 3.'),
         ("data_dir = ''\n" + MEMBERS, "data_dir must be a path in quotes, like \"/var/lib/replog\", not ''."),
         (TOP + "[members]\n", 'members is empty; name every node, like n1 = "10.0.0.1:7101".'),
@@ -224,6 +223,14 @@ def test_an_error_in_a_table_names_the_key(file: Path, text: str, problem: str) 
 def test_a_top_level_error_names_the_key(file: Path, text: str, problem: str) -> None:
     """The error for a missing key includes an example line, and addresses are validated when the file is loaded."""
     assert problems(file, text) == [f"replica.toml: {problem}"]
+
+
+def test_the_error_for_missing_members_names_both_of_their_sources(file: Path) -> None:
+    assert problems(file, TOP) == [
+        "replica.toml: members is missing, and data has no members.toml; check the path and the "
+        "mount. For a new node, `replog init` or `replog join` writes that file. "
+        'Otherwise name every node, like members = {n1 = "10.0.0.1:7101", n2 = "10.0.0.2:7101"}.'
+    ]
 
 
 @pytest.mark.parametrize(

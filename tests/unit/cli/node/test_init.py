@@ -68,6 +68,11 @@ def test_the_error_says_why_a_directory_has_no_addresses(tmp_path: Path) -> None
         config_from_environment({"data_dir": tmp_path})
 
 
+def test_a_program_that_starts_before_its_directory_is_formatted_learns_the_cause(tmp_path: Path) -> None:
+    with pytest.raises(ValueError, match=f"n4 has no {MEMBERS_FILE}.*replog init.*replog join"):
+        replog.ReplicaConfig(data_dir=tmp_path / "n4")
+
+
 def test_the_file_hinders_neither_an_erasure_nor_a_join(data: Path) -> None:
     assert other_files(data, ["members"]).suspect == []
     assert is_unused(data)

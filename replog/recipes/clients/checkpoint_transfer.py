@@ -47,12 +47,14 @@ async def download(log: LogRequests, client: Client, file: IO[bytes]) -> str | N
     calls = client.with_options(timeout=math.inf)
     while (checkpoint := await calls.call(log.checkpoint)) is not None:
         file.seek(0)
-        file.truncate()
         for index in range(checkpoint.chunks):
             if (data := await calls.call(log.chunk, checkpoint.id, index)) is None:
                 break  # a newer checkpoint has replaced this one
             file.write(data)
         else:
+            # Truncate last. Closing a file that was truncated to zero makes ext4 write all of it at once, which
+            # stalls the fsyncs of a node on the same disk.
+            file.truncate()
             if await _measure(file) != (checkpoint.size, checkpoint.checksum):
                 raise Damaged(
                     f"the downloaded checkpoint of the log {log.name} has a wrong checksum, and was not given to the "

@@ -77,7 +77,8 @@ class RecordFetcher(Generic[ValueT]):
     async def _wait_for_append(self) -> None:
         self._watch = self._watch or self._client.watch(self._log.last_prefix, timeout=self._timeout)
         async for batch in self._watch:
-            if batch.reset or self._log.decode_last(batch.changes[-1].key, batch.changes[-1].value) > self._position:
+            last = None if batch.reset else self._log.decode_last(batch.changes[-1].key, batch.changes[-1].value)
+            if last is None or last > self._position:
                 self._is_at_end = False
                 return
 

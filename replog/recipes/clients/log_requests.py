@@ -19,13 +19,14 @@ class LogRequests:
     """The commands and queries of one log, for ``Client.call``, and the decoding of its rows.
 
     Attributes:
-        last_prefix: The key prefix of the row that holds the last position, which ``decode_last`` decodes.
+        last_prefix: The key prefix of the row that holds the last position.
+        decode_last: Decodes a change of that row. It returns None if a new version has dropped the log.
         decode_page: Decodes the rows of ``page``, given the position before them.
     """
 
     name: str
     last_prefix: bytes
-    decode_last: Callable[[bytes, bytes | None], int]
+    decode_last: Callable[[bytes, bytes | None], int | None]
     decode_page: Callable[[int, Sequence[bytes]], Iterator[LogRecord[Any]]]
     append: Callable[..., int]
     last_position: Callable[[], int]

@@ -300,7 +300,7 @@ class Log(ValuePart, Generic[ValueT]):
         return LogRequests(
             last_prefix=self._last.watch_prefix,
             name=self._records.log_name,
-            decode_last=lambda key, value: self._last.decode_change(key, value)[1] or 0,
+            decode_last=lambda key, value: self._last.decode_change(key, value)[1],
             decode_page=lambda position, rows: self._records.records(position, rows, is_reader=True),
             append=self.append,
             last_position=self.last_position,

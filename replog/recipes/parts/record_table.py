@@ -17,7 +17,7 @@ from replog.service.tables.down_check import check_write, checks_writes
 from replog.service.tables.table import K, Table, V
 from replog.service.values import keys
 from replog.service.values.batch_decoding import plan_of, tagged_decoder
-from replog.service.values.record_codecs import Record
+from replog.service.values.record_codecs import LOCAL_ERRORS, Record
 from replog.service.values.value_codecs import Mismatch, pack, unpack
 from replog.state_machine import VERSION_MAX
 
@@ -130,7 +130,15 @@ class RecordTable(Table[K, V]):
         later = [migration for migration in self._migrations if migration.to > caller]
         if not (caller and later and all(migration.down for migration in later)):
             return rows
-        return [self._encode_row(self._decode_row(data), caller) if unpack(data)[0] > caller else data for data in rows]
+        return [self._converted_for(caller, data) if unpack(data)[0] > caller else data for data in rows]
+
+    def _converted_for(self, caller: int, data: bytes) -> bytes:
+        try:
+            return self._encode_row(self._decode_row(data), caller)
+        except LOCAL_ERRORS:
+            raise
+        except Exception:  # ``down`` refuses the value. The reader cannot decode the newer row, and raises there.
+            return data
 
     # --- on a replica or in a reader ---
 

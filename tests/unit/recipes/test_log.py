@@ -440,6 +440,40 @@ def test_a_new_version_drops_a_log_by_its_name() -> None:
     assert (sandbox.rows(b"notes"), sandbox.call(Without.blobs.last_position)) == ({}, 1)
 
 
+async def test_a_waiting_reader_learns_that_its_log_was_dropped(autojump_clock: trio.abc.Clock) -> None:
+    class Without(replog.Service, version=2, previous=Journal, drops=["notes", "positions"]):
+        blobs = Log[bytes]()
+
+    reader = NOTES.follow((sandbox := filled()).async_client(), after=3)
+    sandbox.restart(Without())
+    with trio.move_on_after(1):
+        await anext(reader)
+    sandbox.upgrade()
+    with trio.fail_after(60), pytest.raises(replog.CommandFailed):
+        await anext(reader)
+
+
+def test_an_older_reader_gets_the_records_before_one_that_down_refuses() -> None:
+    def to_euros(cents: int) -> int:
+        if cents % 100:
+            raise ValueError("not a whole amount")
+        return cents // 100
+
+    class Euros(replog.Service):
+        prices = Log[int]()
+
+    class Cents(replog.Service, version=2):
+        prices = Log[int]()
+        prices.migrate(to=2, old=int, up=lambda euros: euros * 100, down=to_euros)
+
+    (sandbox := Sandbox(Euros())).upgrade(Cents())
+    sandbox.call(Cents.prices.extend, [100, 200, 150, 300])
+    with Euros.prices.follow(sandbox) as reader:
+        assert [record.value for record in islice(reader, 2)] == [1, 2]
+        with pytest.raises(TypeError, match="record 3"):
+            next(reader)
+
+
 def test_the_later_of_two_uploads_at_one_position_stays() -> None:
     sandbox = filled()
     earlier, later = (sandbox.call(NOTES._begin_upload, 3) or 0 for _ in range(2))

@@ -75,11 +75,12 @@ REPEAT_S: Final = 1.0
 """How long a leader waits for a proposed entry to take effect before it proposes the entry again."""
 OUTDATED_WAIT_S: Final = 5.0
 """How long a node whose code does not fit its state waits for a member that can send it a newer state."""
-KEYS_PER_EXTRA_STEP: Final = 64
+KEYS_PER_EXTRA_STEP: Final = 32
 EXTRA_STEPS_MAX: Final = 1024
 """The leader adds a step of a service for each so many keys that commands have written since its last steps.
 
-This backpressure keeps a bulk writer from adding rows faster than the steps get through them.
+This backpressure keeps a bulk writer from adding rows faster than the steps get through them. A step handles 64
+rows, so the steps gain on a writer even if each of its keys is a new row.
 """
 _PYTHON: Final = platform.python_version()
 _NOT_APPLIED: Final = "the log entry is not applied yet"

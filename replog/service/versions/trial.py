@@ -45,20 +45,42 @@ REPEATED_VALUES_MAX: Final = 10_000
 COMPARED_ROWS_MAX: Final = 128
 """How many conversions the members compare. Their hashes must fit in a handshake."""
 SAMPLED_TABLE_ROWS_MAX: Final = 32
+KEYS_PER_CLOCK_CHECK: Final = 256
+"""How many keys the trial lists or skips between two calls of ``is_over``."""
+
+
+class _HashSet:
+    """A set that keeps only a hash of each value. Like a Bloom filter, it may claim a value that was never added."""
+
+    def __init__(self, hash_bytes: int) -> None:
+        self._buckets: dict[bytes, bytearray] = defaultdict(bytearray)
+        self._digest_bytes = 2 + hash_bytes
+
+    def add(self, value: bytes) -> bool:
+        """Add a value, and return whether it is new."""
+        bucket, rest = self._locate(value)
+        if is_new := rest not in bucket:
+            bucket += rest
+        return is_new
+
+    def __contains__(self, value: bytes) -> bool:
+        bucket, rest = self._locate(value)
+        return rest in bucket
+
+    def _locate(self, value: bytes) -> tuple[bytearray, bytes]:
+        digest = hashlib.blake2b(value, digest_size=self._digest_bytes).digest()
+        return self._buckets[digest[:2]], digest[2:]
 
 
 class _SeenValues:
-    """Finds the values that may occur twice. It keeps eight bytes of a hash for each value."""
+    """Finds the values that may occur twice."""
 
     def __init__(self) -> None:
-        self._buckets: dict[bytes, bytearray] = defaultdict(bytearray)
+        self._values = _HashSet(8)
         self.repeated: set[bytes] = set()
 
     def add(self, value: bytes) -> None:
-        digest = hashlib.blake2b(value, digest_size=10).digest()
-        if digest[2:] not in (bucket := self._buckets[digest[:2]]):
-            bucket += digest[2:]
-        elif len(self.repeated) < REPEATED_VALUES_MAX:
+        if not self._values.add(value) and len(self.repeated) < REPEATED_VALUES_MAX:
             self.repeated.add(value)
 
 
@@ -133,19 +155,46 @@ class Trial:
         self.refusals |= {f"part {name}": text for name, text in self._preparation.misread_results(self._state).items()}
 
     def _visit(self, keys: KeyRange) -> Iterator[None]:
-        """Process the keys that a range has now. Each step begins a new scan, because it has a new view."""
-        keys, start = keys._replace(stop=keys.end(self._state)), b""
+        """Process the keys that a range has now.
+
+        A writer can insert rows faster than the trial converts them, but not faster than it lists their keys. So the
+        trial lists the keys first, and skips those that appear later. It processes at least one key in each step of the
+        listing, because a client times out without progress.
+        """
+        keys, start, listed = keys._replace(stop=keys.end(self._state)), b"", _HashSet(2)
         assert keys.process is not None
+        listing = self._list(keys, listed)
         while True:
-            for key, value in keys.scan(Frame(self._layout, self._state, self._new, None), start):
-                keys.process(key, value)
-                self._rows += 1
+            is_listing = next(listing, False)
+            for count, (key, value) in enumerate(self._scan(keys, start), 1):
+                if is_listing or key in listed:
+                    keys.process(key, value)
+                    self._rows += 1
+                elif count % KEYS_PER_CLOCK_CHECK:
+                    continue
                 if self._is_over():
                     start = key + b"\0"
                     break
             else:
                 return
             yield
+
+    def _list(self, keys: KeyRange, listed: _HashSet) -> Iterator[bool]:
+        """Add the keys of a range to ``listed``. This generator yields True when a step ends before the range does."""
+        start = b""
+        while True:
+            for count, (key, _) in enumerate(self._scan(keys, start), 1):
+                listed.add(key)
+                if not count % KEYS_PER_CLOCK_CHECK and self._is_over():
+                    start = key
+                    break
+            else:
+                return
+            yield True
+
+    def _scan(self, keys: KeyRange, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Begin a new scan, which each step needs because it has a new view."""
+        return keys.scan(Frame(self._layout, self._state, self._new, None), start)
 
     def _add(self, subject: str, problem: Problem) -> None:
         self.counts[subject] += 1

@@ -17,6 +17,7 @@ from replog.apply.submission_format import AbortActivation, FoundCluster
 from replog.client.admin.deploy_advice import backup_advice
 from replog.node.deploys.trials import UNASKED_S_MAX
 from replog.paxos.values import Batch, encode_value
+from replog.service.versions import trial
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import NoteSafe
 from replog.wire.status import NodeVersions
@@ -206,6 +207,66 @@ def test_the_steps_end_beside_a_writer_that_inserts_ahead_of_them(action) -> Non
         cluster.call(Events.append, "a", 100 * turn)
     assert (turn > 0, cluster.versions.migration) == (True, None)
     cluster.restart()  # this compares every index entry
+
+
+class Numbers(replog.Service):
+    build = "numbers"
+    events = replog.Table[tuple[str, int], int]()
+
+    @replog.command
+    def append(self, tenant: str, first: int, count: int) -> None:
+        self.events.update({(tenant, number): 0 for number in range(first, first + count)})
+
+
+class Words(replog.Service, version=2, previous=Numbers):
+    build = "words"
+    events = replog.Table[tuple[str, int], str]()
+    events.migrate(to=2, old=int, up=str)
+
+
+def with_words_deployed(rows: int) -> Cluster:
+    """Return a cluster in which the rows of the tenant "a" lie before the table's last key."""
+    cluster = Cluster(Numbers)
+    cluster.call(Numbers.append, "z", 0, 1)
+    cluster.call(Numbers.append, "a", -rows, rows)
+    cluster.restart(Words())
+    return cluster
+
+
+def test_a_preparation_gains_on_a_writer_of_rows_without_an_index() -> None:
+    Request(cluster := with_words_deployed(200), UpgradeAction.ACTIVATE, 2).ask()
+    for turn in range(10):
+        if cluster.versions.machine == 2:
+            break
+        cluster.call(Numbers.append, "a", 127 * turn, 127)  # just below the rows of two steps
+        cluster.turn()
+    assert cluster.versions.machine == 2
+
+
+@pytest.mark.usefixtures("one_row_a_slice")
+def test_a_trial_ends_beside_a_writer_that_inserts_ahead_of_it() -> None:
+    request = Request(cluster := with_words_deployed(9), UpgradeAction.DRY_RUN, 2)
+    request.ask()
+    (running,) = cluster.leader.upgrades._trials.running.values()
+    while not running.report.rows:
+        cluster.turn()
+    for turn in range(30):
+        cluster.call(Numbers.append, "a", 100 * turn, 100)
+        cluster.turn()
+    assert (running.report.is_done, running.report.problem) == (True, "")
+
+
+@pytest.mark.usefixtures("one_row_a_slice")
+def test_a_trial_converts_rows_while_it_lists_the_keys_and_misses_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(trial, "KEYS_PER_CLOCK_CHECK", 4)
+    Request(cluster := with_words_deployed(99), UpgradeAction.DRY_RUN, 2).ask()
+    (running,) = cluster.leader.upgrades._trials.running.values()
+    progress = []
+    while not running.report.is_done:
+        cluster.turn()
+        progress.append(running.report.rows)
+    sample_steps = progress.count(0)
+    assert (sample_steps <= 36, progress[sample_steps:]) == (True, [*range(1, 101), 100])
 
 
 def test_a_replay_with_the_old_code_names_the_code_that_an_aborted_preparation_needs() -> None:

@@ -26,6 +26,8 @@ class ScrubCursor(NamedTuple):
 
     number: int = 0
     key: bytes = b""
+    stop: bytes | None = None
+    """The end that the range had when the comparison reached it."""
 
 
 class SampledRow(NamedTuple):

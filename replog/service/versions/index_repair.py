@@ -30,8 +30,9 @@ def scrub_step(frame: Frame, cursor: ScrubCursor) -> tuple[ScrubCursor | None, s
     if cursor.number >= len(passes):
         return None, ""
     (index, has_rows), size = passes[cursor.number], 0
-    found = frame.state.scan(index.table.prefix if has_rows else index.prefix, start=cursor.key)
-    for count, (key, value) in enumerate(found):
+    prefix = index.table.prefix if has_rows else index.prefix
+    cursor = cursor._replace(stop=cursor.stop or KeyRange(prefix, None).end(frame.state))
+    for count, (key, value) in enumerate(frame.state.scan(prefix, start=cursor.key, stop=cursor.stop)):
         if count == SCRUBBED_KEYS_MAX or size >= SCRUBBED_BYTES_MAX:
             return cursor._replace(key=key), ""
         if problem := (_row_problem if has_rows else _entry_problem)(frame, index, key, value):

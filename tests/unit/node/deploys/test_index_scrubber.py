@@ -71,3 +71,30 @@ def test_an_erasure_restarts_the_comparison_once_and_only_counts_one_after_its_s
 
     slot = applier.applied_through
     assert [passes(through) for through in (slot, slot, slot + 1000, slot + 1000)] == [False, True, False, False]
+
+
+@pytest.mark.parametrize(("tenant", "batch"), [("a", 300), ("z", 2500)], ids=["inside the table", "at its end"])
+def test_an_erasures_comparison_ends_beside_a_bulk_writer(tenant, batch):
+    class Events(replog.Service):
+        events = replog.Table[tuple[str, int], int]()
+        by_value = events.index(abs)
+
+        @replog.command
+        def append(self, tenant: str, first: int, count: int) -> None:
+            self.events.update({(tenant, number): 0 for number in range(first, first + count)})
+
+    def append(tenant, first, count):
+        node.submit(msgspec.msgpack.encode(("append", {"tenant": tenant, "first": first, "count": count})))
+
+    cluster = Drivers(1, machine=lambda _clock: Events())
+    node = cluster.leader()
+    append("z", -1, 1)
+    append(tenant, -3000, 2999)
+    cluster.settle()
+    node.request(EraseRequest(1, "indexes", node.driver.applier.applied_through))
+    for turn in range(12):
+        append(tenant, turn * batch, batch)
+        node.turn()
+        if node.driver.applier.are_indexes_checked:
+            break
+    assert node.driver.applier.are_indexes_checked

@@ -72,8 +72,9 @@ class DirectoryLock:
         with suppress(OSError):  # some network file systems lock only regular files
             if not _try_lock(self._directory, path):
                 raise Refused(
-                    f"{path} is in use by process {_directory_holder(self._directory)}, whose lock file was deleted; "
-                    "only one process can use the directory at a time. Stop that process, or use another directory."
+                    f"{path} is locked by process {_directory_holder(self._directory)}; only one process can use the "
+                    "directory at a time. If that process is a node whose lock file was deleted, stop it. If it is a "
+                    "wrapper such as `flock`, remove the wrapper or let it lock another path."
                 ).passing()
 
     def release(self) -> None:

@@ -90,6 +90,11 @@ def bench(
     templates = {name: Template(text, run=run) for name, text in parse_arguments(arguments).items()}
     payload = Template(submit or query or "", run=run, is_hex=hex)
 
+    if templates and not any(template.has_placeholders for template in templates.values()):
+        note("every call has the same arguments; if one of them is an id, put {run}-{n} in it to measure new work")
+    if method is None:
+        note("every reply to a raw payload counts as a success, even if the state machine has rejected the payload")
+
     async def measure() -> int:
         async with connect(endpoints, name="replog bench") as client:
             sender = Sender(client, "stale" if stale else "linearizable", timeout)

@@ -35,6 +35,10 @@ class Template:
         self._start, *rest = _PLACEHOLDER.split(text)
         self._parts = [(self._filler(word), after) for word, after in zip(rest[::2], rest[1::2], strict=True)]
 
+    @property
+    def has_placeholders(self) -> bool:
+        return bool(self._parts)
+
     def fill(self, number: int, draw: Draw = draw_random) -> str:
         """Return the text for the call with this number."""
         text = self._start

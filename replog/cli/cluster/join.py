@@ -401,6 +401,7 @@ def _print_start_instructions(joined: _Joined, directory: Path, state_machine: s
         for key, file in FOLDER_FILES.items():
             note(f'  {key} = "{joined.name}/{file}"')
         _print_certificate_hint(joined.name)
+    note("If your own program embeds the replica, start that instead of `replog serve`.")
 
 
 def _print(joined: _Joined, directory: Path, *, is_json: bool) -> None:

@@ -138,9 +138,10 @@ def _print_identity(directory: Path, identity: Identity, members: dict[NodeId, s
     print_text(f"incarnation  {identity.incarnation.hex()}")
     others = [node for node in members if node != identity.node]
     if others:
-        note(("next:", "bold"), f"  on the other machines: {_command_for(others[0], identity, members)}")
+        note(("next:", "bold"), f"  once for each other node: {_command_for(others[0], identity, members)}")
     serve = shlex.join(["replog", "serve", "--data-dir", str(directory), "--state-machine", "MODULE:CLASS"])
     note(("then:" if others else "next:", "bold"), f"  {serve}")
+    note("       or start your own program, if it embeds the replica")
 
 
 def _command_for(node: NodeId, identity: Identity, members: dict[NodeId, str]) -> str:

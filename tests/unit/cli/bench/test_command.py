@@ -55,3 +55,18 @@ def test_the_exit_code_does_not_deny_that_a_command_was_applied(
 ) -> None:
     client.submit.side_effect = itertools.chain([first], itertools.repeat(Unavailable("down")))
     assert replog("bench", "--submit", "x", "--callers", 2, "--seconds", 0.01).code == OutcomeUnknown.exit_code
+
+
+@pytest.mark.parametrize(
+    ("words", "notes"),
+    [
+        ("--submit x", {"raw payload"}),
+        ("--codec shop_sm.calls StockQuery sku=tea", {"same arguments"}),
+        ("--codec shop_sm.calls StockQuery sku=tea-{n}", set()),
+    ],
+)
+def test_a_note_says_when_a_success_may_be_no_work(
+    replog: Replog, client: mock.AsyncMock, words: str, notes: set[str]
+) -> None:
+    printed = replog("bench", *words.split(), "--seconds", 0.01).err
+    assert {one for one in ("raw payload", "same arguments") if one in printed} == notes

@@ -18,7 +18,7 @@ def totals(
 ) -> int:
     """Show orders, units and revenue, and the tax and shipping settings of each currency.
 
-    Revenue counts orders that are paid and not cancelled.
+    Units and revenue count orders that are paid and not cancelled.
 
     Example: `shop totals --by-day`
 

@@ -160,9 +160,10 @@ async def _check(job: TableImport, lines: Lines, kind: str | None, options: File
         raise ConfigError("the file is JSON, so leave out the options for CSV.")
     if is_json and kind == "text":
         lines = ((number, unescaped(line)) for number, line in lines)
+    names_columns = options.key or options.columns or options.ignored
+    has_columns = not is_json or bool(first and (names_columns or is_flat(start, job.table.fields)))
     with rows_progress(f"checking {job.table.name}", may_redraw=True) as progress:
-        names_columns = options.key or options.columns or options.ignored
-        if not is_json or (first and (names_columns or is_flat(start, job.table.fields))):
+        if has_columns:
             file = JsonFile(lines, job.table.fields, options) if is_json else CsvFile(lines, job.table, options)
             header = file.header
             await job.check(file.columns, file.records(report.invalid), progress)
@@ -173,7 +174,11 @@ async def _check(job: TableImport, lines: Lines, kind: str | None, options: File
             await job.check(None, ((number, text) for number, line in lines if (text := _json_line(line))), progress)
     if report.invalid.count:
         advice = ", or pass --skip-constraints for old rows that the row type now refuses" * report.has_violations
+        if not has_columns and job.table.fields is None:
+            advice += ". If PostgreSQL, SQLite or pandas wrote it, pass --key key"
         raise _stopped(ConfigError, report.invalid, header, f"correct the file{advice}.")
+    if report.has_old_check:
+        note("the leader runs release 0.4, which takes ambiguous cells such as NULL or 1.200 as they are written")
     note(_plan_text(job))
     if report.conflicts.count:
         is_open = report.different and job.options.existing == "refuse"

@@ -251,10 +251,11 @@ class CsvFile:
                 count = len(cells) if len(cells) <= COLUMNS_MAX else "too many"
                 invalid.add(number, f"the row has {count} cells, and the header has {width}{advice}")
                 continue
-            problem = self._problem(record)
-            if problem is not None:
-                invalid.add(number, *problem)
+            if record[:2] == self._first[:2] and not self._options.is_verbatim:
+                invalid.add(number, "the row repeats the header; delete it, or pass --verbatim if it is a row")
                 continue
+            for text, at in self._problems(record):  # the node still checks the other cells
+                invalid.add(number, text, at)
             literal = () if is_null_quoted else quoted
             content = [
                 None if at not in used or (cell == null and at not in literal) else self._text(cell)
@@ -273,34 +274,31 @@ class CsvFile:
         is_blank = self._quotes_all and not "".join(record.cells)
         return not record.quoted or is_blank or len(record.cells) < len(self.header)
 
-    def _problem(self, record: _Record) -> tuple[str, int | None] | None:
-        """Return why a row of the right width is ambiguous or damaged, with the column."""
+    def _problems(self, record: _Record) -> Iterator[tuple[str, int]]:
+        """Yield why cells of a row of the right width are ambiguous or damaged, with their columns."""
         cells, options = record.cells, self._options
-        if record[:2] == self._first[:2] and not options.is_verbatim:
-            return "the row repeats the header; delete it, or pass --verbatim if it is a row", None
         for at in self._match.unnamed:
             if at < len(cells) and cells[at].strip():
-                return "the cell has a value, and its column has no name; name it, or pass --ignore ''", at
+                yield "the cell has a value, and its column has no name; name it, or pass --ignore ''", at
         for at, words in self._null_words:
             if cells[at] in words and (
                 at not in record.quoted or (self._quotes_all and len(record.quoted) == len(cells))
             ):
                 null = shlex.quote(f'"{cells[at]}"' if at in record.quoted else cells[at])
-                return f"{cells[at]} may stand for None; pass --null {null} if it does, or else --verbatim", at
+                yield f"{cells[at]} may stand for None; pass --null {null} if it does, or else --verbatim", at
         for at in sorted(self._match.used) if self._is_suspect and _MAY_BE_SPECIAL.search("".join(cells)) else ():
             cell, is_bare = cells[at], at not in record.quoted
             if is_bare and cell == options.null:
                 continue
             if _ROUNDED.fullmatch(cell):
-                return f"{shown(cell)} looks rounded by a spreadsheet; restore all its digits, or pass --verbatim", at
+                yield f"{shown(cell)} looks rounded by a spreadsheet; restore all its digits, or pass --verbatim", at
             if _ERROR_VALUE.fullmatch(cell):
-                return f"{shown(cell)} is a spreadsheet's error value; restore the value, or pass --verbatim", at
+                yield f"{shown(cell)} is a spreadsheet's error value; restore the value, or pass --verbatim", at
             if is_bare and cell == "\\N" and options.null is None:
-                return "\\N may stand for None; pass --null '\\N' if it does, or else --verbatim", at
+                yield "\\N may stand for None; pass --null '\\N' if it does, or else --verbatim", at
             if is_escaped(cell) and not options.unescapes:
                 advice = "pass --unescape if the file comes from an export, or else --verbatim"
-                return f"the apostrophe of {shown(cell)} may be an export's escape for a formula; {advice}", at
-        return None
+                yield f"the apostrophe of {shown(cell)} may be an export's escape for a formula; {advice}", at
 
     def _text(self, cell: str) -> str:
         if self._is_export and self._first.end not in ("\n", ""):  # a program has converted every line end

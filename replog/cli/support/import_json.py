@@ -113,7 +113,8 @@ class JsonFile:
         self._objects, self._may_be_escaped = itertools.chain(first, objects), options.kind is None
         self.header = [name for name, _ in members]
         is_nested = all(text.startswith(("{", "[")) for _, text in members)
-        if is_nested and ("data" in self.header or all(re.match(r'\{\s*"[0-9]+"', text) for _, text in members)):
+        has_table_data = "data" in self.header and "data" not in (*(fields or ()), *options.columns.values())
+        if is_nested and (has_table_data or all(re.match(r'\{\s*"[0-9]+"', text) for _, text in members)):
             raise ConfigError(f"line {line} has a whole table; {_RECORDS}.")
         if self.header == ["key", "row"] and fields is not None and "row" not in fields and not options.columns:
             raise ConfigError("write each object with key and row on one line, as `jq -c` does, and leave out --key.")

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from .import_spool import ImportSpool, PendingRow
 
 FINDINGS_KEPT_MAX: Final = 20
+_ADVICE_KEPT_MAX: Final = 1000
 _QUERY_RECORDS_MAX: Final = 2000
 """The leader runs such a query in time slices, between which it serves other clients."""
 _BATCH_ROWS_MAX: Final = 500
@@ -39,6 +40,8 @@ _NOT_APPLIED: Final = (CommandFailed, CommandTooLarge, NotAllowed, Overloaded, S
 
 Existing = Literal["refuse", "skip", "overwrite"]
 """What to do with a record whose key has another row in the table."""
+_Finding = tuple[int, int, str]
+"""A line, a column and a text. Both numbers count from 1, and the column of a whole line is 0."""
 
 
 @attrs.frozen(kw_only=True)
@@ -53,18 +56,37 @@ class ImportOptions:
 
 
 class Findings:
-    """Messages about the lines of a file. It counts all of them, and keeps those of the first lines."""
+    """Messages about the lines of a file, at most one for a cell. It counts all of them, and keeps some."""
 
     def __init__(self) -> None:
         self.count = 0
-        self.kept: list[tuple[int, int, str]] = []
-        """The line, the column and the text. Both numbers count from 1, and the column of a whole line is 0."""
+        self._first: list[_Finding] = []
+        self._with_options: dict[tuple[int, str], _Finding] = {}
+        self._recent_cells: set[tuple[int, int]] = set()
+
+    @property
+    def kept(self) -> list[_Finding]:
+        """The messages of the first lines, and for each column the first with each advice to pass an option.
+
+        An option such as ``--verbatim`` applies to the whole file, so the operator must see all that it would decide.
+        """
+        return sorted({*self._first, *self._with_options.values()})
 
     def add(self, line: int, text: str, column: int | None = None) -> None:
         """Record a message. ``column`` counts from 0."""
+        if column is not None:
+            if (line, column) in self._recent_cells:
+                return
+            self._recent_cells.add((line, column))
         self.count += 1
-        bisect.insort(self.kept, (line, 0 if column is None else column + 1, text))
-        del self.kept[FINDINGS_KEPT_MAX:]
+        bisect.insort(self._first, finding := (line, 0 if column is None else column + 1, text))
+        del self._first[FINDINGS_KEPT_MAX:]
+        if "pass --" in (advice := text.rpartition("; ")[2]) and len(self._with_options) < _ADVICE_KEPT_MAX:
+            self._with_options.setdefault((finding[1], advice), finding)
+
+    def finish_lines(self, through: int) -> None:
+        """Forget which cells of these lines have a message, so that memory does not grow with the file."""
+        self._recent_cells = {cell for cell in self._recent_cells if cell[0] > through}
 
 
 @attrs.define
@@ -77,6 +99,7 @@ class ImportReport:
         invalid: The records that are wrong in themselves, or repeat a key or a unique value of the file.
         conflicts: The records that do not fit the rows which the table has.
         has_violations: Whether a record is invalid only because of a constraint.
+        has_old_check: Whether a node of release 0.4 has checked cells that may be ambiguous. It takes them as written.
         slot: The slot of the last batch that was written.
         next_line: The first line that was not written, or None if there is none. All rows before it are in the table.
         unknown_through: If a batch has an unknown outcome, its last line. It starts at ``next_line``.
@@ -89,6 +112,7 @@ class ImportReport:
     invalid: Findings = attrs.Factory(Findings)
     conflicts: Findings = attrs.Factory(Findings)
     has_violations: bool = False
+    has_old_check: bool = False
     written: int = 0
     slot: int | None = None
     next_line: int | None = None
@@ -135,15 +159,24 @@ class TableImport:
             [],
             options.is_verbatim,
         )
-        await reader.ask(empty, CheckedRecords)  # the columns and the prefix must fit even if there is no record
+        await self._ask(reader, empty)  # the columns and the prefix must fit even if there is no record
         for chunk in self._chunks(records, self._bytes_left(empty)):
             while chunk:
                 question = msgspec.structs.replace(empty, records=[content for _, content in chunk])
-                answer = await reader.ask(question, CheckedRecords)
+                answer = await self._ask(reader, question)
                 self._keep([line for line, _ in chunk], answer)
                 del chunk[: answer.count]
                 progress(count := count + answer.count)
         await anyio.to_thread.run_sync(self._compare_lines, columns)  # sorting must not hold up the heartbeats
+
+    async def _ask(self, reader: DataReader, question: AskImport) -> CheckedRecords:
+        answer = await reader.ask(question, CheckedRecords)
+        if question.columns and not answer.finds_doubts:
+            style = question.columns.style
+            if style.is_json or style.is_from_postgresql:
+                raise Refused("the leader runs release 0.4, which cannot read this format; upgrade it, or write CSV.")
+            self.report.has_old_check |= style.is_suspect
+        return answer
 
     def _bytes_left(self, empty_request: object) -> int:
         return self.command_bytes_max - len(msgspec.msgpack.encode(empty_request)) - _FRAMING_BYTES
@@ -169,10 +202,11 @@ class TableImport:
 
     def _keep(self, lines: Sequence[int], answer: CheckedRecords) -> None:
         report, existing, bytes_max, kept = self.report, self.options.existing, self._bytes_left(self._batch([])), []
-        report.outside_prefix += answer.count - len(answer.rows) - len(answer.problems)
+        report.outside_prefix += answer.count - len(answer.rows) - len({one.at for one in answer.problems})
         for problem in answer.problems:
             report.invalid.add(lines[problem.at], problem.text, problem.column)
             report.has_violations |= problem.is_constraint
+        report.invalid.finish_lines(lines[answer.count - 1])
         for one in answer.rows:
             line, is_skipped = lines[one.at], False
             if one.row is None:

@@ -396,6 +396,8 @@ class RecordValidator:
         except _Refused as error:
             with recording_skips() as skips:
                 refusing_on_error(validate, True)
+            if "context" in skips and mode.get() is Mode.INPUT:  # no program has validated it with a context
+                raise
             if "context" not in skips and not isinstance(error.__cause__, SKIPPABLE):  # as from its own ``__init__``
                 raise
 

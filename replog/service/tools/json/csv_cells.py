@@ -38,6 +38,7 @@ _GROUPED: Final = re.compile(r"^[+-]?[0-9]{1,3}[.,'\s][0-9]{3}(?![0-9])")
 _THOUSANDS: Final = re.compile(r"\s*[+-]?[1-9][0-9]{0,2}\.[0-9]{3}\s*")
 _WHOLE: Final = re.compile(r"([+-]?[0-9]{1,40})([.,])(?!000$)0+")
 """An integer that was written as a float. With three zeros, it could be a number of thousands."""
+_PANDAS_SCALAR: Final = re.compile(r"(-?[0-9]{1,40})\.0+|True|False")
 _FRACTIONS: Final = ((float,), (Decimal,), (timedelta,))
 _NULL_WORDS: Final = frozenset(
     {"NULL", "Null", "null", "(null)", "<null>", "[NULL]", "NA", "<NA>", "N/A", "n/a", "None", "NaN", "nan", "NaT"}
@@ -373,6 +374,10 @@ def _container(shape: Shape, style: CellStyle, text: str) -> Any:
     """Read JSON, or else a container as Python prints it."""
     if style.unescapes:
         return _from_json_text(shape, text)
+    if other := _other_reading(shape, text.strip()):
+        if style.is_suspect:
+            raise JsonError(f"is {shown(text)}, which may mean {other}; write that, or pass --verbatim for the text")
+        return _from_json_text(shape, text)
     try:
         return json_form.from_text(shape, text, convert=lambda _shape, data, _subject: _nested(style, shape, data))
     except JsonError:
@@ -381,12 +386,25 @@ def _container(shape: Shape, style: CellStyle, text: str) -> Any:
         raise
 
 
+def _other_reading(shape: Shape, text: str) -> str:
+    """Return the JSON that pandas may mean by a text, if the type also allows strings. Otherwise return ""."""
+    if not (found := _PANDAS_SCALAR.fullmatch(text)):
+        return ""
+    types = form_of(shape).usual_types
+    if not (isinstance(shape, Dynamic) or any(one.classes == (str,) for one in _present(shape).parts)):
+        return ""
+    if found[1]:
+        return found[1] if "integer" in types and "number" not in types else ""
+    return text.lower() if "boolean" in types else ""
+
+
 def _python_container(shape: Shape, style: CellStyle, text: str) -> Any:
     """Return None unless the text is how Python prints a value of the type."""
     parts = list(shape.walk())
-    # In ``Any``, the JSON form of bytes would be read as a string.
+    # In ``Any`` and in ``str | bytes``, the JSON form of bytes would be read as a string.
     may_have_bytes = any(one.classes == (bytes,) for one in parts) and not any(
-        isinstance(one, Dynamic) for one in parts
+        isinstance(one, Dynamic) or (isinstance(one, Union) and any(part.classes == (str,) for part in one.parts))
+        for one in parts
     )
     translated = python_literals.container_as_json(
         text, may_be_set=isinstance(shape, Items), may_have_bytes=may_have_bytes

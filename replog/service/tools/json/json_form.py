@@ -163,7 +163,8 @@ def _is_below_microsecond(data: Any) -> bool:
 
 
 def _checked(shape: Shape, plain: Any) -> Any:
-    constraints.check(shape, shape.unstructure(value := in_mode(Mode.INPUT, shape.structure, plain)))
+    value = in_mode(Mode.INPUT, shape.structure, plain)
+    in_mode(Mode.INPUT, lambda encoded: constraints.check(shape, encoded), shape.unstructure(value))
     return value
 
 

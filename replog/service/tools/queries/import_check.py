@@ -112,16 +112,25 @@ class Problem(msgspec.Struct, frozen=True):
 class CheckedRecords(msgspec.Struct, frozen=True):
     """The answer to ``AskImport``. It covers the first ``count`` records, and the client asks again for the others.
 
-    A record that is in neither list has a key without the prefix.
+    A record that is in neither list has a key without the prefix. A node of release 0.4 leaves ``finds_doubts`` out.
     """
 
     count: int
     rows: list[CheckedRow]
     problems: list[Problem]
+    finds_doubts: bool = False
 
 
 class _Violation(JsonError):
     """A value has the right type, and a constraint or a constructor refuses it."""
+
+
+class _InvalidCells(JsonError):
+    """All errors of one row's cells. An option that decides one of them also decides the others."""
+
+    def __init__(self, errors: list[JsonError]) -> None:
+        super().__init__("has invalid cells")
+        self.errors = errors
 
 
 def check_rows(frame: Frame, table: Table[Any, Any], question: AskImport) -> CheckedRecords:
@@ -134,16 +143,17 @@ def check_rows(frame: Frame, table: Table[Any, Any], question: AskImport) -> Che
     size, ends_s = 0, perf_counter() + _ANSWER_S
     for at, content in enumerate(question.records):
         if at and (size >= _ANSWER_BYTES or perf_counter() >= ends_s):
-            return CheckedRecords(at, rows, problems)
+            return CheckedRecords(at, rows, problems, finds_doubts=True)
         frame.state.checkpoint()
         try:
             if row := checker.check(at, content):
                 rows.append(row)
                 size += len(row.row or b"")
-        except JsonError as error:
-            text = str(error).encode(errors="backslashreplace").decode()
-            problems.append(Problem(at, _column_of(error, question.columns), text, type(error) is _Violation))
-    return CheckedRecords(len(question.records), rows, problems)
+        except JsonError as found:
+            for error in found.errors if isinstance(found, _InvalidCells) else [found]:
+                text = str(error).encode(errors="backslashreplace").decode()
+                problems.append(Problem(at, _column_of(error, question.columns), text, type(error) is _Violation))
+    return CheckedRecords(len(question.records), rows, problems, finds_doubts=True)
 
 
 def _column_of(error: JsonError, columns: Columns | None) -> int | None:
@@ -207,29 +217,37 @@ class _Cells:
                 )
 
     def key(self, cells: Any) -> tuple[Any, Any]:
-        items: list[Any] = []
+        items, errors = list[Any](), list[JsonError]()
         if isinstance(cells, dict):
             cells = defaultdict(lambda: None, cells)
-        try:
-            for column, read in zip(self._key_columns, self._key_readers, strict=True):
+        for at, (column, read) in enumerate(zip(self._key_columns, self._key_readers, strict=True)):
+            try:
                 items.append(read(cells[column]))
-        except JsonError as error:
-            error.subject, error.path[:0] = "key", [len(items)] if len(self._key_columns) > 1 else []
-            raise
+            except JsonError as error:
+                error.subject, error.path[:0] = "key", [at] if len(self._key_columns) > 1 else []
+                errors.append(error)
+        if errors:
+            raise _InvalidCells([*errors, *self._read_fields(cells)[1]])
         if len(items) > 1 and isinstance(self._key_shape, Record):
             return dict(zip((field.name for field in self._key_shape.fields), items, strict=True)), cells
         return items if len(items) > 1 else items[0], cells
 
     def row(self, cells: Any) -> Any:
-        plain = {}
+        plain, errors = self._read_fields(cells)
+        if errors:
+            raise _InvalidCells(errors)
+        return plain if self._is_record else plain["row"]
+
+    def _read_fields(self, cells: Any) -> tuple[dict[str, Any], list[JsonError]]:
+        plain, errors = {}, []
         for name, column, read, may_be_missing in self._fields:
             try:
                 if not (may_be_missing and cells[column] is None):
                     plain[name] = read(cells[column])
             except JsonError as error:
                 error.subject, error.path[:0] = "row", [name] if self._is_record else []
-                raise
-        return plain if self._is_record else plain["row"]
+                errors.append(error)
+        return plain, errors
 
 
 def _key_parts(key: Shape, count: int) -> list[Shape]:
@@ -356,7 +374,7 @@ def _checking_builder(shape: Shape, constrained: Shape) -> Callable[[Any], Any]:
         try:
             value = in_mode(Mode.INPUT, shape.structure, plain)
             if needs_check:
-                constraints.check(constrained, shape.unstructure(value))
+                in_mode(Mode.INPUT, partial(constraints.check, constrained), shape.unstructure(value))
         except Exception as error:
             raise _located(constrained, plain, error) from None
         if may_convert:

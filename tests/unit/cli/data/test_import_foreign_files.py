@@ -1,6 +1,7 @@
 """``replog table import`` reads other programs' spellings, and asks where a file has two readings."""
 
 import enum
+import re
 import shlex
 import tracemalloc
 from datetime import date, datetime, timedelta
@@ -10,9 +11,11 @@ from unittest import mock
 from uuid import UUID
 
 import attrs
+import pydantic
 import pytest
 
 from replog.service.tools.json import csv_cells
+from replog.service.tools.queries import import_check
 
 from .test_table_import import Import, assert_comes_back, record, service, state_of
 from .test_table_import import run_import as run_import
@@ -28,6 +31,8 @@ Access = enum.Flag("Access", ["READ", "WRITE"])
         (datetime, "2030-01-31", datetime(2030, 1, 31)),
         (date, "2030-01-31 00:00:00", date(2030, 1, 31)),
         (timedelta, "P-1DT2H0M0.5S", timedelta(-1, 7200.5)),
+        (timedelta, "P0DT1H30M5S", timedelta(seconds=5405)),
+        (list[bool], "[True, False]", [True, False]),
         (Level, "2", Level.HIGH),
         (Access, "3", Access.READ | Access.WRITE),
         (UUID, "0" * 31 + "a", UUID(int=10)),
@@ -69,9 +74,13 @@ def test_a_spelling_with_one_meaning_needs_no_option(run_import: Import, hint: A
         (timedelta, '[{"key":1,"row":5}]', {"--verbatim": [timedelta(seconds=5)]}),
         (Decimal, '[{"key":1,"row":19.899999999999998578}]', {"--verbatim": [Decimal("19.899999999999998578")]}),
         (int, "key,row\n1,9007199254740992.0", {}),
+        (int | str, "key,row\n1,2.0", {"--verbatim": ["2.0"]}),
+        (Any, "key,row\n1,True", {"--verbatim": ["True"]}),
+        (bool | str | None, "key,row\n1,False", {"--verbatim": ["False"]}),
         (date, "key,row\n1,2030-01-31 00:00:01", {}),
         (frozenset[str], "key,row\n1,{'tea'}", {}),
         (list[str], "key,row\n1,['a' 'b']", {}),
+        (list[str | bytes], "key,row\n1,[b'a']", {}),
         (int, '[{"key":1,"row":1},', {}),
         (int, '[{"key":1,"row":1}', {}),
         (int, '[{"key":1,"row":1},{"key":2,"row":1,"row":2}]', {}),
@@ -94,6 +103,7 @@ def test_a_doubtful_file_is_refused_with_the_options_that_decide(
     ("hint", "cell", "options", "values"),
     [
         (str | None, r"\\N", "--format text", [r"\N"]),
+        (str, r"a\b\f\n\r\t\vz", "--format text", ["a\b\f\n\r\t\vz"]),
         (int, "1.000", "", []),
         (list[str | None], '{"NULL",NULL}', "", [["NULL", None]]),
         (Decimal, "1.234", "", []),
@@ -111,13 +121,42 @@ def test_options_decide_a_cell_between_tabs(
     assert (done.code, list(target.rows(target.table).values())) == (0 if values else 2, values)
 
 
+def test_a_node_of_release_0_4_checks_csv_with_a_note_and_gets_no_flat_json(run_import: Import) -> None:
+    def outcome(text: str) -> tuple[int, bool]:
+        return (done := run_import(service(int, int), "rows", text)).code, "release 0.4" in done.err
+
+    texts, answer = ('"key",row\n"1",2\n', "key,row\n1,2\n", '[{"key":1,"row":2}]'), import_check.CheckedRecords
+    assert list(map(outcome, texts)) == [(0, False)] * 3
+    with mock.patch.object(import_check, "CheckedRecords", lambda *fields, **_: answer(*fields)):
+        assert list(map(outcome, texts)) == [(0, False), (0, True), (4, True)]
+
+
 def test_a_text_file_that_ends_inside_a_line_gets_a_note(run_import: Import) -> None:
     assert "is complete" in run_import(service(int, str), "rows", "key\trow\n1\tcut o", "--format", "text").err
+
+
+def test_doubled_backslashes_that_copy_cannot_have_written_need_no_option(run_import: Import) -> None:
+    done = run_import(target := service(int, bytes), "rows", r'[{"key":1,"row":"\\x00ff"}]')
+    assert target.rows(target.table) == {1: b"\0\xff"}, done.err
 
 
 def test_bytes_that_release_0_4_exported_as_text_come_back(run_import: Import) -> None:
     run_import(target := service(bytes, list[bytes]), "rows", """{"key":"b'a'","row":["X'00'"]}\n""")
     assert target.rows(target.table) == {b"b'a'": [b"X'00'"]}
+
+
+def test_a_validator_that_reads_the_context_checks_the_rows(run_import: Import) -> None:
+    class Country(pydantic.BaseModel, frozen=True):
+        code: str
+
+        @pydantic.field_validator("code")
+        @classmethod
+        def check(cls, value: str, info: pydantic.ValidationInfo) -> str:
+            assert len(value) <= (info.context or {}).get("length_max", 2)
+            return value
+
+    assert run_import(service(int, Country), "rows", "key,code\n1,DE\n").code == 0
+    assert run_import(service(int, Country), "rows", "key,code\n1,GER\n").code == 2
 
 
 def test_a_flat_object_may_have_a_field_named_row(run_import: Import) -> None:
@@ -144,9 +183,42 @@ def test_names_find_their_fields(run_import: Import, text: str) -> None:
     assert target.rows(target.table) == {1: Order(7), 2: Order(8, None)}, done.err
 
 
+@pytest.mark.parametrize(
+    ("text", "cells"),
+    [
+        ('{"key":"k","tag":"abc","took":5000}', ["1, column 1", "1, column 2", "1, column 3"]),
+        ('{"key":"0x00","tag":"abc","took":5000}', ["1, column 2", "1, column 3"]),
+        ("key,tag,took\nk,00FF00FF,NA\n", ["2, column 2", "2, column 3"]),
+        ("key,tag,took\nk,NA,#REF!\n", ["2, column 2", "2, column 3"]),
+        (
+            "key;tag;took\n" + "".join(f"k{at};NA;1\n" for at in range(30)) + "l;00FF00FF;1.200\n",
+            [*(f"{line}, column 2" for line in range(2, 22)), "32, column 2", "32, column 3"],
+        ),
+    ],
+    ids=["key and fields", "fields", "by the node and the client", "by the client", "after many others"],
+)
+def test_the_check_names_each_kind_of_cell_that_verbatim_would_decide_once(
+    run_import: Import, text: str, cells: list[str]
+) -> None:
+    done = run_import(service(bytes, record(tag=bytes | None, took=timedelta | None)), "rows", text)
+    assert (done.code, re.findall(r"line (\d+, column \d)", done.err)) == (2, cells)
+
+
+def test_a_foreign_line_with_key_and_row_gets_the_option_that_reads_it(run_import: Import) -> None:
+    target, text = service(int, timedelta), '{"key":1,"row":"P0DT0H0M5S"}'
+    assert "--key key" in run_import(target, "rows", text).err
+    run_import(target, "rows", text, "--key", "key")
+    assert target.rows(target.table) == {1: timedelta(seconds=5)}
+
+
 def test_all_unmatched_columns_are_named_at_once(run_import: Import) -> None:
     done = run_import(service(int, int), "rows", "key,a,row,b\n")
     assert (done.code, "--ignore a" in done.err, "--ignore b" in done.err) == (2, True, True)
+
+
+def test_a_flat_object_may_have_only_a_tuple_key_and_a_field_named_data(run_import: Import) -> None:
+    run_import(target := service(tuple[int, int], row := record(data=list[int])), "rows", '{"key":[1,2],"data":[3]}')
+    assert target.rows(target.table) == {(1, 2): row([3])}
 
 
 def test_an_export_of_foreign_spellings_comes_back(run_import: Import) -> None:

@@ -14,6 +14,7 @@ import attrs
 import pydantic
 import pytest
 
+from replog.client.data.table_import import TableImport
 from replog.service.tools.json import csv_cells
 from replog.service.tools.queries import import_check
 
@@ -251,3 +252,16 @@ def test_the_node_can_pause_inside_an_array(run_import: Import) -> None:
     ):
         assert run_import(service(str, list[int]), "rows", "key;row\na;{1,2,3}").code == 0
     assert {1, 2} <= set(paused_after)
+
+
+def test_a_partial_answer_is_not_taken_for_one_of_release_0_4(run_import: Import) -> None:
+    with mock.patch.object(import_check, "_ANSWER_BYTES", 0):
+        done = run_import(target := service(int, int), "rows", '[{"key":1,"row":2},{"key":3,"row":4}]')
+    assert target.rows(target.table) == {1: 2, 3: 4}, done.err
+
+
+def test_a_row_with_two_invalid_cells_counts_as_one_row(run_import: Import) -> None:
+    with mock.patch.object(TableImport, "_compare_lines", autospec=True) as compare:
+        run_import(service(int, record(a=int, b=int)), "rows", "key,a,b\n1,x,y\n")
+    report = compare.call_args.args[0].report
+    assert (report.invalid.count, report.outside_prefix) == (2, 0)

@@ -5,6 +5,7 @@ import pytest
 
 import replog
 from replog.errors import StorageError
+from replog.node.deploys.index_scrubber import EXTRA_STEPS_MAX
 from replog.wire.erasure_messages import EraseRequest
 from tests.unit.node.drivers import Drivers
 
@@ -98,3 +99,13 @@ def test_an_erasures_comparison_ends_beside_a_bulk_writer(tenant, batch):
         if node.driver.applier.are_indexes_checked:
             break
     assert node.driver.applier.are_indexes_checked
+
+
+def test_a_turn_beside_a_bulk_writer_has_a_limited_number_of_steps(monkeypatch):
+    node = node_with_one_row(abs)[1]
+    scrubber, applier, steps = node.driver.index_scrubber, node.driver.applier, []
+    monkeypatch.setattr(type(applier), "unflushed_keys", 100_000)
+    monkeypatch.setattr(type(applier), "scrub_indexes", lambda _self: steps.append(1) or "")
+    scrubber.hurry(0, 0.0)
+    scrubber.step(0.0)
+    assert len(steps) == 1 + EXTRA_STEPS_MAX

@@ -341,3 +341,18 @@ def test_a_backup_of_an_earlier_state_does_not_end_the_advice_to_take_one(cause)
         cluster.settle()
         versions = NodeVersions(backup_log_time_ms=applier.safe.backup_log_time_ms, **{cause: applier.log_time_ms})
         assert len(backup_advice([SimpleNamespace(versions=versions)])) == age_ms
+
+
+@pytest.mark.usefixtures("one_row_a_slice")
+def test_a_trial_reports_progress_while_it_lists_the_keys_beside_a_writer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(trial, "KEYS_PER_CLOCK_CHECK", 4)
+    (cluster := with_words_deployed(2)).call(Numbers.append, "c", 0, 200)
+    Request(cluster, UpgradeAction.DRY_RUN, 2).ask()
+    (running,) = cluster.leader.upgrades._trials.running.values()
+    while not running.report.rows:
+        cluster.turn()
+    cluster.call(Numbers.append, "b", 0, 100)  # the listing has passed these keys, and the conversions have not
+    before = running.report.rows
+    for _ in range(10):
+        cluster.turn()
+    assert running.report.rows == before + 10

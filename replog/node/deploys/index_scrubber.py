@@ -17,7 +17,8 @@ KEYS_PER_EXTRA_STEP: Final = 64
 EXTRA_STEPS_MAX: Final = 16
 """While an erasure waits, a turn adds a step for each so many keys that commands have written since the last turn.
 
-That keeps the comparison ahead of a bulk writer. The limit keeps the turn far below the election timeout.
+The limit keeps the turn far below the election timeout. The comparison therefore stays ahead of a writer that inserts
+up to about 2,000 rows a turn inside a table, and of any writer that appends.
 """
 
 

@@ -13,8 +13,8 @@ IDLE_INTERVAL_S: Final = 1.0
 """The pause after the last step or a problem. A repair, a migration or a snapshot may have changed the state since."""
 HURRY_S: Final = 2.0
 """How long the steps run without a pause after an erasure has asked. It asks ten times a second."""
-KEYS_PER_EXTRA_STEP: Final = 64
-EXTRA_STEPS_MAX: Final = 16
+KEYS_PER_HURRIED_STEP: Final = 64
+HURRIED_STEPS_MAX: Final = 16
 """While an erasure waits, a turn adds a step for each so many keys that commands have written since the last turn.
 
 The limit keeps the turn far below the election timeout. The comparison therefore stays ahead of a writer that inserts
@@ -60,7 +60,7 @@ class IndexScrubber:
         found = applier.scrub_indexes()
         if now_s < self._hurries_until_s:
             before, self._counted_keys = self._counted_keys, applier.unflushed_keys
-            for _ in range(min((self._counted_keys - before) // KEYS_PER_EXTRA_STEP, EXTRA_STEPS_MAX)):
+            for _ in range(min((self._counted_keys - before) // KEYS_PER_HURRIED_STEP, HURRIED_STEPS_MAX)):
                 found = applier.scrub_indexes() if found == "" else found
         if found and found != self.problem:
             self._log.warning("index_mismatch", reason=found)

@@ -5,7 +5,7 @@ import pytest
 
 import replog
 from replog.errors import StorageError
-from replog.node.deploys.index_scrubber import EXTRA_STEPS_MAX
+from replog.node.deploys.index_scrubber import HURRIED_STEPS_MAX
 from replog.wire.erasure_messages import EraseRequest
 from tests.unit.node.drivers import Drivers
 
@@ -108,4 +108,4 @@ def test_a_turn_beside_a_bulk_writer_has_a_limited_number_of_steps(monkeypatch):
     monkeypatch.setattr(type(applier), "scrub_indexes", lambda _self: steps.append(1) or "")
     scrubber.hurry(0, 0.0)
     scrubber.step(0.0)
-    assert len(steps) == 1 + EXTRA_STEPS_MAX
+    assert len(steps) == 1 + HURRIED_STEPS_MAX

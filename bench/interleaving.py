@@ -26,7 +26,7 @@ from replog.cli_kit import note
 from .child_process import family_cpu_s
 from .cluster_pool import Setup
 from .errors import ChildFailed
-from .load.burst_runner import SliceRunner, open_slice_runner
+from .load.burst_runner import SliceRunner, WriteCounter, open_slice_runner
 from .load.window_results import Measurement, Series
 from .partial_results import keep_partial_results
 from .progress import Step, progress
@@ -161,12 +161,14 @@ class _Run:
         async with AsyncExitStack() as stack:
             runners: dict[Cell, Callable[[], Awaitable[Measurement]]] = {}
             generators: dict[Cell, SliceRunner] = {}
+            writes = {setup: WriteCounter(cluster.servers) for setup, cluster in clusters.items()}
             for cell in self._rng.sample(group, len(group)):
                 with self._recording_failure(cell, instance):
                     if cell.setup.system.needs_fresh_cluster:
                         runners[cell] = partial(self._slice_on_new_cluster, cell)
                     elif cell.setup in clusters:
-                        runner = generators[cell] = await self._start_generator(stack, cell, clusters[cell.setup])
+                        runner = await self._start_generator(stack, cell, clusters[cell.setup], writes[cell.setup])
+                        generators[cell] = runner
                         runners[cell] = partial(runner.run, ramp_s=RAMP_S, seconds=self._options.seconds)
             for number, order in zip(rounds, round_orders(list(runners), len(rounds), self._rng), strict=True):
                 for cell in filter(runners.__contains__, order):
@@ -191,10 +193,12 @@ class _Run:
             self.slices[cell] = kept
         return False
 
-    async def _start_generator(self, stack: AsyncExitStack, cell: Cell, cluster: Cluster) -> SliceRunner:
+    async def _start_generator(
+        self, stack: AsyncExitStack, cell: Cell, cluster: Cluster, writes: WriteCounter
+    ) -> SliceRunner:
         command = await cluster.generator(cell.plan)
         runner = await stack.enter_async_context(
-            open_slice_runner(command, cell.plan, system=cell.setup.system.name, servers=cluster.servers)
+            open_slice_runner(command, cell.plan, system=cell.setup.system.name, servers=cluster.servers, writes=writes)
         )
         if self._options.warmup:
             await runner.run(ramp_s=0.0, seconds=self._options.warmup)

@@ -53,6 +53,30 @@ class GeneratorCommand:
     advice: str = ""
 
 
+class WriteCounter:
+    """Divides the bytes that a cluster writes among its slices. All load generators of the cluster share one counter.
+
+    A flush that comes after a slice counts towards the next slice.
+    """
+
+    def __init__(self, servers: Mapping[str, int]) -> None:
+        self._servers = servers
+        self._total_bytes: int | None = None
+
+    def start(self) -> None:
+        """Begin to count, unless an earlier slice has begun."""
+        if self._total_bytes is None:
+            self.take()
+
+    def take(self) -> int:
+        """Return the bytes that the servers have written since the last call."""
+        before = self._total_bytes or 0
+        self._total_bytes = sum(
+            written_bytes(pid) for server in self._servers.values() for pid in with_children(server)
+        )
+        return max(0, self._total_bytes - before)
+
+
 @attrs.define(kw_only=True)
 class SliceRunner:
     """A handle on a load generator process that runs short bursts of load on request. See ``open_slice_runner``."""
@@ -62,8 +86,7 @@ class SliceRunner:
     _system: str
     _servers: Mapping[str, int]
     _is_single_threaded: bool
-    _written_bytes: int | None = None
-    """The servers' counter after the last slice. A flush that comes later counts towards the next slice."""
+    _writes: WriteCounter
 
     @property
     def pid(self) -> int:
@@ -79,12 +102,12 @@ class SliceRunner:
             ChildFailed: The generator ended or did not answer in time.
         """
         servers_before, client_before = self._server_cpu_s(), family_cpu_s(self._child.pid)
-        written_before = self._written_bytes or self._server_written_bytes()
+        self._writes.start()
         with suppress(BrokenPipeError):  # Reading reports the exit code and the log.
             self._child.say(f"{ramp_s} {seconds}")
         events = await self.read_until_ready(ramp_s + seconds + self._plan.deadline_s)
         await wait_until_quiet(lambda: sum(self._server_cpu_s().values()))
-        result, self._written_bytes = events["result"], self._server_written_bytes()
+        result, written = events["result"], self._writes.take()
         share = result["operations"] / events["ready"]["operations"] if result["operations"] else 1.0
         return Measurement(
             system=self._system,
@@ -102,7 +125,7 @@ class SliceRunner:
             server_memory_mib=sum(
                 memory_mib(pid)[1] for server in self._servers.values() for pid in with_children(server)
             ),
-            server_written_bytes=share * max(0, self._written_bytes - written_before),
+            server_written_bytes=share * written,
             is_client_single_threaded=self._is_single_threaded,
         )
 
@@ -124,25 +147,33 @@ class SliceRunner:
             events[event["event"]] = event
         return events
 
-    def _server_written_bytes(self) -> int:
-        return sum(written_bytes(pid) for server in self._servers.values() for pid in with_children(server))
-
     def _server_cpu_s(self) -> dict[str, float]:
         return {name: family_cpu_s(pid) for name, pid in self._servers.items()}
 
 
 @asynccontextmanager
 async def open_slice_runner(
-    command: GeneratorCommand, plan: LoadPlan, *, system: str, servers: Mapping[str, int]
+    command: GeneratorCommand,
+    plan: LoadPlan,
+    *,
+    system: str,
+    servers: Mapping[str, int],
+    writes: WriteCounter | None = None,
 ) -> AsyncIterator[SliceRunner]:
     """Start a load generator, wait until it is ready, and kill it when the ``async with`` block exits.
 
-    Raises ``ChildFailed`` if the generator does not start.
+    Pass the same ``writes`` for generators that take turns on one cluster. Raises ``ChildFailed`` if the generator does
+    not start.
     """
     words = [*command.words, "--slices"]
     with started(words, log_path=command.log_path, has_pipes=True, environment=command.environment) as child:
         runner = SliceRunner(
-            child=child, plan=plan, system=system, servers=servers, is_single_threaded=command.is_single_threaded
+            child=child,
+            plan=plan,
+            system=system,
+            servers=servers,
+            is_single_threaded=command.is_single_threaded,
+            writes=writes or WriteCounter(servers),
         )
         try:
             await runner.read_until_ready(plan.deadline_s)

@@ -5,6 +5,7 @@ These tests start processes. The others are in ``tests/unit/bench/test_interleav
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -18,6 +19,7 @@ from bench.cluster_pool import Setup
 from bench.confidence_intervals import paired
 from bench.errors import ChildFailed
 from bench.interleaving import Interleaved, measure_interleaved
+from bench.load import burst_runner
 from bench.load.burst_runner import GeneratorCommand
 from bench.load.generator_events import During
 from bench.load.plan import LoadPlan
@@ -129,3 +131,24 @@ def test_a_cluster_that_does_not_start_ends_the_run_only_on_the_first_instance(t
     outcome = run(tmp_path, Fake("a"), Fake("b", failing_start=2))
     assert [len(series.rounds) for series in outcome.series] == [6, 3]
     assert len(outcome.failures) == 1
+
+
+@pytest.mark.processes
+def test_two_loads_on_one_cluster_do_not_count_each_others_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each slice writes 100 bytes, and half of its operations are measured."""
+    written = []
+
+    async def write(_read_cpu_s: object) -> None:
+        written.append(100)
+
+    monkeypatch.setattr(burst_runner, "wait_until_quiet", write)
+    monkeypatch.setattr(burst_runner, "written_bytes", lambda _pid: sum(written))
+    monkeypatch.setattr(burst_runner, "with_children", lambda pid: [pid])
+    monkeypatch.setattr(Fake, "servers", {"n1": os.getpid()})
+    setup = Setup(Fake("a"))
+    cells = [Cell(setup=setup, plan=LoadPlan(connections=count)) for count in (1, 2)]
+    options = RunOptions(rounds=4, seconds=0.3, warmup=1.0)
+    outcome = trio.run(lambda: measure_interleaved("test", [cells], options=options, instances=1, folder=tmp_path))
+    assert [[each.server_written_bytes for each in series.rounds] for series in outcome.series] == [[50] * 4] * 2

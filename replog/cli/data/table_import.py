@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import shlex
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
@@ -151,6 +152,7 @@ async def _check(job: TableImport, lines: Lines, kind: str | None, options: File
     from replog.cli.support.import_copy_text import unescaped
     from replog.cli.support.import_csv import CsvFile
     from replog.cli.support.import_json import JsonFile, is_flat
+    from replog.service.tools.json.csv_cells import NONE_REFUSED
 
     report, header = job.report, list[str]()
     first = next(((number, line) for number, line in lines if _json_line(line)), None)
@@ -173,7 +175,10 @@ async def _check(job: TableImport, lines: Lines, kind: str | None, options: File
         else:
             await job.check(None, ((number, text) for number, line in lines if (text := _json_line(line))), progress)
     if report.invalid.count:
-        advice = ", or pass --skip-constraints for old rows that the row type now refuses" * report.has_violations
+        advice = ", or pass the options that the messages name" * report.invalid.names_options
+        advice += ", or pass --skip-constraints for old rows that the row type now refuses" * report.has_violations
+        if options.null and any(text.endswith(NONE_REFUSED) for _, _, text in report.invalid.kept):
+            advice += f". --null {shlex.quote(options.null)} applies to every column"
         if not has_columns and job.table.fields is None:
             advice += ". If PostgreSQL, SQLite or pandas wrote it, pass --key key"
         raise _stopped(ConfigError, report.invalid, header, f"correct the file{advice}.")

@@ -105,6 +105,15 @@ def _split_text(number: int, line: str, separator: str, null: str) -> _Record:
     return _Record([cell if cell == null else copy_text.unescaped(cell) for cell in cells], quoted, line[len(text) :])
 
 
+def _null_doubt(cell: str, *, is_quoted: bool) -> str:
+    """Return the message about a cell that may be another program's spelling of None."""
+    null = shlex.quote(f'"{cell}"' if is_quoted else cell)
+    return (
+        f"{cell} may stand for None; pass --null {null} if it does (an empty cell is then an empty string), "
+        "or else --verbatim"
+    )
+
+
 class _DialectCheck:
     """Finds out whether a file that is read as CSV could as well be one without quoting, with other values."""
 
@@ -284,8 +293,7 @@ class CsvFile:
             if cells[at] in words and (
                 at not in record.quoted or (self._quotes_all and len(record.quoted) == len(cells))
             ):
-                null = shlex.quote(f'"{cells[at]}"' if at in record.quoted else cells[at])
-                yield f"{cells[at]} may stand for None; pass --null {null} if it does, or else --verbatim", at
+                yield _null_doubt(cells[at], is_quoted=at in record.quoted), at
         for at in sorted(self._match.used) if self._is_suspect and _MAY_BE_SPECIAL.search("".join(cells)) else ():
             cell, is_bare = cells[at], at not in record.quoted
             if is_bare and cell == options.null:
@@ -295,7 +303,7 @@ class CsvFile:
             if _ERROR_VALUE.fullmatch(cell):
                 yield f"{shown(cell)} is a spreadsheet's error value; restore the value, or pass --verbatim", at
             if is_bare and cell == "\\N" and options.null is None:
-                yield "\\N may stand for None; pass --null '\\N' if it does, or else --verbatim", at
+                yield _null_doubt(cell, is_quoted=False), at
             if is_escaped(cell) and not options.unescapes:
                 advice = "pass --unescape if the file comes from an export, or else --verbatim"
                 yield f"the apostrophe of {shown(cell)} may be an export's escape for a formula; {advice}", at

@@ -72,6 +72,10 @@ class Findings:
         """
         return sorted({*self._first, *self._with_options.values()})
 
+    @property
+    def names_options(self) -> bool:
+        return bool(self._with_options)
+
     def add(self, line: int, text: str, column: int | None = None) -> None:
         """Record a message. ``column`` counts from 0."""
         if column is not None:

@@ -45,6 +45,10 @@ def is_empty(value: Any) -> bool:
     return value == ""
 
 
+def is_null_marker(value: Any) -> bool:
+    return value == r"\N"
+
+
 def is_cut_blob(value: Any) -> bool:
     return type(value) is bytes and b"\0" in value
 
@@ -84,6 +88,7 @@ FORMS = {
     "sqlite json": Form("sqlite", ("v", "-json"), JSON, BLOBS | {"cast it to text": "sqlite cast"}),
     "pandas csv": Form("pandas", ("to_csv",), CSV, FRAMES, is_empty),
     "pandas tabs": Form("pandas", ("to_csv",), CSV, FRAMES, is_empty, {"sep": "\t", "index": False}),
+    "pandas null": Form("pandas", ("to_csv",), (r"--null '\N'", *CSV), FRAMES, is_null_marker, {"na_rep": r"\N"}),
     "pandas json": Form("pandas", ("to_json",), JSON, RECORDS),
     "pandas records": Form("pandas", ("to_json",), JSON, RECORDS, options={"orient": "records"}),
     "pandas lines": Form("pandas", ("to_json",), JSON, RECORDS, options={"orient": "records", "lines": True}),
@@ -111,7 +116,10 @@ def test_the_values_arrive(run_import: Import, tools: dict[str, Any], form_name:
     for _ in range(8 if column_name == "text" else 1):
         form, options = FORMS[form_name], []
         values = [one for one in (column.draw(random) for _ in range(40)) if not form.loses(one)][:3]
-        if random.random() < 0.5 or form_name == "copy NULL":  # only a NULL shows that an empty cell is not one
+        if random.random() < 0.5 or form_name in (
+            "copy NULL",
+            "pandas null",
+        ):  # only a NULL shows that an empty cell is not one
             values.append(None)
         target = service(int, record(item_value=column.hint | None))
         for _ in range(6):

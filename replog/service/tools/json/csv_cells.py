@@ -31,6 +31,7 @@ CellReader = Callable[[str | None], Any]
 """Converts a cell to plain data, or raises ``JsonError``."""
 
 QUOTED_EMPTY: Final = '""'
+NONE_REFUSED: Final = "does not allow None"
 _LIKE_JSON: Final = re.compile(r'[-0-9{\["]|true|false|null')
 _INTEGER: Final = re.compile(rf"[+-]?[0-9]{{1,{DIGITS_MAX}}}")
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,17})?")
@@ -194,7 +195,7 @@ def cell_reader(shape: Shape, style: CellStyle, spelling: Spelling | None = None
                     )
                 return empty
         if not is_nullable:
-            raise JsonError(f"has no value, and its type {shape.name} does not allow None")
+            raise JsonError(f"has no value, and its type {shape.name} {NONE_REFUSED}")
         return json_form.plain_from_json(shape, None)
 
     return read

@@ -265,3 +265,27 @@ def test_a_row_with_two_invalid_cells_counts_as_one_row(run_import: Import) -> N
         run_import(service(int, record(a=int, b=int)), "rows", "key,a,b\n1,x,y\n")
     report = compare.call_args.args[0].report
     assert (report.invalid.count, report.outside_prefix) == (2, 0)
+
+
+@pytest.mark.parametrize("word", ["NA", r"\N"])
+def test_the_advice_to_pass_null_says_what_an_empty_cell_becomes(run_import: Import, word: str) -> None:
+    target, text = service(int, str | None), f"key,row\n1,{word}\n2,\n"
+    assert "an empty cell is then an empty string" in run_import(target, "rows", text).err
+    run_import(target, "rows", text, "--null", word)
+    assert target.rows(target.table) == {1: None, 2: ""}
+
+
+@pytest.mark.parametrize(
+    ("hint", "cell", "options", "advice"),
+    [
+        (int, "x", [], "correct the file."),
+        (int, "", [], "correct the file."),
+        (int, "x", ["--null", "NA"], "correct the file."),
+        (str | None, "NA", [], "correct the file, or pass the options that the messages name."),
+        (str, "NA", ["--null", "NA"], "correct the file. --null NA applies to every column."),
+    ],
+)
+def test_the_last_line_of_a_refusal_fits_its_problems(
+    run_import: Import, hint: Any, cell: str, options: list[str], advice: str
+) -> None:
+    assert run_import(service(int, hint), "rows", f"key,row\n1,{cell}\n", *options).err.rstrip().endswith(advice)

@@ -29,7 +29,9 @@ CLUSTER_VERSION_12: Final = 12
 lists a service's commands, so that adding one needs no version."""
 CLUSTER_VERSION_13: Final = 13
 """Adds the changed results of release 0.5."""
-NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_13
+CLUSTER_VERSION_14: Final = 14
+"""Adds the changed results of release 0.6."""
+NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_14
 """Add a version whenever a change could make the same slot produce a different state or reply."""
 
 # Code asks for a behaviour by one of these names.

@@ -11,6 +11,7 @@ import pytest
 from .datasets import ENDINGS, check_directories, check_recovery, check_rehearsal, check_restore, write_dataset
 from .fixtures import log_path, write_log
 from .releases import RELEASES, Release, Tree
+from .test_recorded_log import each_log
 
 
 @pytest.mark.timeout(1200)
@@ -33,9 +34,9 @@ def test_data_of_a_release_opens(
             check_restore(release, dataset, machine, source, tmp_path / source, size=3)
 
 
-@pytest.mark.parametrize("release", [one for one in RELEASES if one.has_services], ids=lambda release: release.commit)
+@each_log
 def test_the_stored_log_is_what_the_release_writes(
-    release: Release, tree_of: Callable[[Release], Tree], tmp_path: Path
+    release: Release, service: str, tree_of: Callable[[Release], Tree], tmp_path: Path
 ) -> None:
-    stored = lzma.decompress(log_path(release.commit).read_bytes())
-    assert write_log(tree_of(release), tmp_path).splitlines() == stored.splitlines()
+    stored = lzma.decompress(log_path(release.commit, service).read_bytes())
+    assert write_log(tree_of(release), service, tmp_path).splitlines() == stored.splitlines()

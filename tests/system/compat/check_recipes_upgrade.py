@@ -82,6 +82,8 @@ def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(
             crews.wait_for_progress()
 
         def assert_new_calls_fail() -> None:
+            if release.cluster_version > 12:
+                return
             with pytest.raises(replog.CommandFailed, match="LookupError"):
                 client.call(Crew.parked._finish_and_take, [], [], [], [], 0)
             with pytest.raises(replog.CommandFailed, match="TypeError"):

@@ -119,7 +119,7 @@ def assert_not_finalized(cluster: Cluster, release: Release) -> None:
 
 def use_features(cluster: Cluster, *clients: Tree) -> None:
     """Use timers, recipes, watches and rejections from each client, if the cluster's machine has them."""
-    if cluster.machine == "catalog":
+    if cluster.machine in ("catalog", "events"):
         for tree in clients:
             tree.run(*cluster.workload("use_recipes"))
 
@@ -130,15 +130,20 @@ def start(cluster: Cluster, tree: Tree) -> None:
         start_at_version_1(cluster, tree)
     else:
         cluster.start(tree)
+    if cluster.machine == "events":
+        tree.run(*cluster.workload("seed"))
 
 
-@each_release
+@pytest.mark.parametrize(
+    ("release", "machine"),
+    [pytest.param(one, name, id=f"{one.commit}-{name}") for one in RELEASES[1:] for name in one.services or ["ledger"]],
+)
 @pytest.mark.timeout(1800)
 def test_rolling_upgrade_rollback_and_finalizing(
-    release: Release, tree_of: Callable[[Release], Tree], tmp_path: Path
+    release: Release, machine: str, tree_of: Callable[[Release], Tree], tmp_path: Path
 ) -> None:
     previous = tree_of(release)
-    with Cluster(tmp_path, release.machines[-1], 3) as cluster:
+    with Cluster(tmp_path, machine, 3) as cluster:
         start(cluster, previous)
         with under_load(cluster, old=previous, new=TODAY) as load:
             for node in cluster.addresses:
@@ -151,7 +156,7 @@ def test_rolling_upgrade_rollback_and_finalizing(
             use_features(cluster, previous, TODAY)
             for node in cluster.addresses:
                 restart(cluster, load, node, previous, is_killed=node == "n2")
-                if release.has_services and node == "n1":  # both releases run the migration
+                if machine == "catalog" and node == "n1":  # both releases run the migration
                     assert not cluster.upgrade(TODAY, "activate", 2)["is_migrating"]
             for node in cluster.addresses:
                 restart(cluster, load, node, TODAY, is_killed=node == "n3")

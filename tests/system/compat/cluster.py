@@ -18,6 +18,7 @@ MACHINES = {
     "shop": "shop_sm:Shop",
     "ledger": "ledger:Ledger",
     "catalog": "catalog:CatalogV2",
+    "events": "events:Events",
     "crew": "crew:Crew",
     "amounts": "amounts:Texts",
 }

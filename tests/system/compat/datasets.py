@@ -3,7 +3,7 @@
 A dataset is a folder with the nodes' directories and ``expected.json``. After a clean stop of a release that has
 backups, it also holds ``saved.backup`` and ``archive/``.
 
-No check depends on today's date. The shop's nodes run with a clock that is set from the dataset. The catalog's timers
+No check depends on today's date. The shop's nodes run with a clock that is set from the dataset. The services' timers
 are either years overdue or centuries away. The ledger does not use the time.
 """
 
@@ -26,6 +26,7 @@ from .releases import TODAY, Release, Tree
 
 ENDINGS = ("stopped", "killed")
 ACKNOWLEDGED_BEFORE_KILL = 300
+LONG_AGO_MS = 1_500_000_000_000
 NEW_SLOTS = 40
 """Replicas compare digests every 16 slots, so this many new slots span at least two comparisons."""
 
@@ -61,8 +62,10 @@ def write_dataset(release: Release, tree: Tree, folder: Path, machine: str, endi
         if machine == "catalog":
             catalog_data.start_with_pending_work(cluster, tree)
         else:
+            if machine == "events":
+                cluster.set_clock(LONG_AGO_MS)
             cluster.start(tree)
-        if machine == "shop":
+        if machine in ("shop", "events"):
             tree.run(*cluster.workload("seed"))
         tree.run(*cluster.workload("load", "first", 100))
         if with_backups:
@@ -233,7 +236,7 @@ def _check_cluster(release: Release, cluster: Cluster, expected: Expected) -> No
     if cluster.machine == "shop":
         audit = json.loads(TODAY.run("-m", "shop_sm", "audit", "--endpoints", cluster.endpoints, "--json"))
         assert audit["ok"], audit
-    if cluster.machine == "catalog":
+    if cluster.machine in release.services:
         TODAY.run(*cluster.workload("resume"))
     cluster.stop()
 

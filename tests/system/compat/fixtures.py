@@ -25,13 +25,13 @@ def fixture_path(commit: str, machine: str, ending: str) -> Path:
     return FOLDER / commit / f"{machine}-{ending}.tar.xz"
 
 
-def log_path(commit: str) -> Path:
-    return FOLDER / commit / "catalog-log.jsonl.xz"
+def log_path(commit: str, service: str) -> Path:
+    return FOLDER / commit / f"{service}-log.jsonl.xz"
 
 
-def write_log(tree: Tree, folder: Path) -> bytes:
-    """Return the log that ``programs/catalog_log.py`` writes with the code of ``tree``."""
-    tree.run(PROGRAMS / "catalog_log.py", folder / "log.jsonl")
+def write_log(tree: Tree, service: str, folder: Path) -> bytes:
+    """Return the log that ``programs/SERVICE_log.py`` writes with the code of ``tree``."""
+    tree.run(PROGRAMS / f"{service}_log.py", folder / "log.jsonl")
     return (folder / "log.jsonl").read_bytes()
 
 
@@ -76,8 +76,8 @@ def regenerate(release: Release) -> None:
                         if (dataset / name).exists():
                             archive.add(dataset / name, name, filter=_portable)
                 print(f"{path}: {path.stat().st_size:,} bytes")
-        if release.has_services:
-            log_path(release.commit).write_bytes(lzma.compress(write_log(tree, Path(scratch))))
+        for service in release.services:
+            log_path(release.commit, service).write_bytes(lzma.compress(write_log(tree, service, Path(scratch))))
 
 
 if __name__ == "__main__":

@@ -44,9 +44,14 @@ class Release:
         return self.cluster_version >= 10
 
     @property
+    def services(self) -> tuple[str, ...]:
+        """Its machines that are typed services. Each has a recorded log."""
+        return tuple(name for name, since in (("catalog", 10), ("events", 13)) if self.cluster_version >= since)
+
+    @property
     def machines(self) -> tuple[str, ...]:
         """The keys of ``cluster.MACHINES`` that it can run."""
-        return ("shop", "ledger", "catalog") if self.has_services else ("shop", "ledger")
+        return ("shop", "ledger", *self.services)
 
 
 RELEASES = (
@@ -55,6 +60,7 @@ RELEASES = (
     Release("46631f8c", "0.2.0.dev0", 10),
     Release("1597d9a7", "0.3.0.dev0", 11),
     Release("f21e9673", "0.4.0.dev0", 12),
+    Release("8ebad238", "0.5.0.dev0", 13),
 )
 """Oldest first. To add a release, add a row."""
 

@@ -1,7 +1,7 @@
 """Today's code replays a log that a release wrote, and computes that release's digests and replies in every slot.
 
 Library code that runs inside ``apply`` may change a result only under a newer cluster version. If a test here fails,
-keep the old behaviour for the older versions. ``programs/catalog_log.py`` has the calls.
+keep the old behaviour for the older versions. ``programs/*_log.py`` have the calls.
 """
 
 from __future__ import annotations
@@ -17,17 +17,19 @@ from replog.paxos.ballot import Slot
 from replog.storage.state.memory_store import MemoryStateStore
 
 from .fixtures import log_path
-from .programs import catalog
+from .programs import catalog, events
 from .programs.client_replies import replies_in
 from .releases import RELEASES, Release
 
-each_release = pytest.mark.parametrize(
-    "release", [one for one in RELEASES if one.has_services], ids=lambda release: release.commit
+NEWEST = {"catalog": (catalog.CatalogV3, 3), "events": (events.EventsV2, 2)}
+each_log = pytest.mark.parametrize(
+    ("release", "service"),
+    [pytest.param(one, service, id=f"{one.commit}-{service}") for one in RELEASES for service in one.services],
 )
 
 
-def slots_of(release: Release) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in lzma.decompress(log_path(release.commit).read_bytes()).splitlines()]
+def slots_of(release: Release, service: str) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in lzma.decompress(log_path(release.commit, service).read_bytes()).splitlines()]
 
 
 def apply_and_compare(applier: Applier, slot: dict[str, Any]) -> None:
@@ -42,22 +44,25 @@ def readable(replies: list[str | None]) -> list[bytes | str]:
 
 
 @pytest.mark.slow
-@each_release
-def test_a_replica_that_restarts_after_every_slot_computes_the_same_results(release: Release) -> None:
+@each_log
+def test_a_replica_that_restarts_after_every_slot_computes_the_same_results(release: Release, service: str) -> None:
     """The replica runs the version of the service that was deployed at each slot."""
     store = MemoryStateStore()
-    for slot in slots_of(release):
-        applier = Applier(getattr(catalog, slot["machine"])(), store)
+    for slot in slots_of(release, service):
+        applier = Applier((vars(catalog) | vars(events))[slot["machine"]](), store)
         apply_and_compare(applier, slot)
         assert applier.begin_flush()
         applier.flush()
         applier.end_flush()
-    assert (applier.versions.cluster, applier.versions.machine) == (release.cluster_version, 3)
+    assert (applier.versions.cluster, applier.versions.machine) == (release.cluster_version, NEWEST[service][1])
 
 
-@each_release
-def test_a_replica_with_the_newest_version_of_the_service_computes_the_same_results(release: Release) -> None:
-    applier = Applier(catalog.CatalogV3(), MemoryStateStore())
-    for slot in slots_of(release):
+@each_log
+def test_a_replica_with_the_newest_version_of_the_service_computes_the_same_results(
+    release: Release, service: str
+) -> None:
+    machine, version = NEWEST[service]
+    applier = Applier(machine(), MemoryStateStore())
+    for slot in slots_of(release, service):
         apply_and_compare(applier, slot)
-    assert (applier.versions.machine, applier.versions.migration, applier.violations()) == (3, None, [])
+    assert (applier.versions.machine, applier.versions.migration, applier.violations()) == (version, None, [])

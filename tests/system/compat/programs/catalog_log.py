@@ -37,10 +37,10 @@ MILLISECOND = timedelta(milliseconds=1)
 class Log:
     """Applies slots to one replica in memory, and records them."""
 
-    def __init__(self) -> None:
+    def __init__(self, machine: Any) -> None:
         self.slots: list[dict[str, Any]] = []
         self._store, self._time_ms = MemoryStateStore(), int(NOON.timestamp()) * 1000
-        self._applier, self._machine = Applier(Catalog(), self._store), "Catalog"
+        self._applier, self._machine = Applier(machine(), self._store), machine.__name__
         self._session = self._sequence = 0
         self.append("found the cluster", FoundCluster(NEWEST_CLUSTER_VERSION, 1))
 
@@ -67,7 +67,7 @@ class Log:
         """Move log time, and let the timers that are due fire in one slot."""
         self._time_ms += duration // MILLISECOND
         self.append(f"timers after {duration}", Tick())
-        if duration > timedelta(minutes=1):  # the session has expired
+        if duration > timedelta(hours=1):  # the session has expired
             self._session = 0
 
     def deploy(self, machine: Any) -> None:
@@ -84,6 +84,10 @@ class Log:
         version = getattr(versions, "newest_machine", versions.machine)  # release 0.2 has no preparation
         self.append("migration step", MigrateStep(version, versions.migration.steps))
         return True
+
+    def save(self, path: str) -> None:
+        with open(path, "w") as file:
+            file.writelines(json.dumps(slot) + "\n" for slot in self.slots)
 
     @property
     def is_migrating(self) -> bool:
@@ -308,8 +312,7 @@ def migrate(log: Log) -> None:
 
 
 if __name__ == "__main__":
-    log = Log()
+    log = Log(Catalog)
     for part in (use_tables, reject_and_fail, use_timers, use_kv, use_locks, use_queues, migrate):
         part(log)
-    with open(sys.argv[1], "w") as file:
-        file.writelines(json.dumps(slot) + "\n" for slot in log.slots)
+    log.save(sys.argv[1])

@@ -1,4 +1,4 @@
-"""Run a node whose log time is shifted: ``shifted_node.py SHIFT_MS serve ...``. Runs with today's code only.
+"""Run a node whose log time is shifted: ``shifted_node.py SHIFT_MS serve ...``. It needs release 0.5 or later.
 
 Only the server's clock is shifted, because the code fingerprint compares the real clock with the times of files.
 """

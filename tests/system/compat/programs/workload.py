@@ -7,12 +7,13 @@
     workload.py MACHINE ENDPOINTS expire             close the shop's overdue orders
     workload.py MACHINE ENDPOINTS dump               print the whole state as one JSON object
 
-MACHINE is ``ledger``, ``shop`` or ``catalog``, whose other commands are in ``catalog_client``. This program runs
-against every release, so it uses nothing that the oldest lacks.
+MACHINE is ``ledger``, ``shop``, ``catalog`` or ``events``. The last two have more commands in ``MACHINE_client``.
+This program runs against every release, so it uses nothing that the oldest lacks.
 """
 
 from __future__ import annotations
 
+import importlib
 import json
 import os
 import sys
@@ -79,6 +80,10 @@ async def submit_each(machine: str, client: replog.Client, names: Iterator[str],
 
             number = await client.with_options(timeout=TIMEOUT_S).call(Catalog.record, name, body_of(name))
             report(acknowledged=name, reply=number)
+        elif machine == "events":
+            from events_client import record
+
+            report(acknowledged=name, reply=await record(client, name))
         else:
             shop = ShopClient(client, timeout_s=TIMEOUT_S)
             placed = await shop.place_order(name, "load", [("load", 1)])
@@ -111,13 +116,12 @@ async def dump_ledger(client: replog.Client) -> dict[str, str]:
 
 
 async def main(machine: str, endpoints: str, *words: str) -> None:
-    async with replog.connect(endpoints.split(",")) as client:
+    options = {"options": replog.ClientOptions(timeout_s=TIMEOUT_S)} if machine == "events" else {}
+    async with replog.connect(endpoints.split(","), **options) as client:
         shop = ShopClient(client, timeout_s=TIMEOUT_S)
         match words:
-            case [command] if machine == "catalog":
-                import catalog_client
-
-                await getattr(catalog_client, command)(client)
+            case [command] if machine in ("catalog", "events"):
+                await getattr(importlib.import_module(f"{machine}_client"), command)(client)
             case ["seed"]:
                 await seed(shop)
             case ["load" | "step" as mode, prefix, total]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -11,7 +12,7 @@ import pytest
 from replog.apply.applier import Applier
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.offline_replay import Diverged
-from replog.apply.submission_format import ActivateCluster
+from replog.apply.submission_format import ActivateCluster, Tick
 from replog.backup.restore import RestoreTarget, check_backup, restore_backup
 from replog.backup.segment_file import SegmentWriter
 from replog.errors import Damaged, Refused, UnsupportedVersion
@@ -151,11 +152,29 @@ def test_a_restore_does_not_delete_an_input_that_is_named_through_a_link(history
     assert history.saved.exists()
 
 
-def test_a_restore_without_an_archive_does_not_delete_the_saved_state(history: History) -> None:
+def test_a_restore_without_an_archive_deletes_the_saved_state_only_if_it_succeeds(history: History) -> None:
     history.saved_slot_after(Ledger)
-    with pytest.raises(Refused, match="not empty"):
-        restore_backup(history.folder / "a.backup", history.saved.parent, node=1, founders=(1,))
-    assert history.saved.exists()
+    restore = partial(restore_backup, directory=history.saved.parent, node=1, founders=(1,))
+    for backup, cluster in ((history.saved, b""), (history.folder / "a.backup", bytes(16))):
+        with pytest.raises(Refused):
+            restore(backup, cluster=cluster)
+        assert history.saved.exists()
+    assert (restore(history.folder / "a.backup").stood.applied_through, history.saved.exists()) == (4, False)
+
+
+def test_a_digest_before_the_first_command_is_no_progress(quick_path: Path) -> None:
+    life, archive, directory = sample_history(quick_path / "life"), quick_path / "archive", quick_path / "data"
+    save(life, quick_path / "a.backup")
+    archive.mkdir()
+    segment = None
+    for slot, submission in ((5, Tick()), (6, life.commands(4, b"a"))):
+        life.slot(submission)
+        (writer := SegmentWriter(archive, CLUSTER.hex(), segment)).add(slot, life.log[slot])
+        segment = writer.finish({slot: life.applier.digest.hex()})
+    point = RestoreTarget(archive=archive, make_machine=Changed)
+    with pytest.raises(Diverged):
+        restore_backup(quick_path / "a.backup", directory, node=1, founders=(1,), point=point)
+    assert not any(directory.iterdir())
 
 
 def test_an_error_names_the_saved_state_only_if_it_exists(history: History) -> None:

@@ -3,13 +3,15 @@
 The kernel releases the lock when the process exits, and forked children do not keep it. The lock file contains the
 holder's process id. Read-only tools take the lock only for an instant, to test it.
 
-The holder also locks the directory itself, so deleting the lock file admits no second process.
+The holder also locks the directory itself, so deleting the lock file admits no second process. A lock on the
+directory is ignored only if it is known not to be replog's, as under ``flock DIRECTORY replog serve``.
 """
 
 from __future__ import annotations
 
 import os
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -19,6 +21,7 @@ from replog.process.fork import close_descriptor, own
 from replog.process.operating_system import lacks_locks, lock_file, naming, require_supported
 
 LOCK_FILE: Final = "lock"
+_PROCESSES: Final = Path("/proc")
 
 
 class DirectoryLock:
@@ -70,11 +73,11 @@ class DirectoryLock:
     def _lock_directory(self, path: Path) -> None:
         self._directory = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         with suppress(OSError):  # some network file systems lock only regular files
-            if not _try_lock(self._directory, path):
+            if not _try_lock(self._directory, path) and (holder := _directory_holder(path)):
                 raise Refused(
-                    f"{path} is locked by process {_directory_holder(self._directory)}; only one process can use the "
-                    "directory at a time. If that process is a node whose lock file was deleted, stop it. If it is a "
-                    "wrapper such as `flock`, remove the wrapper or let it lock another path."
+                    f"{path} is locked by another process (id {holder}); only one process can use the directory at a "
+                    "time. If that process is a node whose lock file was deleted, stop it. If it is a wrapper such as "
+                    "`flock`, remove the wrapper or let it lock another path."
                 ).passing()
 
     def release(self) -> None:
@@ -103,14 +106,49 @@ def _holder(descriptor: int) -> tuple[str, str]:
     return (taker if taker in holders or not holders else holders[0]), taker
 
 
-def _directory_holder(descriptor: int) -> str:
-    """Return the pid of another process that has the directory open."""
-    return next(iter(_processes_with(os.fstat(descriptor))), "unknown")
+def _directory_holder(path: Path) -> str:
+    """Return the pid of the holder of a locked directory whose lock file is free, or "" if it is only a wrapper.
+
+    Such a holder has the directory open and has locked an earlier lock file. If ``/proc`` shows no lock on the
+    directory, the present lock file decides. Only a holder writes it, so it is empty if it replaces a deleted one.
+    """
+    directory, is_wrapped = path.stat(), False
+    try:
+        present = (path / LOCK_FILE).stat()
+    except FileNotFoundError:
+        present = None
+    for process in (str(os.getpid()), *_processes_with(directory)):
+        for descriptor in _locked_descriptors(_PROCESSES / process):
+            if _is_same(descriptor, directory):
+                is_wrapped = True
+            elif process == str(os.getpid()) and descriptor.resolve().parent != path.resolve():
+                continue  # this process also uses another directory
+            elif not (present and _is_same(descriptor, present)) and _has_pid(descriptor):
+                return process
+    return "" if is_wrapped or (present and present.st_size) else "unknown"
+
+
+def _locked_descriptors(process: Path) -> Iterator[Path]:
+    """Yield a process's descriptors that hold a flock."""
+    with suppress(OSError):  # the process has exited
+        for descriptor in (process / "fd").iterdir():
+            with suppress(OSError):  # the descriptor was closed
+                if b" FLOCK " in (process / "fdinfo" / descriptor.name).read_bytes():
+                    yield descriptor
+
+
+def _has_pid(descriptor: Path) -> bool:
+    """Return whether an open file contains only a process id, as a lock file does even if it was deleted or moved."""
+    with suppress(OSError):
+        if descriptor.is_file():
+            with descriptor.open("rb") as file:
+                return file.read(32).strip().isdigit()
+    return False
 
 
 def _processes_with(file: os.stat_result) -> list[str]:
     """Return the ids of the other processes that have ``file`` open, as far as ``/proc`` shows them."""
-    return [process.name for process in Path("/proc").glob("[0-9]*") if _has_open(process, file)]
+    return [process.name for process in _PROCESSES.glob("[0-9]*") if _has_open(process, file)]
 
 
 def _has_open(process: Path, file: os.stat_result) -> bool:
@@ -136,7 +174,7 @@ def holder_of(path: Path) -> str:
     with suppress(OSError):
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            return "" if lock_file(descriptor, path, is_shared=True) else _directory_holder(descriptor)
+            return "" if lock_file(descriptor, path, is_shared=True) else _directory_holder(path)
         finally:
             os.close(descriptor)
     return ""

@@ -43,3 +43,17 @@ def test_a_node_pauses_after_a_costly_flush_unless_it_needs_the_next(reason: str
     node.held_jobs, jobs.space.is_short = None, reason == "short of space"
     node.perform(Flush())
     assert cluster.until(lambda: jobs.is_durable) == pytest.approx(pause_s, abs=0.1)  # simulated time
+
+
+def test_a_quick_flush_on_a_node_that_has_run_for_long_gets_the_shortest_pause() -> None:
+    cluster = Drivers(count=1, flush_interval_s=0.25, scrub_interval_s=1000.0)
+    node = cluster.leader()
+    jobs = node.driver.jobs
+    cluster.until(lambda: jobs.is_durable)
+    cluster.clock.now_s += 10.0
+    node.submit(*[b"%d" % number for number in range(CHEAP_FLUSH_KEYS + 1)])
+    cluster.settle()
+    cluster.until(lambda: jobs.is_durable)
+    node.submit(b"after the flush")
+    cluster.settle()
+    assert cluster.until(lambda: jobs.is_durable) == pytest.approx(0.25, abs=0.1)  # simulated time

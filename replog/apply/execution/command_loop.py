@@ -117,7 +117,7 @@ class SlotRun:
         self.is_full = False
         """Whether the slot has reached its limit on reply bytes or written bytes."""
         self.recorded_writes: dict[int, Writes] | None = None
-        """The writes of each command, by offset, if ``divergence_history`` keeps this slot."""
+        """The writes of each command, by offset, if ``command_history`` keeps this slot."""
         self.recorded_payloads: dict[int, bytes]
         """The payload of each call and timer, by offset. It is set together with ``recorded_writes``."""
 

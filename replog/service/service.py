@@ -10,6 +10,8 @@ from datetime import UTC, datetime, timedelta
 from time import time_ns
 from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self, cast
 
+import msgspec
+
 from replog.apply.deploys.versions import (
     INTERNAL_COMMANDS,
     PUBLIC_METHOD_LIST,
@@ -279,7 +281,13 @@ class Service(Scheduling, HookedMachine):
 
     def check_state(self, view: StateView, description: bytes | None) -> bytes:
         """Check that this code fits the stored rows and pending timers. replog calls this; do not override it."""
-        stored = None if description is None else descriptions.decode(description)
+        try:
+            stored = None if description is None else descriptions.decode(description)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            raise SchemaChanged(
+                "this state belongs to a plain state machine, and a service cannot use it. Nothing was changed. Use "
+                "the class that the cluster ran, or another data directory."
+            ) from None
         if stored is not None:
             with entered(_reading(self, view)) as frame:
                 deploy_check.check_deploy(frame, self._replog_layout, stored.at(frame.version))

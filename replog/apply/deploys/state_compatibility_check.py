@@ -14,6 +14,7 @@ from replog.state_machine import StateMachine
 from replog.storage.state.interface import StateStore
 
 from .code_fingerprint import UNSURE_PREFIX
+from .machine_replacement import check_replacement
 
 DESCRIPTION_KEY: Final = b"machine description"
 """The key of the record in which a state machine describes its data formats. It is not part of the digest."""
@@ -31,6 +32,8 @@ def check_state(machine: StateMachine, store: StateStore, *, is_new: bool, code:
         code: The node's fingerprint, or "" outside a node.
     """
     stored = None if is_new else store.get_record(DESCRIPTION_KEY)
+    if code:
+        check_replacement(machine, store, is_described=stored is not None)
     with closing(Reader(store)) as view:
         description = Context().run(machine.check_state, view, stored)  # with the decimal context of apply
     _check_indexes_of_new_code(machine, store, code)

@@ -1,0 +1,134 @@
+"""A node starts with another class unless that class would consume the pending timers."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import msgspec
+import pytest
+
+import replog
+from replog.apply.applier import Applier
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION, VERSIONS_KEY
+from replog.apply.submission_format import Commands, FoundCluster, OpenSession, Tick
+from replog.errors import SchemaChanged
+from replog.paxos.values import Batch, encode_value
+from replog.storage.state.memory_store import MemoryStateStore
+from shop_sm import Shop
+
+from .harness import KEY
+
+SET_TIMER = msgspec.msgpack.encode(["open", {}])
+
+
+class Offers(replog.Service):
+    expired = replog.Table[int, int]()
+
+    @replog.command
+    def open(self) -> None:
+        self.after(timedelta(seconds=1), self.expire, "a long argument" * 30)
+
+    @replog.command
+    def expire(self, reason: str) -> None:
+        self.expired[len(self.expired)] = 1
+
+
+class Plain(replog.StateMachine):
+    def apply(self, state, command):
+        if command.payload == SET_TIMER:
+            state.schedule(b"a no-op", 1_000, b"")
+            state.schedule(b"expiry", 1_000, b"expire")
+        elif command.payload == b"expire":
+            state.put(b"expired", state.get(b"expired", b"") + b"x")
+        return b""
+
+    def query(self, view, request):
+        return b""
+
+
+class RenamedOffers(Offers):
+    pass
+
+
+class RenamedPlain(Plain):
+    pass
+
+
+class Wrapper(Plain):
+    def apply(self, state, command):
+        return Offers().apply(state, command)
+
+
+class StoresAnything(Plain):
+    def apply(self, state, command):
+        state.put(b"last", command.payload)
+        return b""
+
+
+class Describing(Plain):
+    def check_state(self, view, description):
+        return b"format 1"
+
+
+def apply(applier: Applier, submission: object, time_ms: int = 1) -> list:
+    value = encode_value(Batch(time_ms, [msgspec.msgpack.encode(submission)]))
+    return applier.apply(applier.applied_through + 1, value)
+
+
+def state_of(machine: type, *, has_timer: bool = True, is_named: bool = True, is_listed: bool = True):
+    """Return a state of ``machine``. Without ``is_named`` it lacks the class's name, like that of release 0.5."""
+    applier = Applier(machine(), store := MemoryStateStore(), code="old" if is_named else "")
+    apply(applier, FoundCluster(NEWEST_CLUSTER_VERSION, 1))
+    session = apply(applier, OpenSession(KEY))[-1][1].session
+    if has_timer:
+        apply(applier, Commands(session, 1, 1, [SET_TIMER], KEY))
+    if is_listed:
+        versions = msgspec.structs.replace(applier.versions, commands=applier.local_versions.commands)
+        store.put_record(VERSIONS_KEY, msgspec.msgpack.encode(versions))
+    assert applier.begin_flush()
+    applier.flush()
+    applier.end_flush()
+    return store
+
+
+def rows_after_timers(machine: type, store: MemoryStateStore) -> list:
+    apply(Applier(machine(), store, code="new"), Tick(), 5_000)
+    return list(store.scan(b"", None))
+
+
+OTHER_KINDS = [(Offers, Shop), (Offers, Plain), (Offers, StoresAnything), (Offers, Describing), (Plain, Offers)]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_named"),
+    [(Plain, Shop, True), *((*pair, is_named) for pair in OTHER_KINDS for is_named in (True, False))],
+)
+def test_a_class_that_cannot_run_the_timers_is_refused_and_changes_nothing(
+    old: type, new: type, is_named: bool
+) -> None:
+    store = state_of(old, is_named=is_named)
+    with pytest.raises(SchemaChanged):
+        Applier(new(), store, code="new")
+    assert rows_after_timers(old, store) == rows_after_timers(old, state_of(old)) != []
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+@pytest.mark.parametrize(
+    ("old", "new"), [(Offers, RenamedOffers), (Plain, RenamedPlain), (Offers, Wrapper), (Wrapper, Offers)]
+)
+def test_a_renamed_or_wrapped_class_runs_each_timer_once(old: type, new: type, is_named: bool) -> None:
+    assert rows_after_timers(new, state_of(old, is_named=is_named)) == rows_after_timers(old, state_of(old)) != []
+
+
+@pytest.mark.parametrize(("old", "new"), OTHER_KINDS)
+def test_any_class_may_replace_one_without_timers(old: type, new: type) -> None:
+    Applier(new(), state_of(old, has_timer=False), code="new")
+
+
+def test_a_class_that_has_replaced_a_service_under_release_0_5_still_starts() -> None:
+    Applier(Plain(), state_of(Offers, is_named=False, is_listed=False), code="new")
+
+
+def test_a_service_refuses_the_description_of_a_plain_state_machine() -> None:
+    with pytest.raises(SchemaChanged):
+        Applier(Offers(), state_of(Describing, has_timer=False), code="new")

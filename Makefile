@@ -206,5 +206,8 @@ deployment: .venv/.deployment  # validate the Dockerfile, the Compose file and t
 drill: env  # back up a shop under load, destroy it, restore it to a point in time and compare (one minute)
 	$(BIN)/python -m tests.unit.backup.drill
 
+newest-python: env  # run the tests of `make quick` on the newest Python from PATH, pyenv or micromamba; needs a package index
+	$(BIN)/python -m tests.repository.newest_python -q -n 2 $(QUICK) -m "not long and not slow"
+
 lowest: env  # test the built wheel at the lowest allowed dependency versions; needs a package index
 	$(BIN)/python -m tests.repository.lowest

@@ -14,7 +14,6 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from itertools import chain, starmap
-from os.path import commonprefix
 from typing import Final
 
 import msgspec
@@ -232,5 +231,8 @@ def _select(writes: list[Write], prefixes: Sequence[bytes]) -> dict[int, list[Wr
             selected[at] = [writes[index] for index in sorted(found)]
             at += 1
         else:  # skip to the shortest prefix of this key that sorts after ``prefix``
-            at = bisect_left(prefixes, key[: len(commonprefix((prefix, key))) + 1], at + 1)  # noqa: RUF071 - not paths
+            shared = 0
+            while key[shared] == prefix[shared]:
+                shared += 1
+            at = bisect_left(prefixes, key[: shared + 1], at + 1)
     return selected

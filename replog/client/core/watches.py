@@ -11,7 +11,6 @@ import math
 import random as random_module
 from collections import deque
 from collections.abc import Callable
-from os.path import commonprefix
 from typing import Final
 
 import msgspec
@@ -96,7 +95,10 @@ class WatchState(Parked):
     @classmethod
     def of(cls, prefixes: tuple[bytes, ...], slot: int, digest: bytes) -> WatchState:
         """Create a watch of one or more prefixes, which are sorted and do not overlap."""
-        watch = cls(commonprefix(prefixes) or b"", slot, digest)  # noqa: RUF071
+        shared, last = min(prefixes, default=b""), max(prefixes, default=b"")
+        while not last.startswith(shared):
+            shared = shared[:-1]
+        watch = cls(shared, slot, digest)
         watch.parts = prefixes if len(prefixes) > 1 else ()
         return watch
 

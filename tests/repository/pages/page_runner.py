@@ -10,7 +10,7 @@ A block has one of these kinds:
   and so does an empty output. Each command must exit with 0.
 - ``terminal`` has a command that keeps running until the end of the page, or until ``replog dev`` needs its ports.
 - ``pycon`` is run as a doctest.
-- ``sh`` has the commands for a checkout, ``pip install`` and ``make``. Only their extras and targets are checked.
+- ``sh`` has the commands for a checkout: ``venv``, ``pip install`` and ``make``. Only extras and targets are checked.
 
 A file that imports a missing package is only compiled, commands that use it are skipped, and it is named at the end.
 ``replog status`` is repeated until its output matches.
@@ -40,6 +40,7 @@ ROOT = Path(__file__).parents[3]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _PROGRESS = re.compile(r"^\d+ of \d+ seeds after \d+ s\n", re.MULTILINE)
 """Progress lines, which only a slow machine prints."""
+_NEW_ENVIRONMENT = "python3 -m venv .venv && . .venv/bin/activate"
 PATIENCE_S = 120.0
 LINE_S = 240.0
 
@@ -75,7 +76,7 @@ def is_checkout_command(command: str) -> bool:
         extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
         return set(found[1].split(",")) <= set(extras)
     targets = re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
-    return command in ("pip install .", *(f"make {target}" for target in targets))
+    return command in (_NEW_ENVIRONMENT, "pip install .", *(f"make {target}" for target in targets))
 
 
 def file_name(block: Block) -> str:

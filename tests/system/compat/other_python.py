@@ -7,14 +7,13 @@ this one, and has the same versions of replog's dependencies.
 from __future__ import annotations
 
 import fcntl
-import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 from packaging.requirements import Requirement
 
+from tests.pythons import interpreters, version_of
 from tests.repository.lowest.requirements import CORE
 
 VERSION = "3.11" if sys.version_info[:2] == (3, 12) else "3.12"
@@ -33,7 +32,7 @@ def other_python() -> Path:
 def _updated_environment() -> Path:
     python = _FOLDER / "venv/bin/python"
     if not _is_wanted(python):
-        base = next(filter(_is_wanted, _candidates()), None)
+        base = next(filter(_is_wanted, interpreters(_FOLDER / "conda", VERSION)), None)
         assert base is not None, (
             f"Python {VERSION} is missing: put python{VERSION}, pyenv with it, or micromamba on PATH"
         )
@@ -46,23 +45,5 @@ def _updated_environment() -> Path:
     return python
 
 
-def _candidates() -> Iterator[Path]:
-    if found := shutil.which(f"python{VERSION}"):
-        yield Path(found)
-    if shutil.which("pyenv"):
-        root = subprocess.run(["pyenv", "root"], capture_output=True, text=True, check=True).stdout.strip()
-        yield from sorted(Path(root).glob(f"versions/{VERSION}.*/bin/python"))
-    if shutil.which("micromamba"):
-        prefix = _FOLDER / "conda"
-        subprocess.run(
-            ["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", f"python={VERSION}"], check=True
-        )
-        yield prefix / "bin/python"
-
-
 def _is_wanted(python: Path) -> bool:
-    """Return whether ``python`` runs and has the version. A pyenv shim exists even if its version is not selected."""
-    if not python.exists():
-        return False
-    answer = subprocess.run([python, "--version"], capture_output=True, text=True, check=False)
-    return answer.stdout.startswith(f"Python {VERSION}.")
+    return ".".join(map(str, version_of(python)[:2])) == VERSION

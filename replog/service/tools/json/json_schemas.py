@@ -97,7 +97,7 @@ class Schemas:
                 schema["properties"] = tag_schema(shape.name) | schema["properties"]
                 schema["required"].insert(0, TAG)
         if (isinstance(form, Fields) and inner.classes != (dict,)) or is_enum(shape):
-            text = vars(inner.classes[0]).get("__doc__") or ""
+            text = inner.classes[0].__doc__ or ""
             if text and not text.startswith(f"{inner.classes[0].__name__}("):  # a dataclass makes one up
                 schema["description"] = inspect.cleandoc(text)
         return schema

@@ -19,7 +19,7 @@ from replog.cli_kit.printing import note
 from replog.client.data.data_reader import TableInfo
 from replog.client.data.table_import import Findings
 from replog.errors import ConfigError
-from replog.service.tools.json.csv_cells import QUOTED_EMPTY, CellStyle
+from replog.service.tools.json.csv_cells import QUOTED_EMPTY, CellStyle, Spelling
 from replog.service.tools.json.json_scalars import shown
 from replog.service.tools.queries.import_check import Columns, Content
 
@@ -114,30 +114,76 @@ def _null_doubt(cell: str, *, is_quoted: bool) -> str:
     )
 
 
-class _DialectCheck:
-    """Finds out whether a file that is read as CSV could as well be one without quoting, with other values."""
+class _NullCheck:
+    """Finds the words such as ``NA`` that may stand for None. They are text if the file writes None as an empty cell.
 
-    def __init__(self, separator: str, width: int, null: str | None) -> None:
-        self._separator, self._width, self._null = separator, width, null
+    Args:
+        columns: The columns whose type allows None, with their spellings.
+        quotes_all: Whether every name in the header has quotes.
+    """
+
+    def __init__(self, columns: Sequence[tuple[int, Spelling]], *, quotes_all: bool) -> None:
+        self._columns, self._quotes_all = columns, quotes_all
+        self._doubts = Findings()
+        self._is_none_empty = self._is_none_word = False
+
+    def see(self, number: int, record: _Record, invalid: Findings) -> None:
+        are_quotes_forced = self._quotes_all and len(record.quoted) == len(record.cells)
+        for at, spelling in self._columns:
+            cell, is_text = record.cells[at], spelling.has_empty_text
+            self._is_none_empty |= not (cell or is_text)
+            if cell in spelling.null_words and (are_quotes_forced or at not in record.quoted):
+                self._is_none_word |= not is_text
+                findings = self._doubts if is_text else invalid
+                findings.add(number, _null_doubt(cell, is_quoted=at in record.quoted), at)
+                self._doubts.finish_lines(number)
+
+    def finish(self, invalid: Findings) -> None:
+        if self._is_none_word or not self._is_none_empty:
+            invalid.extend(self._doubts)
+
+
+class _DialectCheck:
+    """Finds out whether a file that is read as CSV could as well be one without quoting, with other values.
+
+    The file is CSV if a row has the right width only as CSV. It is also CSV if it quotes as only a CSV writer does:
+    it doubles a quote inside quotes or quotes every value, and it has no quote in a cell without quotes.
+    """
+
+    def __init__(self, separator: str, width: int, used: set[int], null: str | None) -> None:
+        self._separator, self._width, self._used, self._null = separator, width, used, null
         self._quote = self._backslash = ""
-        self._is_csv = self._has_plain_backslash = False
+        self._needs_quoting = self._has_plain_backslash = False
+        self._has_doubled_quote = self._has_bare_quote = self._has_bare_value = False
 
     def see(self, number: int, record: _Record) -> None:
-        if self._is_csv:
+        if self._needs_quoting:
             return
-        if record.quoted and len(record.cells) == self._width:
-            lines = re.split("\r\n|\r|\n", self._separator.join(record.cells))
-            self._is_csv = any(line.count(self._separator) != self._width - 1 for line in lines)
-        if record.quoted and not self._quote:
-            self._quote = f"line {number}, column {record.quoted[0] + 1}: the quotes may be part of the text"
-        if "\\" in (text := self._separator.join(record.cells)):
-            self._has_plain_backslash |= not copy_text.may_be_escaped(text)
-            for at in (at for at, cell in enumerate(record.cells) if "\\" in cell and cell != self._null):
-                self._backslash = self._backslash or f"line {number}, column {at + 1}: the backslash may be an escape"
+        text, quoted = self._separator.join(record.cells), set(record.quoted)
+        if self._has_bare_value and not (quoted or '"' in text or "\\" in text):
+            return
+        lines = re.split("\r\n|\r|\n", text)
+        if quoted and len(record.cells) == self._width:
+            self._needs_quoting = any(line.count(self._separator) != self._width - 1 for line in lines)
+        self._has_plain_backslash |= not copy_text.may_be_escaped(text)
+        for at, cell in enumerate(record.cells):
+            if at in quoted:
+                self._has_doubled_quote |= '"' in cell and len(lines) == 1  # several lines may be several rows
+                if not self._quote and (at in self._used or len(lines) > 1):
+                    self._quote = f"line {number}, column {at + 1}: the quotes may be part of the text"
+            else:
+                self._has_bare_quote |= '"' in cell
+                self._has_bare_value |= cell not in ("", self._null)
+            may_escape = "\\" in cell if at in self._used else cell.endswith("\\")
+            if may_escape and cell != self._null and not self._backslash:
+                self._backslash = f"line {number}, column {at + 1}: the backslash may be an escape"
 
     def finish(self) -> None:
         """Raise ``ConfigError`` if a cell has two readings, and no row has shown which one is right."""
-        if not self._is_csv and (doubt := self._quote or ("" if self._has_plain_backslash else self._backslash)):
+        quotes_all = self._width > 1 and not self._has_bare_value
+        if self._needs_quoting or quotes_all or (self._has_doubled_quote and not self._has_bare_quote):
+            return
+        if doubt := self._quote or ("" if self._has_plain_backslash else self._backslash):
             raise ConfigError(f"{doubt}; {copy_text.ADVICE}. {_UNQUOTED_ADVICE}. Otherwise pass --format csv.")
 
 
@@ -177,7 +223,8 @@ class CsvFile:
         self.columns = Columns(match.key, match.fields, style)
         places = zip([match.key[0], *map(match.fields.get, names)], table.spellings, strict=False)
         is_null_open = self._is_suspect and not unescapes and options.null in (None, QUOTED_EMPTY)
-        self._null_words = [(at, one.null_words) for at, one in places if is_null_open and at is not None]
+        nullable = [(at, one) for at, one in places if is_null_open and at is not None and one.null_words]
+        self._nulls = _NullCheck(nullable, quotes_all=self._quotes_all)
         is_like_text = (self._separator in "\t|" or options.null == copy_text.NULL) and not self._first.quoted
         self._may_be_unquoted = is_like_text and self._is_suspect and not (options.kind or unescapes)
 
@@ -228,7 +275,7 @@ class CsvFile:
         if self._options.kind == "text":
             yield from ((number, _split_text(number, line, separator, null or "")) for number, line in self._lines)
             return
-        dialect = _DialectCheck(separator, len(self.header), null)
+        dialect = _DialectCheck(separator, len(self.header), self._match.used, null)
         for number, line in self._lines:
             try:
                 record = _split(number, line, self._lines, separator, is_padded=self._is_padded)
@@ -263,6 +310,7 @@ class CsvFile:
             if record[:2] == self._first[:2] and not self._options.is_verbatim:
                 invalid.add(number, "the row repeats the header; delete it, or pass --verbatim if it is a row")
                 continue
+            self._nulls.see(number, record, invalid)
             for text, at in self._problems(record):  # the node still checks the other cells
                 invalid.add(number, text, at)
             literal = () if is_null_quoted else quoted
@@ -272,6 +320,7 @@ class CsvFile:
             ]
             yield number, content
             last_number, last_key = number, cells[self.columns.key[0]]
+        self._nulls.finish(invalid)
         if self._is_suspect and _TOTAL.fullmatch(last_key):
             text = f"{shown(last_key)} may label a row of totals; delete the row, or pass --verbatim if it is a key"
             invalid.add(last_number, text, self.columns.key[0])
@@ -289,11 +338,6 @@ class CsvFile:
         for at in self._match.unnamed:
             if at < len(cells) and cells[at].strip():
                 yield "the cell has a value, and its column has no name; name it, or pass --ignore ''", at
-        for at, words in self._null_words:
-            if cells[at] in words and (
-                at not in record.quoted or (self._quotes_all and len(record.quoted) == len(cells))
-            ):
-                yield _null_doubt(cells[at], is_quoted=at in record.quoted), at
         for at in sorted(self._match.used) if self._is_suspect and _MAY_BE_SPECIAL.search("".join(cells)) else ():
             cell, is_bare = cells[at], at not in record.quoted
             if is_bare and cell == options.null:

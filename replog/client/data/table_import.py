@@ -8,6 +8,7 @@ so at any moment the table has the rows up to some line of the file.
 from __future__ import annotations
 
 import bisect
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, Literal
 
@@ -19,7 +20,7 @@ from replog.apply.deploys.versions import ROW_IMPORTS
 from replog.apply.repairs import ABSENT_ETAG, NO_TABLES, RowImport, refused_row
 from replog.client.client import Client
 from replog.errors import CommandFailed, CommandTooLarge, NotAllowed, Overloaded, Refused, StorageFull, Unavailable
-from replog.service.tools.queries.import_check import AskImport, CheckedRecords, Columns, Content
+from replog.service.tools.queries.import_check import AskImport, CheckedRecords, Columns, Content, DecimalMarks
 
 from .data_reader import DataReader, TableInfo
 
@@ -88,9 +89,37 @@ class Findings:
         if "pass --" in (advice := text.rpartition("; ")[2]) and len(self._with_options) < _ADVICE_KEPT_MAX:
             self._with_options.setdefault((finding[1], advice), finding)
 
+    def extend(self, other: Findings) -> None:
+        """Add the messages that were held back until the end of the file."""
+        self.count += other.count
+        self._first = sorted([*self._first, *other._first])[:FINDINGS_KEPT_MAX]
+        self._with_options = other._with_options | self._with_options
+
     def finish_lines(self, through: int) -> None:
         """Forget which cells of these lines have a message, so that memory does not grow with the file."""
         self._recent_cells = {cell for cell in self._recent_cells if cell[0] > through}
+
+
+class _DecimalMarkCheck:
+    """Decides from the whole file whether numbers such as ``1.200`` are fractions."""
+
+    def __init__(self) -> None:
+        self._doubts: dict[int | None, Findings] = defaultdict(Findings)
+        self._point_columns: set[int] = set()
+        self._has_comma = False
+
+    def see(self, lines: Sequence[int], marks: DecimalMarks) -> None:
+        self._point_columns |= marks.point_columns
+        self._has_comma |= marks.has_comma
+        for doubt in marks.doubts:
+            self._doubts[doubt.column].add(lines[doubt.at], doubt.text, doubt.column)
+            self._doubts[doubt.column].finish_lines(lines[doubt.at])
+
+    def finish(self, invalid: Findings) -> None:
+        """Report the doubts that remain. If the file has both marks, a number decides only for its own column."""
+        if self._has_comma or not self._point_columns:
+            for column in self._doubts.keys() - self._point_columns:
+                invalid.extend(self._doubts[column])
 
 
 @attrs.define
@@ -162,15 +191,20 @@ class TableImport:
             columns,
             [],
             options.is_verbatim,
+            defers_marks=True,
         )
+        marks = _DecimalMarkCheck()
         await self._ask(reader, empty)  # the columns and the prefix must fit even if there is no record
         for chunk in self._chunks(records, self._bytes_left(empty)):
             while chunk:
                 question = msgspec.structs.replace(empty, records=[content for _, content in chunk])
                 answer = await self._ask(reader, question)
-                self._keep([line for line, _ in chunk], answer)
+                lines = [line for line, _ in chunk]
+                self._keep(lines, answer)
+                marks.see(lines, answer.marks)
                 del chunk[: answer.count]
                 progress(count := count + answer.count)
+        marks.finish(self.report.invalid)
         await anyio.to_thread.run_sync(self._compare_lines, columns)  # sorting must not hold up the heartbeats
 
     async def _ask(self, reader: DataReader, question: AskImport) -> CheckedRecords:

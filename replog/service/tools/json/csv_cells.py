@@ -37,6 +37,7 @@ _INTEGER: Final = re.compile(rf"[+-]?[0-9]{{1,{DIGITS_MAX}}}")
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,17})?")
 _GROUPED: Final = re.compile(r"^[+-]?[0-9]{1,3}[.,'\s][0-9]{3}(?![0-9])")
 _THOUSANDS: Final = re.compile(r"\s*[+-]?[1-9][0-9]{0,2}\.[0-9]{3}\s*")
+_WITH_MARK: Final = re.compile(r"\s*[+-]?(?:[0-9]*(\.)|[0-9][0-9.]*(,))[0-9]+(?:[eE][+-]?[0-9]+)?\s*")
 _WHOLE: Final = re.compile(r"([+-]?[0-9]{1,40})([.,])(?!000$)0+")
 """An integer that was written as a float. With three zeros, it could be a number of thousands."""
 _PANDAS_SCALAR: Final = re.compile(r"(-?[0-9]{1,40})\.0+|True|False")
@@ -76,11 +77,13 @@ class Spelling(msgspec.Struct, frozen=True):
         spells_null: An empty cell means something else: the key "", or a missing key of a ``TypedDict``. None is then
             ``null``.
         null_words: The cells by which another program may mean None, and which are not read as None.
+        has_empty_text: An empty cell can stand for a value other than None. Up to release 0.5, nodes leave this out.
     """
 
     json_types: frozenset[str] = frozenset()
     spells_null: bool = False
     null_words: frozenset[str] = frozenset()
+    has_empty_text: bool = True
 
 
 class CellStyle(msgspec.Struct, frozen=True):
@@ -133,7 +136,7 @@ def _spelling(shape: Shape, *, is_empty_taken: bool = False) -> Spelling:
         words -= {"NaN", "nan"}
     if json_types:
         words -= {"null"}
-    return Spelling(frozenset(json_types), spells_null, words)
+    return Spelling(frozenset(json_types), spells_null, words, _has_empty_text(shape))
 
 
 def spelled(data: Any, spelling: Spelling) -> Any:
@@ -177,7 +180,7 @@ def cell_reader(shape: Shape, style: CellStyle, spelling: Spelling | None = None
         read_text = partial(_spelled_text, shape, style, spelling, read_text)
     if style.decimal_mark == "," and _may_be_fraction(_present(shape)):
         read_text = partial(_with_decimal_comma, read_text)
-    if style.may_group_digits and (_may_be_fraction(_present(shape)) or _present(shape).classes in _FRACTIONS):
+    if style.may_group_digits and takes_fractions(shape):
         read_text = partial(_without_thousands, read_text)
 
     def read(cell: str | None) -> Any:
@@ -328,6 +331,11 @@ def _may_be_fraction(shape: Shape) -> bool:
     return "number" in form_of(shape).usual_types or (Decimal in classes and str not in classes)
 
 
+def takes_fractions(shape: Shape) -> bool:
+    """Return whether a column reads ``1.5`` as a number."""
+    return _may_be_fraction(_present(shape)) or _present(shape).classes in _FRACTIONS
+
+
 def _with_decimal_comma(read: Callable[[str], Any], text: str) -> Any:
     """Read a cell that may be a number with a decimal comma. A number with a point is refused."""
     with_point = text.strip().replace(",", ".")
@@ -335,12 +343,24 @@ def _with_decimal_comma(read: Callable[[str], Any], text: str) -> Any:
 
 
 def _without_thousands(read: Callable[[str], Any], text: str) -> Any:
-    if _THOUSANDS.fullmatch(text):
-        raise JsonError(
-            f"is {text.strip()}, which may mean {text.strip().replace('.', '')}; pass --decimal-mark . if it is a "
-            "fraction, or else write it without thousands separators"
-        )
+    if doubt := thousands_doubt(text):
+        raise JsonError(doubt)
     return read(text)
+
+
+def thousands_doubt(text: str) -> str:
+    """Return the message about a number such as ``1.200``, whose point may separate thousands. Otherwise return ""."""
+    if not _THOUSANDS.fullmatch(text):
+        return ""
+    return (
+        f"is {text.strip()}, which may mean {text.strip().replace('.', '')}; pass --decimal-mark . if it is a "
+        "fraction, or else write it without thousands separators"
+    )
+
+
+def last_mark(text: str) -> str:
+    """Return the point or comma before the last digits of a number, or "" if the text is no such number."""
+    return found[1] or found[2] if (found := _WITH_MARK.fullmatch(text)) else ""
 
 
 def _iso_time(text: str) -> str:

@@ -15,6 +15,7 @@ from time import perf_counter
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from replog.apply.repairs import RepairRefused, etag_of
 from replog.errors import ConfigError, error_text
@@ -22,7 +23,7 @@ from replog.service.context import Frame
 from replog.service.table_repair import table_refusal
 from replog.service.tables.down_check import write_refusal
 from replog.service.tables.table import Table
-from replog.service.tools.json import json_form
+from replog.service.tools.json import csv_cells, json_form
 from replog.service.tools.json.csv_cells import CellReader, CellStyle, cell_reader, read_exact_json, spellings
 from replog.service.tools.json.json_containers import check_names, form_of
 from replog.service.tools.json.json_scalars import JsonError
@@ -55,7 +56,11 @@ class Columns(msgspec.Struct, frozen=True):
 
 
 class AskImport(msgspec.Struct, frozen=True, tag=True):
-    """Asks for the ``CheckedRecords`` of a part of a file. ``columns`` is None for JSON Lines."""
+    """Asks for the ``CheckedRecords`` of a part of a file. ``columns`` is None for JSON Lines.
+
+    With ``defers_marks``, the node reads a doubtful ``1.200`` as a fraction, and reports it in ``DecimalMarks``.
+    A node of release 0.5 ignores the field, and refuses the cell.
+    """
 
     table: str
     version: int
@@ -64,6 +69,7 @@ class AskImport(msgspec.Struct, frozen=True, tag=True):
     columns: Columns | None
     records: list[Content]
     is_verbatim: bool = True
+    defers_marks: bool = False
 
 
 class Claim(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -109,6 +115,20 @@ class Problem(msgspec.Struct, frozen=True):
     is_constraint: bool = False
 
 
+class DecimalMarks(msgspec.Struct):
+    """What some records show about the decimal mark. The client decides when it has this for the whole file.
+
+    Attributes:
+        doubts: The cells such as ``1.200``, which are right only if the point is the decimal mark.
+        point_columns: The columns with a number such as ``34.02``, whose point cannot separate thousands.
+        has_comma: Whether a cell of any type looks like a number with a decimal comma.
+    """
+
+    doubts: list[Problem] = []
+    point_columns: set[int] = set()
+    has_comma: bool = False
+
+
 class CheckedRecords(msgspec.Struct, frozen=True):
     """The answer to ``AskImport``. It covers the first ``count`` records, and the client asks again for the others.
 
@@ -119,6 +139,7 @@ class CheckedRecords(msgspec.Struct, frozen=True):
     rows: list[CheckedRow]
     problems: list[Problem]
     finds_doubts: bool = False
+    marks: DecimalMarks = msgspec.field(default_factory=DecimalMarks)
 
 
 class _Violation(JsonError):
@@ -139,21 +160,56 @@ def check_rows(frame: Frame, table: Table[Any, Any], question: AskImport) -> Che
         raise RepairRefused(refusal)
     if question.version != frame.version:
         raise RepairRefused(f"version {frame.version} of the service was activated meanwhile; try again")
+    marks, fractions = DecimalMarks(), dict[int, str]()
+    if question.defers_marks and (columns := question.columns) and columns.style.may_group_digits:
+        fractions, style = _fraction_columns(table, columns), replace(columns.style, may_group_digits=False)
+        question = replace(question, columns=replace(columns, style=style))
     checker, rows, problems = _Checker(frame, table, question), list[CheckedRow](), list[Problem]()
     size, ends_s = 0, perf_counter() + _ANSWER_S
     for at, content in enumerate(question.records):
         if at and (size >= _ANSWER_BYTES or perf_counter() >= ends_s):
-            return CheckedRecords(at, rows, problems, finds_doubts=True)
+            return CheckedRecords(at, rows, problems, finds_doubts=True, marks=marks)
         frame.state.checkpoint()
+        is_wanted = True
         try:
             if row := checker.check(at, content):
                 rows.append(row)
                 size += len(row.row or b"")
+            is_wanted = row is not None
         except JsonError as found:
             for error in found.errors if isinstance(found, _InvalidCells) else [found]:
                 text = str(error).encode(errors="backslashreplace").decode()
                 problems.append(Problem(at, _column_of(error, question.columns), text, type(error) is _Violation))
-    return CheckedRecords(len(question.records), rows, problems, finds_doubts=True)
+        if fractions and isinstance(content, list):
+            _add_marks(marks, fractions, at, content, is_wanted=is_wanted)
+    return CheckedRecords(len(question.records), rows, problems, finds_doubts=True, marks=marks)
+
+
+def _fraction_columns(table: Table[Any, Any], columns: Columns) -> dict[int, str]:
+    """Return the columns that read ``1.5`` as a number, each with its name in messages."""
+    key, row = table._codec.key, table._codec.row
+    key_parts = [key] if len(columns.key) == 1 else _key_parts(key, len(columns.key))
+    found = [(column, "key", part) for column, part in zip(columns.key, key_parts, strict=True)]
+    if isinstance(row, Record):
+        present = (field for field in row.fields if field.name in columns.fields)
+        found += [(columns.fields[field.name], f"row.{field.name}", field.shape) for field in present]
+    else:
+        found.append((columns.fields["row"], "row", row))
+    return {column: name for column, name, shape in found if csv_cells.takes_fractions(shape)}
+
+
+def _add_marks(
+    marks: DecimalMarks, fractions: dict[int, str], at: int, cells: list[str | None], *, is_wanted: bool
+) -> None:
+    """Add what a record shows. One without the prefix is not wanted: it is evidence, but raises no doubt."""
+    for column, cell in enumerate(cells):
+        mark = csv_cells.last_mark(cell or "")
+        marks.has_comma |= mark == ","
+        if cell and mark == "." and column in fractions:
+            if not (doubt := csv_cells.thousands_doubt(cell)):
+                marks.point_columns.add(column)
+            elif is_wanted:
+                marks.doubts.append(Problem(at, column, f"{fractions[column]} {doubt}"))
 
 
 def _column_of(error: JsonError, columns: Columns | None) -> int | None:
@@ -195,7 +251,7 @@ class _Cells:
         key_spelling, *row_spellings = spellings(key, row)
         self._key_shape, self._key_columns, self._is_record = key, columns.key, isinstance(row, Record)
         # A spreadsheet has no key in a row of totals, or below a merged cell. That must not become the key "".
-        key_style = msgspec.structs.replace(style, is_null_explicit=style.is_null_explicit or style.is_suspect)
+        key_style = replace(style, is_null_explicit=style.is_null_explicit or style.is_suspect)
         if len(columns.key) == 1:
             self._key_readers = [cell_reader(key, key_style, key_spelling)]
         else:

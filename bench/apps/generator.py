@@ -25,6 +25,7 @@ Connect = Callable[[Sequence[str]], AbstractAsyncContextManager[DataBackend | Lo
 
 _WORKLOADS: dict[str, Callable[[LoadPlan], Workload[Any]]] = {
     "shop_order": Orders,
+    "shop_order_batched": Orders,
     "save": Saves,
     "row": RowReads,
     "scan": PageReads,

@@ -1,7 +1,8 @@
 """The load generator of ``bench apps`` for PostgreSQL: asyncpg under asyncio, and psycopg for blocking calls.
 
-Every operation is one prepared statement in autocommit mode, so it takes one round trip. Both drivers read the user
-and the password from ``PGUSER`` and ``PGPASSWORD``.
+Every operation is one prepared statement in autocommit mode, so it takes one round trip. Only the orders of
+``shop_order_batched`` share a statement. Both drivers read the user and the password from ``PGUSER`` and
+``PGPASSWORD``.
 """
 
 from __future__ import annotations
@@ -18,10 +19,14 @@ import asyncpg
 import attrs
 import psycopg
 
+from bench.errors import WrongResult
+from bench.load.plan import LoadPlan
+from bench.load.slices import read_command_line
 from bench.load.workloads import CUSTOMERS, ENDLESS_STOCK, PRODUCTS, customer_id, price_minor, sku
 
 from .backends import Transfer
 from .generator import run_generator
+from .order_batcher import Order, OrderBatcher
 from .order_ledger import Basket, ShopTotals
 from .service import OPENING_BALANCE, PAGE_ROWS, User, make_user
 
@@ -44,6 +49,17 @@ CREATE TABLE jobs (
 CREATE INDEX ready_jobs ON jobs (id) WHERE leased_until IS NULL;
 """
 _SHOP = Path(__file__).with_name("postgresql_shop.sql").read_text()
+_PLACE = "SELECT place_order($1, $2, $3, $4, $5)"
+# The inner arrays travel as text, because those of a two-dimensional array must have one length.
+_PLACE_ALL = """
+SELECT place_order(id, customer, string_to_array(skus, ','), string_to_array(quantities, ',')::int[], true)
+FROM unnest($1::text[], $2::text[], $3::text[], $4::text[]) AS batch (id, customer, skus, quantities)
+"""
+_ORDERED_UNITS = """
+SELECT sku, sum(quantity) FROM (
+    SELECT sku, quantity FROM order_lines UNION ALL SELECT unnest(line_skus), unnest(line_quantities) FROM orders
+) lines GROUP BY sku
+"""
 _FIELDS = "name, email, city, age, score, joined, is_active, note"
 _SAVE = f"""
 INSERT INTO users VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
@@ -74,12 +90,15 @@ class PostgresqlBackend:
     Args:
         pushed: Counts the jobs that no worker has claimed. It wakes one idle worker for each job, without the cost of
             polling or of ``NOTIFY``, which workers in other processes would have.
+        plan: Selects the form of the orders.
     """
 
-    def __init__(self, connection: Any, pushed: asyncio.Semaphore) -> None:
+    def __init__(self, connection: Any, pushed: asyncio.Semaphore, plan: LoadPlan) -> None:
         self._connection = connection
         self._pushed = pushed
         self._turn = asyncio.Lock()
+        self._has_line_arrays = plan.work == "shop_order_batched"
+        self._batcher = OrderBatcher(self._place_all) if self._has_line_arrays and plan.outstanding > 1 else None
 
     async def _run(self, statement: str, *arguments: object) -> list[Any]:
         async with self._turn:
@@ -97,13 +116,22 @@ class PostgresqlBackend:
         await self._connection.execute("VACUUM ANALYZE products, customers")
 
     async def place(self, order: str, basket: Basket) -> int:
+        if self._batcher:
+            return await self._batcher.place(order, basket)
         quantities = [1] * len(basket.skus)
-        rows = await self._run("SELECT place_order($1, $2, $3, $4)", order, basket.customer, basket.skus, quantities)
+        rows = await self._run(_PLACE, order, basket.customer, basket.skus, quantities, self._has_line_arrays)
         return int(rows[0][0])
+
+    async def _place_all(self, orders: Sequence[Order]) -> list[int]:
+        rows = [(id, one.customer, ",".join(one.skus), ",".join("1" * len(one.skus))) for id, one in orders]
+        return [row[0] for row in await self._run(_PLACE_ALL, *zip(*rows, strict=True))]
 
     async def shop_totals(self) -> ShopTotals:
         ((orders,),) = await self._run("SELECT count(*) FROM orders")
-        return ShopTotals(orders, Counter(dict(await self._run("SELECT sku, reserved FROM products"))))
+        reserved = Counter[str](dict(await self._run("SELECT sku, reserved FROM products")))
+        if reserved != Counter(dict(await self._run(_ORDERED_UNITS))):
+            raise WrongResult("the stored lines of the orders do not add up to the reserved stock")
+        return ShopTotals(orders, reserved)
 
     async def add_users(self, count: int) -> None:
         rows = [(id, *attrs.astuple(make_user(id, 0))) for id in range(count)]
@@ -164,7 +192,8 @@ class PostgresqlBackend:
 class _Connector:
     """Opens the connections of one load generator, and creates the tables with the first."""
 
-    def __init__(self) -> None:
+    def __init__(self, plan: LoadPlan) -> None:
+        self._plan = plan
         self._pushed = asyncio.Semaphore(0)
         self._has_tables = False
 
@@ -175,7 +204,7 @@ class _Connector:
             if not self._has_tables:
                 await connection.execute(_TABLES)
                 self._has_tables = True
-            yield PostgresqlBackend(connection, self._pushed)
+            yield PostgresqlBackend(connection, self._pushed, self._plan)
         finally:
             connection.terminate()
 
@@ -192,4 +221,4 @@ def _url(endpoints: Sequence[str]) -> str:
 
 
 if __name__ == "__main__":
-    run_generator(_Connector().connect, _connect_blocking)
+    run_generator(_Connector(read_command_line(__doc__)[1]).connect, _connect_blocking)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -49,21 +49,36 @@ class _Row:
         work: The operation, one of ``APP_WORKS``.
         callers: The number of operations in flight.
         keys: The number of rows that the operations choose from.
+        peer_work: The peer's operation, if it differs.
+        beside: Another row with the same load on replog. Both rows then use the same slices of replog.
     """
 
     title: str
     work: str
     callers: int
     keys: int = 10_000
+    peer_work: str = ""
+    beside: str = ""
 
     @property
     def peer(self) -> str:
         return EtcdLocks.name if self.work == "lock" else Postgresql.name
 
 
+_BATCHED = "shop_order_batched"
 _ROWS = {
-    "orders-1": _Row("Shop order of 3 lines, 1 caller", "shop_order", 1),
-    "orders-256": _Row("Shop order of 3 lines, 256 callers", "shop_order", 256),
+    "orders-1": _Row("Shop order, 1 caller; PostgreSQL: a transaction for each order", "shop_order", 1),
+    "orders-1-arrays": _Row(
+        "Shop order, 1 caller; PostgreSQL: lines as arrays", "shop_order", 1, peer_work=_BATCHED, beside="orders-1"
+    ),
+    "orders-256": _Row("Shop order, 256 callers; PostgreSQL: a transaction for each order", "shop_order", 256),
+    "orders-256-batched": _Row(
+        "Shop order, 256 callers; PostgreSQL: batched, lines as arrays",
+        "shop_order",
+        256,
+        peer_work=_BATCHED,
+        beside="orders-256",
+    ),
     "save-1": _Row("Save a row with 2 indexes, 1 caller", "save", 1),
     "save-64": _Row("Save a row with 2 indexes, 64 callers", "save", 64),
     "transfer": _Row("Transfer, 64 callers", "transfer", 64),
@@ -75,7 +90,9 @@ _ROWS = {
     "count": _Row("Count 10,000 index entries, 1 caller", "count", 1),
     "blocking": _Row("Transfer, 8 blocking processes", "blocking_transfer", 8),
     "jobs": _Row(f"Push, take and finish a job, {WORKERS} workers", "job", 2 * WORKERS),
-    "jobs-shared": _Row("The same jobs, if replog's workers share one client", "job_shared", 2 * WORKERS),
+    "jobs-shared": _Row(
+        "The same jobs, if replog's workers share one client", "job_shared", 2 * WORKERS, peer_work="job"
+    ),
     "jobs-ahead": _Row(f"The same jobs, if replog's workers have `ahead={JOBS_AHEAD}`", "job_ahead", 2 * WORKERS),
     **{f"lock-{count}": _Row(f"Lock handover, {count} contenders", "lock", count) for count in (4, 16, 64)},
 }
@@ -90,13 +107,15 @@ def apps(
     peers: Names = tuple(_PEERS),
     instances: Count = 5,
     pools: Numbers = (16, 64),
-    options: RunOptions = RunOptions(rounds=10, seconds=0.5, warmup=0.3),  # noqa: B008 - frozen
+    options: RunOptions = RunOptions(rounds=5, seconds=6.0, warmup=0.3),  # noqa: B008 - frozen
 ) -> int:
-    """Compare the shop, a typed service, a job queue and a lock with PostgreSQL and etcd. Takes about ten minutes.
+    """Compare the shop, a typed service, a job queue and a lock with PostgreSQL and etcd. Takes about half an hour.
 
     Every system has three servers and Python clients, and acknowledges a write when two servers have fsynced it. All
     clusters keep running and take turns under load: --rounds slices of --seconds for each row. Each workload verifies
-    its result. The output ends with a Markdown table.
+    its result. The output ends with a Markdown table. Slices of less than 6 s may miss replog's flushes.
+
+    PostgreSQL's callers share statements only in orders-256-batched. replog batches concurrent calls in every row.
 
     The first run downloads Debian's PostgreSQL and etcd, and their Python clients, into build/. That needs apt-get, but
     not root.
@@ -117,15 +136,7 @@ def apps(
         ours, shop = (Setup(Replog(state_machine_for(work))) for work in ("job", "shop_order"))
         needed = {row.peer for row in timed.values()}
         theirs = {name: Setup(_open_peer(name, options.data, stack)) for name in peers if name in needed}
-        groups = [
-            [
-                cell
-                for setup in (shop if row.work == "shop_order" else ours, theirs.get(row.peer))
-                if setup
-                for cell in _cells(setup, name, row, pools)
-            ]
-            for name, row in timed.items()
-        ]
+        groups = _groups(timed, ours, shop, theirs, pools)
         series: Sequence[Series] = []
         failures: list[str] = []
         if groups:
@@ -163,15 +174,28 @@ def _open_peer(name: str, data: Path, stack: ExitStack) -> System:
     return stack.enter_context(open_postgresql(data)) if name == Postgresql.name else EtcdLocks()
 
 
+def _groups(
+    rows: Mapping[str, _Row], ours: Setup, shop: Setup, theirs: Mapping[str, Setup], pools: Sequence[int]
+) -> list[list[Cell]]:
+    """Return the sets of loads that take turns. Each has one load on replog."""
+    groups: dict[str, list[Cell]] = {}
+    for name, row in rows.items():
+        label, setup = row.beside or name, shop if row.work == "shop_order" else ours
+        group = groups.setdefault(label, _cells(setup, label, row, pools))
+        if row.peer in theirs:
+            group += _cells(theirs[row.peer], name, row, pools)
+    return list(groups.values())
+
+
 def _cells(setup: Setup, name: str, row: _Row, pools: Sequence[int]) -> list[Cell]:
-    """Return a row's loads on one system. Only replog's client has many calls in flight on one connection."""
+    """Return a row's loads on one system. A client that batches its calls needs only one connection."""
     if row.work in ("lock", "blocking_transfer"):
         connections = {row.callers}
-    elif isinstance(setup.system, Replog):
+    elif isinstance(setup.system, Replog) or row.peer_work == _BATCHED:
         connections = {1}
     else:
         connections = {min(row.callers, pool) for pool in pools}
-    work = "job" if row.work == "job_shared" and not isinstance(setup.system, Replog) else row.work
+    work = row.work if isinstance(setup.system, Replog) else row.peer_work or row.work
     plan = LoadPlan(work=work, outstanding=row.callers, keys=row.keys, deadline_s=30.0)
     return [Cell(setup=setup, plan=attrs.evolve(plan, connections=count), label=name) for count in sorted(connections)]
 
@@ -203,7 +227,8 @@ class _Result:
     def of(cls, name: str, series: Sequence[Series]) -> _Result:
         """Compare replog with the peer's fastest number of connections."""
         slowest_first = sorted(series, key=lambda each: throughput(each.rounds))
-        fastest = {each.system: each for each in slowest_first if each.label == name}
+        labels = {Replog.name: _ROWS[name].beside or name, _ROWS[name].peer: name}
+        fastest = {each.system: each for each in slowest_first if each.label == labels.get(each.system)}
         slices = {system: each.rounds for system, each in fastest.items()}
         cpu_us = {system: (each.server_cpu_us_per_op(), each.client_cpu_us_per_op) for system, each in fastest.items()}
         pairs = paired(slices.get(Replog.name, ()), slices.get(_ROWS[name].peer, ()))

@@ -11,6 +11,7 @@ WORKS = ("put", "submit_many", "order", "linearizable", "stale", "mixed", "typed
 """The operation types of replog's load generator. ``System.works`` lists those of other systems."""
 APP_WORKS = (
     "shop_order",
+    "shop_order_batched",
     "save",
     "row",
     "scan",

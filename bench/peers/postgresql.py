@@ -166,7 +166,9 @@ class Postgresql(System):
     def _command(self, program: str, *words: str) -> list[str]:
         # Changing the user clears the signal that ends a child with its parent, so setpriv sets that last.
         user = self._user and [f"--reuid={self._user.pw_uid}", f"--regid={self._user.pw_gid}", "--clear-groups"]
-        return ["setpriv", *(user or []), "--pdeathsig=QUIT", str(self._bin / program), *words]
+        # The tools end by themselves. trio starts them in a thread, whose exit after 10 s would send them that signal.
+        on_parent_exit = ["--pdeathsig=QUIT"] if program == "postgres" else []
+        return ["setpriv", *(user or []), *on_parent_exit, str(self._bin / program), *words]
 
 
 @contextmanager

@@ -146,15 +146,15 @@ class _NullCheck:
 class _DialectCheck:
     """Finds out whether a file that is read as CSV could as well be one without quoting, with other values.
 
-    The file is CSV if a row has the right width only as CSV. It is also CSV if it quotes as only a CSV writer does:
-    it doubles a quote inside quotes or quotes every value, and it has no quote in a cell without quotes.
+    The file is CSV if a row has the right width only as CSV, or if every value has quotes. A doubled quote inside
+    quotes shows it too, unless a cell without quotes contains a quote or is PostgreSQL's NULL.
     """
 
     def __init__(self, separator: str, width: int, used: set[int], null: str | None) -> None:
         self._separator, self._width, self._used, self._null = separator, width, used, null
         self._quote = self._backslash = ""
         self._needs_quoting = self._has_plain_backslash = False
-        self._has_doubled_quote = self._has_bare_quote = self._has_bare_value = False
+        self._has_doubled_quote = self._is_unlike_csv = self._has_bare_value = False
 
     def see(self, number: int, record: _Record) -> None:
         if self._needs_quoting:
@@ -172,7 +172,7 @@ class _DialectCheck:
                 if not self._quote and (at in self._used or len(lines) > 1):
                     self._quote = f"line {number}, column {at + 1}: the quotes may be part of the text"
             else:
-                self._has_bare_quote |= '"' in cell
+                self._is_unlike_csv |= '"' in cell or cell == copy_text.NULL != self._null
                 self._has_bare_value |= cell not in ("", self._null)
             may_escape = "\\" in cell if at in self._used else cell.endswith("\\")
             if may_escape and cell != self._null and not self._backslash:
@@ -181,7 +181,7 @@ class _DialectCheck:
     def finish(self) -> None:
         """Raise ``ConfigError`` if a cell has two readings, and no row has shown which one is right."""
         quotes_all = self._width > 1 and not self._has_bare_value
-        if self._needs_quoting or quotes_all or (self._has_doubled_quote and not self._has_bare_quote):
+        if self._needs_quoting or quotes_all or (self._has_doubled_quote and not self._is_unlike_csv):
             return
         if doubt := self._quote or ("" if self._has_plain_backslash else self._backslash):
             raise ConfigError(f"{doubt}; {copy_text.ADVICE}. {_UNQUOTED_ADVICE}. Otherwise pass --format csv.")

@@ -7,6 +7,7 @@ one cell does not hide a misread one. Set ``WRITERS_SEED`` for other values.
 from __future__ import annotations
 
 import os
+import re
 import shlex
 from collections.abc import Callable, Iterator, Mapping
 from random import Random
@@ -53,6 +54,11 @@ def is_cut_blob(value: Any) -> bool:
     return type(value) is bytes and b"\0" in value
 
 
+def is_csv_cell(value: Any) -> bool:
+    """Return whether a text is exactly what a CSV writer makes of another text that contains a quote."""
+    return type(value) is str and re.fullmatch(r'"[^"]*(""[^"]*)+" *', value) is not None
+
+
 def needs_quoting(value: Any) -> bool:
     """Without quoting, an empty value looks like NULL, a line end like the row's, and quotes like those of CSV."""
     text = value.decode("latin-1") if type(value) is bytes else str(value)
@@ -73,9 +79,9 @@ ESCAPE, HEX = "SET bytea_output = escape;", ARRAYS | {"bytea_output = hex": "cop
 FORMS = {
     "copy csv": Form("postgresql", (f"{COPY} CSV HEADER",), CSV, ARRAYS),
     "copy NULL": Form("postgresql", (f"{COPY} CSV HEADER NULL 'NULL'",), ("--null NULL", *CSV), ARRAYS),
-    "copy": Form("postgresql", (COPY,), (), {"with HEADER": "copy text"}),
-    "copy text": Form("postgresql", (f"{COPY} (HEADER)",), TEXT, ARRAYS),
-    "escaped text": Form("postgresql", (f"{ESCAPE} {COPY} (HEADER)",), TEXT, HEX),
+    "copy": Form("postgresql", (COPY,), (), {"with HEADER": "copy text"}, is_csv_cell),
+    "copy text": Form("postgresql", (f"{COPY} (HEADER)",), TEXT, ARRAYS, is_csv_cell),
+    "escaped text": Form("postgresql", (f"{ESCAPE} {COPY} (HEADER)",), TEXT, HEX, is_csv_cell),
     "escaped csv": Form("postgresql", (f"{ESCAPE} {COPY} CSV HEADER",), CSV, HEX),
     "copy json": Form("postgresql", (f"COPY ({ROWS}) TO STDOUT",), TEXT),
     "psql": Form("postgresql", ("SELECT * FROM {}",), (), {"again as CSV": "copy csv"}),

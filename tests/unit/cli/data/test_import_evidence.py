@@ -53,6 +53,7 @@ def test_a_file_of_the_csv_module_arrives_wherever_its_evidence_is(run_import: I
         (['1\t"a"\t1\t1'], "--format"),
         (['1\t"a""b"\t1\t1', '2\t5" nail\t1\t1'], "--format"),
         (['1\t"\t1\t1', '2\t""\t1\t1', '3\t"\t1\t1'], "--format"),
+        (['1\t"a""b"\t\\N\t1'], "--format text"),
         (["1\tNA\t1\t1", "2\t\t1\t1"], "--null NA"),
         (["1\tNA\t\t1", "2\ta\tNULL\t1"], "--null NA"),
     ],

@@ -40,7 +40,7 @@ compat: env  ## check the programs and data of every release; needs the git hist
 
 exhaustive:  ## run every check that CI does not (hours)
 	$(MAKE) --keep-going long sim sim-migration sim-keys sim-leases sim-payments fuzz fuzz-decoders model edges drill \
-		openapi-long bench-smoke etcd-example etcd-example-patroni mutants
+		openapi-long bench-smoke etcd-example etcd-example-patroni mutants newest-python
 
 docs: .venv/.docs  ## build the manual as a site in build/site, with warnings as errors
 	$(BIN)/python -m sphinx --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees . build/site

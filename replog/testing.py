@@ -287,10 +287,10 @@ class Sandbox(blocking.Client):
         self, prefix: WatchSource = b"", *, after: str | None = None, timeout: float | None = None
     ) -> blocking.Watch[Any, Any]:
         """Return an endless iterator over the changes to a table or key prefix. See ``replog.Client.watch``."""
-        return BlockingSandboxWatch(self._watch(prefix, after))
+        return BlockingSandboxWatch(self._watch(prefix, after), self.query)
 
     def _watch(self, source: WatchSource, after: str | None) -> SandboxWatch[Any, Any]:
-        return SandboxWatch(lambda: self._applier, self._activity, source, after)
+        return SandboxWatch(lambda: self._applier, self._activity, source, after, self.async_client().query)
 
     def async_client(self) -> Client:
         """Return an async client of this sandbox, for trio or asyncio. It belongs to no event loop."""

@@ -303,7 +303,7 @@ class Client(AsyncCalls):
         """
         self._check_usable()
         timeout_s = self._options.timeout_s if timeout is None else timeout_checked(timeout)
-        return Watch(self._io_loop, self._check_usable, prefix, after, timeout_s)
+        return Watch(self._io_loop, self._check_usable, prefix, after, timeout_s, self.query)
 
     def follow(self, from_slot: int = 1, *, genesis: str = "") -> FollowedLog:
         """Return an endless async iterator over the committed log entries, in slot order.

@@ -10,6 +10,7 @@ from replog.service.calls.method_lookup import method_of
 
 from .arguments import min_slot_checked, timeout_checked
 from .keyed_submits import key_checked, submit_once, submit_once_blocking
+from .request_steps import run_steps, run_steps_blocking
 
 if TYPE_CHECKING:
     from replog.service.service import Service
@@ -46,6 +47,8 @@ class AsyncCalls:
             ReplogError: See ``Client.submit`` and ``Client.query``.
         """
         codec = method_of(method)
+        if codec.converting_call:
+            return (await self.call_with_slot(method, *args, **kwargs))[0]
         request = codec.encode_call(args, kwargs)
         return codec.decode_reply((await self.submit(request)).reply if codec.is_command else await self.query(request))
 
@@ -69,6 +72,10 @@ class AsyncCalls:
             kwargs: Its keyword arguments.
         """
         codec = method_of(method)
+        if codec.converting_call:
+            steps = codec.converting_call(_last_seen_versions(self), args, kwargs)
+            result, last = await run_steps(steps, self.submit if codec.is_command else self.read)
+            return result, last.slot if codec.is_command else last.applied_through
         request = codec.encode_call(args, kwargs)
         if codec.is_command:
             receipt = await self.submit(request)
@@ -109,6 +116,8 @@ class BlockingCalls:
     def call(self: Any, method: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Run a command or query of a ``Service``, and return its result. See ``replog.Client.call``."""
         codec = method_of(method)
+        if codec.converting_call:
+            return self.call_with_slot(method, *args, **kwargs)[0]
         request = codec.encode_call(args, kwargs)
         return codec.decode_reply(self.submit(request).reply if codec.is_command else self.query(request))
 
@@ -121,6 +130,10 @@ class BlockingCalls:
     def call_with_slot(self: Any, method: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Return the result of ``call`` together with its slot. See ``replog.Client.call_with_slot``."""
         codec = method_of(method)
+        if codec.converting_call:
+            steps = codec.converting_call(_last_seen_versions(self), args, kwargs)
+            result, last = run_steps_blocking(steps, self.submit if codec.is_command else self.read)
+            return result, last.slot if codec.is_command else last.applied_through
         request = codec.encode_call(args, kwargs)
         if codec.is_command:
             receipt = self.submit(request)
@@ -138,6 +151,11 @@ class BlockingCalls:
     ) -> BlockingClientView:
         """Return a view of this client whose ``call`` uses these options. See ``replog.Client.with_options``."""
         return BlockingClientView(self, timeout, consistency, min_slot, idempotency_key)
+
+
+def _last_seen_versions(caller: object) -> Any:
+    """Return what ``ConvertingCaller`` remembers about a client's cluster. The client's views share it."""
+    return vars(caller._client if isinstance(caller, _View) else caller).setdefault("_last_seen_versions", {})
 
 
 class _View:

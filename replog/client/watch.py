@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import pairwise, starmap
 from operator import itemgetter
@@ -17,13 +17,14 @@ import msgspec
 from crc32c import crc32c
 
 from replog.apply.limits import NUMBER_MAX
-from replog.errors import Unavailable, UndecodableChange
+from replog.errors import CommandFailed, CommandTooLarge, Unavailable, UndecodableChange
 from replog.state_machine import KEY_BYTES_MAX
 from replog.wire.watch_messages import PREFIXES_MAX, WatchChanges
 
 from .arguments import not_shared, payload_checked, timeout_checked
 from .core.watches import WatchState
 from .io_loop import IoLoop
+from .request_steps import run_steps
 
 K_co = TypeVar("K_co", covariant=True)
 V_co = TypeVar("V_co", covariant=True)
@@ -121,6 +122,12 @@ class Watchable(Protocol[K_co, V_co]):
 
 
 WatchSource = bytes | Watchable[Any, Any] | Sequence[bytes | Watchable[Any, Any]]
+
+
+class NewerRow(TypeError):
+    """``decode_change`` needs a row in the earlier ``row_version``. A watch then asks the cluster to convert it."""
+
+    row_version: int
 
 
 def encode_cursor(prefix: bytes, slot: int, digest: bytes) -> str:
@@ -221,6 +228,7 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
         source: WatchSource,
         after: str | None,
         timeout_s: float,
+        query: Callable[..., Awaitable[bytes]],
     ) -> None:
         self._is_closed = True  # for __del__, if an argument is refused
         self._change: Callable[[bytes, bytes | None], Change[Any, Any]]
@@ -239,6 +247,9 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
         self._io_loop = io_loop
         self._check_usable = check_usable
         self._timeout_s = timeout_s
+        self._query = query
+        self._is_converted = False
+        """Whether the cluster has been asked to convert the newer rows of the waiting message."""
         self._is_closed = self._state.is_awaited = False
 
     @property
@@ -328,9 +339,13 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
         return await self._next(anyio.get_current_task().coro)
 
     async def _next(self, taker: object) -> WatchBatch[K_co, V_co]:
-        with self._stepping():
-            message = await self._wait()
-        return self._take(message, taker)
+        while True:
+            with self._stepping():
+                message = await self._wait()
+            if (batch := self._take(message, taker)) is not None:
+                return batch
+            with self._stepping():
+                await run_steps(self._convert_newer_rows(message), partial(self._query, timeout=self._timeout_s))
 
     @contextmanager
     def _stepping(self) -> Iterator[None]:
@@ -344,17 +359,47 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
         finally:
             self._state.is_awaited = False
 
-    def _take(self, message: WatchChanges, taker: object) -> WatchBatch[K_co, V_co]:
-        """Decode the waiting message, and request the next one."""
+    def _take(self, message: WatchChanges, taker: object) -> WatchBatch[K_co, V_co] | None:
+        """Decode the waiting message, and request the next one. Return None if it needs ``_convert_newer_rows``."""
         try:
             batch = self._batch(message)
         except Exception:
+            if not self._is_converted and self._newer_rows(message):
+                return None
             self._report_undecodable(message)
             raise  # every row decodes now, so the message stays for the next step
         self._taker, self._slot_before_batch = taker, 0 if message.is_reset else self._state.current_slot
+        self._is_converted = False
         self._state.on_taken(message)
         self._fetch_ahead()
         return batch
+
+    def _newer_rows(self, message: WatchChanges) -> dict[int, int]:
+        """Return the row version that this program needs, by the position of each change that has a later one."""
+        versions = {}
+        for position, change in enumerate(message.changes):
+            try:
+                self._change(*change)
+            except Exception as error:
+                if isinstance(error, NewerRow):
+                    versions[position] = error.row_version
+        return versions
+
+    def _convert_newer_rows(self, message: WatchChanges) -> Generator[bytes, bytes, None]:
+        """Yield the queries that pass the waiting message's migrated rows through ``down``, which only nodes have."""
+        changes, versions = list(message.changes), self._newer_rows(message)
+        groups = [list(versions)]
+        for group in groups:
+            rows = [(*changes[position], versions[position]) for position in group]
+            try:
+                with suppress(CommandFailed):  # a node of an earlier release lacks the query
+                    reply = yield msgspec.msgpack.encode(("?earlier_rows", {"rows": rows}))
+                    for position, row in zip(group, msgspec.msgpack.decode(reply), strict=True):
+                        changes[position] = changes[position][0], row
+            except CommandTooLarge:
+                groups += [group[::2], group[1::2]] if len(group) > 1 else []
+        if self._state.batch is message:
+            self._state.batch, self._is_converted = msgspec.structs.replace(message, changes=changes), True
 
     def _fetch_ahead(self) -> None:
         """Ask for the next batch while the caller handles this one."""

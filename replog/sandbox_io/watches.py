@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, cast
 
@@ -14,6 +14,7 @@ from replog.apply.applier import Applier
 from replog.apply.change_feed import Position
 from replog.client.arguments import timeout_checked
 from replog.client.options import ClientOptions
+from replog.client.request_steps import run_steps_blocking
 from replog.client.watch import K_co, V_co, Watch, WatchBatch, WatchSource, slot_checked
 from replog.paxos.ballot import Slot
 from replog.wire.watch_messages import WatchChanges
@@ -33,8 +34,9 @@ class SandboxWatch(Watch[K_co, V_co]):
         activity: Activity,
         source: WatchSource,
         after: str | None,
+        query: Callable[..., Awaitable[bytes]],
     ) -> None:
-        super().__init__(cast("Any", None), lambda: None, source, after, ClientOptions().timeout_s)
+        super().__init__(cast("Any", None), lambda: None, source, after, ClientOptions().timeout_s, query)
         self._applier, self._activity = applier, activity
 
     @property
@@ -102,8 +104,8 @@ class SandboxWatch(Watch[K_co, V_co]):
 class BlockingSandboxWatch(blocking.Watch[K_co, V_co]):
     """A blocking watch of a sandbox."""
 
-    def __init__(self, watch: SandboxWatch[K_co, V_co]) -> None:
-        self._watch = watch
+    def __init__(self, watch: SandboxWatch[K_co, V_co], query: Callable[[bytes], bytes]) -> None:
+        self._watch, self._query = watch, query
 
     def __next__(self) -> WatchBatch[K_co, V_co]:
         watch = self._watch
@@ -112,7 +114,9 @@ class BlockingSandboxWatch(blocking.Watch[K_co, V_co]):
         with LOCK:
             if watch._is_closed or watch._state.batch is None:
                 raise StopIteration
-            return watch._take(watch._state.batch, threading.current_thread())
+            while (batch := watch._take(watch._state.batch, threading.current_thread())) is None:
+                run_steps_blocking(watch._convert_newer_rows(watch._state.batch), self._query)
+            return batch
 
     @property
     def slot(self) -> int:

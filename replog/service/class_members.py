@@ -206,6 +206,8 @@ class Layout:
         """Each invariant's name and function, and its part if it belongs to one."""
         self.compatible_versions: dict[tuple[str, int, bool], int] = {}
         """Caches ``caller_version_check.compatible_since``, by its arguments."""
+        self.value_forms: dict[tuple[str, int], Any] = {}
+        """Caches ``converted_methods.value_form``, by its arguments."""
         self.has_converted_methods = False
         """Whether ``converted_methods`` has added its forms."""
         self._collect(cls, None, _resolver)

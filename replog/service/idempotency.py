@@ -13,7 +13,8 @@ The digest covers these hashes, so they depend only on the request and on the pa
 and use no default, which a deploy may change without changing a result.
 
 A recorded result is encoded with the first caller's types. A caller of another version could misread it, for example
-cents as euros. So a repeat from a version whose types may differ is refused.
+cents as euros. So a repeat from a version whose types may differ is refused. The exception is a recipe whose values
+have ``up`` and ``down``. The node converts the repeat of an older client, and a newer client converts its own.
 """
 
 from __future__ import annotations
@@ -27,18 +28,20 @@ from typing import Any, Final
 
 import msgspec
 
-from replog.apply.deploys.versions import IDEMPOTENCY_KEYS, ZONES_IN_KEYED_CALLS
+from replog.apply.deploys.versions import CONVERTED_REPEATS, IDEMPOTENCY_KEYS, ZONES_IN_KEYED_CALLS
 from replog.apply.execution.state_access import StagedState
 from replog.apply.idempotency_table import CONFLICT_REPLY, FULL_REPLY, OTHER_VERSION_REPLY, KeyRecord
 from replog.apply.limits import IDEMPOTENCY_LIFETIME_MS
 
-from .calls.methods import KeyedRequest
-from .class_members import Layout
+from .calls.methods import KeyedRequest, Method, decode_request, encode_result
+from .class_members import Layout, has_migrated_values
+from .context import Frame, entered
 from .values import value_codecs
 from .values.codec_rules import NEEDS_VERSION_12
-from .values.record_codecs import Record
+from .values.record_codecs import LOCAL_ERRORS, Record
 from .values.time_zones import Zone
 from .values.value_codecs import ANY, Shape, pack, representative
+from .versions.converted_methods import form_for_caller, value_form
 
 _HASH_BYTES: Final = 16
 _ARGUMENT_HASH_BYTES: Final = 8
@@ -69,12 +72,17 @@ def run_once(
         raise ValueError("idempotency keys are not available until you run `replog upgrade finalize`")
     key, as_sent = _hash(request.scope, request.key), _hash(request.method, request.arguments)
     has_zone_names = state.versions.cluster >= ZONES_IN_KEYED_CALLS
-    arguments = _argument_hashes(request, layout, version, has_zone_names)
+    method = _called_method(request, layout, version, state.versions.cluster)
+    arguments = _argument_hashes(request, method, has_zone_names)
     call = _Fingerprint(as_sent, request.method, arguments, request.version or version, request.compatible_since)
     first: KeyRecord | None = state.find_key_record(key, time_ms)
     if first is not None:
         known = _decode_fingerprint(first.fingerprint)
-        is_same = partial(_is_same_call, known, request, layout, version)
+        if method and call.version < known.compatible_since and state.versions.cluster >= CONVERTED_REPEATS:
+            with entered(Frame(layout.at(version), state, version, None)) as frame:
+                if (converted := _converted_record(frame.layout, first, request)) is not None:
+                    return _repeat(converted, state)
+        is_same = partial(_is_same_call, known, request, method)
         if not (known.as_sent == as_sent or is_same(has_zone_names) or (has_zone_names and is_same(False))):
             return CONFLICT_REPLY
         is_readable = call.compatible_since <= known.version and known.compatible_since <= call.version
@@ -85,6 +93,35 @@ def run_once(
         return reply
     state.discard_writes()
     return FULL_REPLY
+
+
+def _called_method(request: KeyedRequest, layout: Layout, version: int, cluster_version: int) -> Method | None:
+    try:
+        method = layout.method(request.method, version, request.version)
+    except LookupError:
+        return None
+    return form_for_caller(layout.at(version), method, request.version, cluster_version)
+
+
+def _converted_record(layout: Layout, first: KeyRecord, request: KeyedRequest) -> KeyRecord | None:
+    """Return a newer client's record with its reply in the types of ``request``, or None if the calls differ."""
+    known, newest = _decode_fingerprint(first.fingerprint), layout.methods[request.method]
+    form = value_form(layout, request.method, request.version) if 0 < request.version < layout.version else None
+    if form is None or has_migrated_values(newest, known.version, layout.version):
+        return None
+    try:
+        form.converting.structure(given := decode_request(request.inner).arguments)
+        call = msgspec.structs.replace(request, arguments=value_codecs.unpack(pack(newest.unstructure(given))))
+        if not _is_same_call(known, call, newest, has_zone_names=True):
+            return None
+        if first.is_rejected:
+            return first
+        result = form.converting.result.unstructure(newest.result.structure(value_codecs.unpack(first.reply)[1]))
+        return msgspec.structs.replace(first, reply=encode_result(result))
+    except LOCAL_ERRORS:
+        raise
+    except Exception:  # ``up`` or ``down`` refuses a value
+        return None
 
 
 def _repeat(first: KeyRecord, state: StagedState) -> bytes:
@@ -102,12 +139,12 @@ def _hash(*plain: object) -> bytes:
     return hashlib.blake2b(pack(plain), digest_size=_HASH_BYTES).digest()
 
 
-def _argument_hashes(
-    request: KeyedRequest, layout: Layout, version: int, has_zone_names: bool
-) -> dict[str, bytes] | None:
+def _argument_hashes(request: KeyedRequest, method: Method | None, has_zone_names: bool) -> dict[str, bytes] | None:
     """Return the hash of each argument, or None if the call cannot be decoded."""
+    if method is None:
+        return None
     try:
-        shapes = layout.method(request.method, version, request.version).parameters
+        shapes = method.parameters
         return {
             name: _argument_hash(shapes[name], request.arguments[name], has_zone_names)
             for name in sorted(request.arguments)
@@ -123,12 +160,12 @@ def _argument_hash(shape: Shape, plain: Any, has_zone_names: bool) -> bytes:
     return _hash(_normal(shape, plain, has_zone_names))[:_ARGUMENT_HASH_BYTES]
 
 
-def _is_same_call(first: _Fingerprint, call: KeyedRequest, layout: Layout, version: int, has_zone_names: bool) -> bool:
+def _is_same_call(first: _Fingerprint, call: KeyedRequest, method: Method | None, has_zone_names: bool) -> bool:
     """Return whether two calls have the same method and equal arguments. One that is left out has its default."""
-    arguments = _argument_hashes(call, layout, version, has_zone_names)
+    arguments = _argument_hashes(call, method, has_zone_names)
     if first.method != call.method or first.arguments is None or arguments is None:
         return False
-    method = layout.method(call.method, version, call.version or version)
+    assert method is not None
     defaults = {
         name: _argument_hash(shape, value_codecs.unpack(default), has_zone_names)
         for name, shape in method.parameters.items()

@@ -43,7 +43,8 @@ from .values import keys
 from .values.annotations import Unresolved
 from .versions import caller_version_check, index_repair
 from .versions import migration as row_migration
-from .versions.converted_methods import add_converted_methods
+from .versions.converted_methods import add_converted_methods, form_for_caller
+from .versions.converting_caller import add_converting_callers
 from .versions.lost_field_check import check_lost_fields
 from .versions.postponed_timers import postpone_timer
 from .versions.preparation import Preparation, abort_step, running_preparation
@@ -211,6 +212,7 @@ class Service(Scheduling, HookedMachine):
         before, drops = (inherited.previous, inherited.drops) if previous is None else (previous._replog_layout, drops)
         cls._replog_layout = Layout(cls, version_range(cls), before, drops)
         caller_version_check.declare_versions(cls._replog_layout)
+        add_converting_callers(cls._replog_layout)
         if "violations" in vars(cls):
             cls.violations = _with_tables(cls.violations)  # type: ignore[method-assign]
         if not vars(cls).get("_replog_compiles_on_use"):
@@ -377,6 +379,7 @@ def _dispatch(
         service = _instance(service, layout)
     state.method = method.name
     if caller != version and caller and not is_timer:
+        method = form_for_caller(layout, method, caller, state.versions.cluster)
         caller_version_check.check_caller(layout, method, request, version, state.versions.cluster)
     is_logged = time_ms is not None  # a query that was submitted as a command is in the log too
     if not method.is_command:

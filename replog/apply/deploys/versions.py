@@ -168,6 +168,13 @@ JOB_BATCHES: Final = CLUSTER_VERSION_13
 INDEX_CHECK_REQUESTS: Final = CLUSTER_VERSION_13
 """A node that supports this version compares its indexes with their rows when an erasure asks for that."""
 
+VALUES_FOR_PREVIOUS_CLIENTS: Final = CLUSTER_VERSION_14
+"""The recipes convert migrated values for the clients of a ``previous`` class."""
+RESULTS_OF_OLDER_WORKERS: Final = CLUSTER_VERSION_14
+"""An older worker still gets jobs after an activation, if a migration's ``up`` converts its results."""
+CONVERTED_REPEATS: Final = CLUSTER_VERSION_14
+"""An older client can repeat a newer client's call of a recipe with its idempotency key."""
+
 VERSIONS_KEY: Final = b"versions"
 COUNTED_CURSOR: Final = b"\xc1replog"
 """Starts the cursor of a service's step. A MessagePack array follows, whose first item is the number of rows done."""

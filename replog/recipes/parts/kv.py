@@ -9,11 +9,14 @@ from typing import Any, ClassVar, Final, Generic
 import attrs
 from typing_extensions import TypeVar
 
+from replog.client.watch import NewerRow
 from replog.errors import Rejected
 from replog.recipes.leases import duration_checked
 from replog.service.calls.methods import command, query
 from replog.service.context import next_id
 from replog.service.tables.table import Selection, Table, row_version_checked
+from replog.service.values.value_codecs import unpack
+from replog.state_machine import VERSION_MAX
 
 from .isolation import retried
 from .value_part import ValuePart
@@ -158,7 +161,14 @@ class KV(ValuePart, Generic[ValueT]):
 
     def decode_change(self, key: bytes, value: bytes | None) -> tuple[str, ValueT | None]:
         """Decode a stored key and its value, for ``watch``."""
-        name, entry = self._entries.decode_change(key, value)
+        try:
+            name, entry = self._entries.decode_change(key, value)
+        except TypeError as error:
+            if value is None or unpack(value)[0] <= (own := self._entries._row_version_at(VERSION_MAX)):
+                raise
+            newer = NewerRow(*error.args)
+            newer.row_version = own
+            raise newer from None
         return name, None if entry is None else entry.value
 
     def under(self, prefix: str) -> Selection[str, ValueT]:

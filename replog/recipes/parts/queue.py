@@ -46,6 +46,7 @@ from replog.apply.deploys.versions import (
     MOVED_BACK_JOBS,
     POSTPONED_JOBS,
     QUEUE_HANDLERS,
+    RESULTS_OF_OLDER_WORKERS,
     RETRY_OPTIONS,
     UNCOUNTED_JOBS_AHEAD,
     VERSIONED_JOB_RESULTS,
@@ -826,7 +827,11 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             self._refuse_without_result()
             return
         frame = current_frame("a queue")
-        oldest = compatible_since(frame.layout, f"{self._replog_path}complete", frame.version)
+        name, served = f"{self._replog_path}complete", frame.version
+        if 0 < frame.caller < served and has_cluster_version(RESULTS_OF_OLDER_WORKERS):
+            form = frame.layout.form(name, served, frame.caller)
+            served = min(served, form.until - 1) if isinstance(form, ConvertedMethod) else served
+        oldest = compatible_since(frame.layout, name, served)
         if result_since > frame.version or 0 < frame.caller < oldest:
             raise TypeError(
                 f"the worker has version {frame.caller} of the service, whose results have another type than those of "

@@ -32,8 +32,8 @@ class ValuePart(Part):
             to: The service version that changes the type of the values.
             old: Their type before that version.
             up: Converts an old value to a new one.
-            down: Converts a new value back. With it, the clients and workers of the earlier version keep working. It
-                is not needed if the service names the old class with ``previous=``.
+            down: Converts a new value back. With it, the clients of both versions work before and after the
+                activation. It is optional if the service names the old class with ``previous=``.
 
         Raises:
             ValueError: ``to`` is below 2, or already has a migration.

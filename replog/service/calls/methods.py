@@ -163,7 +163,8 @@ class Request(msgspec.Struct, array_like=True, gc=False):
         fields: The optional fields that the caller's record classes have (``optional_fields``). Anything but bytes
             means that they are unknown.
         only_in: If it is an integer, the call runs only while this version is active. The gateway sends it with the
-            requests that it encodes itself. It is ignored below cluster version 12.
+            requests that it encodes itself, and so does a ``ConvertingCaller``. It is ignored below cluster version
+            12.
     """
 
     method: str
@@ -234,6 +235,7 @@ class Method:
             ``until``.
         declared_in: One entry for the class that defines the function, and one for each subclass that inherits it. An
             entry has the class's version, and a function that returns the oldest version with compatible types.
+        converting_call: ``ConvertingCaller.call``, if a client may have to convert the method's values. Otherwise None.
     """
 
     def __init__(self, name: str, function: Any, marker: Marker, resolver: Resolver, part: object = None) -> None:
@@ -243,6 +245,7 @@ class Method:
         self.is_public = not self.internal and not any(word.startswith("_") for word in name.split("."))
         self.earlier: Method | None = None
         self.declared_in: list[tuple[int, Callable[[], int]]] = []
+        self.converting_call: Callable[..., Any] | None = None
         self._resolver = resolver
         self._title = function.__qualname__.rpartition("<locals>.")[2]
         signature = signature_of(function)

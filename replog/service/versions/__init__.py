@@ -8,6 +8,7 @@
 - ``migration`` rewrites the rows and index entries once that version has taken effect.
 - ``index_repair`` finds and corrects the entries of an index whose function was changed without a version.
 - ``converted_methods`` serves the callers of an earlier version through a migration's ``up`` and ``down``.
+- ``converting_caller`` converts a recipe's values in a client whose version is not active yet.
 - ``caller_version_check`` refuses a caller whose version of a method has other types than the active version.
 - ``lost_field_check`` fails a command that would reset a field which its caller does not know.
 - ``round_trip_check`` fails a command that would lose data through ``down`` before the activation.

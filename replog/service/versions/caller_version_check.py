@@ -13,13 +13,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.service.calls.methods import Method, Request
 from replog.service.class_members import Layout, has_migrated_values, values_checked_since
 from replog.service.schema.facts import is_extension
 from replog.service.values.record_codecs import Record
 from replog.service.values.value_codecs import Choice, Shape
 
-from .converted_methods import add_converted_methods
+from .converted_methods import add_converted_methods, form_for_caller
 
 
 def declare_versions(layout: Layout) -> None:
@@ -85,6 +86,17 @@ def check_caller(layout: Layout, method: Method, request: Request, version: int,
             f"the client has version {request.version} of {service}, and {request.method} needs at least version "
             f"{since} now that version {version} is active. The call did not run. Upgrade the client"
         )
+
+
+def caller_problem(layout: Layout, name: str, caller: int, active: int, cluster_version: int) -> str:
+    """Return why a caller of the version ``caller`` must not call a method while ``active`` is active, or ""."""
+    try:
+        request = Request(name, {}, caller, compatible_since(layout, name, caller))
+        method = form_for_caller(layout.at(active), layout.method(name, active, caller), caller, cluster_version)
+        check_caller(layout.at(active), method, request, active, NEWEST_CLUSTER_VERSION)
+    except (LookupError, TypeError) as error:
+        return str(error)
+    return ""
 
 
 def check_methods(layout: Layout) -> None:

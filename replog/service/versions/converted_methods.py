@@ -4,19 +4,20 @@ A migration with ``down`` converts a row class in both directions. So replog can
 earlier version: ``up`` converts the rows in the arguments, and ``down`` those in the result. The derived form acts as
 if the service had declared it with ``until``. The values of a ``KV`` or ``Queue`` are converted likewise.
 
-replog derives no form for the step from a ``previous`` class. That class has its own methods, and nothing says that
-they differ from the new ones only in the row type.
+A ``previous`` class has its own methods, and nothing says that they differ from the new ones only in the row type. So
+for that step, replog derives forms only of the methods that the recipes define (``value_form``). They are not among
+``Method.forms``, because the timers and the preparation of a release without them must give the same results.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
-from replog.apply.deploys.versions import UNCONVERTED_JOB_RESULTS
+from replog.apply.deploys.versions import UNCONVERTED_JOB_RESULTS, VALUES_FOR_PREVIOUS_CLIENTS
 from replog.service.calls.methods import Marker, Method, encode_result
-from replog.service.class_members import Attachable, Layout
+from replog.service.class_members import Attachable, Layout, has_migrated_values
 from replog.service.context import current_frame, has_cluster_version, note_failed_conversion
 from replog.service.tables.table import RowMigration, Table
 from replog.service.values.annotations import Replacement
@@ -124,7 +125,8 @@ class ConvertedMethod(Method):
         self.compile()
         self.is_needed = any(migration.to == until for one in used for migration in one.migrations)
         self.converting = Method(*arguments(lambda one: Replacement(partial(_Migrated, one))))
-        if self.is_needed and _union_members(self) != _union_members(newest):
+        has_whole_values = _is_recipes_own(newest) and has_migrated_values(newest, until - 1, until)
+        if self.is_needed and not has_whole_values and _union_members(self) != _union_members(newest):
             raise TypeError(
                 f"{self._title} has a migrated type in a union, whose members are sent with their class names. replog "
                 f"cannot know the name that version {until - 1} used; add the method's old form with until={until}"
@@ -176,6 +178,43 @@ def add_converted_methods(layout: Layout) -> None:
             layout.simple_methods.pop(form.name, None)
             later = form
     layout.has_converted_methods = True
+
+
+def form_for_caller(layout: Layout, method: Method, caller: int, cluster_version: int) -> Method:
+    """Return the form that serves a client of a ``previous`` class, or else ``method``, which ``Layout.form`` chose."""
+    if 0 < caller < layout.first_served and cluster_version >= VALUES_FOR_PREVIOUS_CLIENTS:
+        return value_form(layout, method.name, caller) or method
+    return method
+
+
+def value_form(layout: Layout, name: str, version: int) -> ConvertedMethod | None:
+    """Return the form of a recipe's method that converts the values of an earlier version, if there is one."""
+    if (name, version) not in layout.value_forms:
+        layout.value_forms[name, version] = _find_value_form(layout, layout.methods[name], version)
+    return cast("ConvertedMethod | None", layout.value_forms[name, version])
+
+
+def _find_value_form(layout: Layout, newest: Method, version: int) -> ConvertedMethod | None:
+    if version < layout.oldest or not has_migrated_values(newest, version, layout.version):
+        return None
+    add_converted_methods(layout)
+    try:
+        earlier = layout.form(newest.name, version)
+    except LookupError:  # a later version has added the part
+        return None
+    if version >= layout.first_served:
+        return earlier if isinstance(earlier, ConvertedMethod) else None
+    values = next(one for one in _migrated_types(layout) if one.part is newest.part)
+    later = [one for one in values.migrations if one.to > version and one.down]
+    # The table also has the migrations that only a previous class declares.
+    is_complete = len(later) == sum(one.to > version for one in values.tables[0]._migrations)
+    if not (is_complete and all(map(_is_recipes_own, (earlier, *newest.forms())))):
+        return None
+    return ConvertedMethod(newest, later[0].to, [values._replace(migrations=later)])
+
+
+def _is_recipes_own(method: Method) -> bool:
+    return str(method.function.__module__).startswith("replog.recipes.")
 
 
 def _forms(method: Method, conversions: Mapping[int, Sequence[_Conversion]]) -> Iterator[ConvertedMethod]:

@@ -599,6 +599,20 @@ def test_a_caller_that_names_its_version_gets_the_rows_of_that_version() -> None
     assert cluster.sandbox.rows(After.prices) == {None: EuroPrice(2.5)}
 
 
+def test_a_caller_of_a_previous_class_gets_the_values_of_its_version() -> None:
+    class Before(replog.Service):
+        kv = KV[int]()
+
+    class After(replog.Service, version=2, previous=Before):
+        kv = KV[str]()
+        kv.migrate(to=2, old=int, up=str, down=int)
+
+    cluster = Cluster(Before())
+    cluster.sandbox.call(Before.kv.put, "tea", 5)
+    cluster.sandbox.upgrade(After())
+    assert [cluster.call("kv.scan", None, "ann", version) for version in (1, 2)] == [{"tea": 5}, {"tea": "5"}]
+
+
 @pytest.mark.parametrize("values", [["0"], ["v1"], ["1", "2"], [""], ["9" * 30]])
 def test_a_malformed_version_is_refused(values: list[str]) -> None:
     with pytest.raises(Problem):

@@ -9,7 +9,7 @@ import replog
 from replog.recipes import KV, Job, Log, Queue
 from replog.testing import Sandbox
 
-from .cluster_versions import unfinalized
+from .cluster_versions import finalize, unfinalized
 
 
 class Cents(replog.Service):
@@ -124,6 +124,19 @@ def test_a_result_that_up_refuses_fails_the_handler_and_is_kept(ship, code, stor
     sandbox.restart(code())
     assert sandbox.call(Charging.charges.requeue, 1)
     assert sandbox.rows(code.receipts) == {1: stored}
+
+
+@pytest.mark.parametrize("ahead", [0, 1])
+def test_an_older_worker_delivers_results_through_up_from_cluster_version_14(ahead):
+    (sandbox := unfinalized(Corrected(), 13)).call(Charging.charges.push, 7)
+    with pytest.raises(replog.CommandFailed, match="results have another type"):
+        next(Charging.charges.jobs(sandbox))
+    finalize(sandbox, 14)
+    with sandbox.until_idle():
+        for job in Charging.charges.jobs(sandbox, ahead=ahead):
+            with job:
+                job.result = Text("0x10")
+    assert sandbox.rows(Corrected.receipts) == {1: Number(16)}
 
 
 def test_requeue_does_not_store_a_kept_result_that_down_would_change():

@@ -27,9 +27,9 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION, VERSION_BOUND_CALLS, describe_range
+from replog.apply.deploys.versions import VERSION_BOUND_CALLS, describe_range
 from replog.errors import ConfigError, Rejected
-from replog.service.calls.methods import Method, Request, decode_request, is_rejection
+from replog.service.calls.methods import Method, decode_request, is_rejection
 from replog.service.calls.rejections import attributes_of
 from replog.service.class_members import Layout
 from replog.service.context import ITEMS_PER_CHECKPOINT, running, with_checkpoints
@@ -39,7 +39,7 @@ from replog.service.tools.json.json_scalars import closest, text_schema
 from replog.service.tools.json.plain_types import describe_plain
 from replog.service.values.time_zones import ZONE
 from replog.service.values.value_codecs import ANY, INT, SCALARS, STR, Items, Nullable, Pairs, Shape, pack, unpack
-from replog.service.versions.caller_version_check import check_caller, compatible_since
+from replog.service.versions.caller_version_check import caller_problem, compatible_since
 from replog.state_machine import KEY_BYTES_MAX
 
 from .key_ranges import RowFilter, key_range
@@ -298,7 +298,7 @@ def _describe(layout: Layout, version: int) -> Description:
 def _call(context: QueryContext, name: str, body: bytes, kinds: Sequence[str], caller: int = 0) -> Answer:
     """Encode a command or run a query, with the types of the version ``caller``, or else of the active version."""
     layout, version = context.layout, caller or context.frame.version
-    if caller and (problem := _version_problem(layout, name, caller, context.frame.version)):
+    if caller and (problem := _version_problem(context, name, caller)):
         return Refusal("invalid", problem)
     method = _reachable_method(layout, name, version)
     if method is None:
@@ -328,19 +328,15 @@ def _plain_signature(context: QueryContext, method: Method) -> PlainSignature | 
     return PlainSignature(parameters, sorted(method.required), describe_plain(method.result), context.frame.version)
 
 
-def _version_problem(layout: Layout, name: str, caller: int, active: int) -> str:
-    """Return why a caller of the version ``caller`` cannot call a method while ``active`` is active, or ""."""
+def _version_problem(context: QueryContext, name: str, caller: int) -> str:
+    """Return why a caller of the version ``caller`` cannot call a method now, or ""."""
+    layout = context.layout
     if not layout.oldest <= caller <= layout.version:
         has = describe_range(layout.oldest, layout.version)
         return f"the caller has version {caller} of {layout.cls.__name__}, and the cluster has {has}"
     if _reachable_method(layout, name, caller) is None:
         return ""  # it is reported as unknown
-    request = Request(name, {}, caller, compatible_since(layout, name, caller))
-    try:
-        check_caller(layout.at(active), layout.method(name, active, caller), request, active, NEWEST_CLUSTER_VERSION)
-    except (LookupError, TypeError) as error:
-        return str(error)
-    return ""
+    return caller_problem(layout, name, caller, context.frame.version, context.frame.state.versions.cluster)
 
 
 def _replying_method(layout: Layout, name: str, encoded_in: int, active: int) -> Method:

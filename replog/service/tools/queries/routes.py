@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from replog.service.calls.methods import Request
 
-from . import cli_queries, data_queries, gateway_queries, migration_samples, queue_gauges
+from . import cli_queries, data_queries, earlier_rows, gateway_queries, migration_samples, queue_gauges
 from .query_context import QueryContext
 
 _Handler = Callable[[QueryContext, dict[str, Any]], bytes]
@@ -34,6 +34,8 @@ ROUTES: Final[Mapping[str, _Handler]] = {
     data_queries.METHOD: data_queries.answer,
     # ``replog upgrade activate --dry-run``
     "?migration_samples": migration_samples.sample_rows,
+    # ``Client.watch``
+    "?earlier_rows": earlier_rows.answer,
     # the node's own metrics and status
     "?queues": queue_gauges.answer,
     # ``replog gateway``

@@ -1,0 +1,40 @@
+"""Runs an operation of several requests, which is written once as a generator, on an async or a blocking client."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Generator
+from typing import Any, TypeVar, cast
+
+from replog.errors import ReplogError
+
+_R = TypeVar("_R")
+
+
+async def run_steps(steps: Generator[bytes, Any, _R], send: Callable[[bytes], Awaitable[Any]]) -> _R:
+    """Send each request that ``steps`` yields, and resume it with the answer or the error. Return its result."""
+    try:
+        request = next(steps)
+        while True:
+            try:
+                answer = await send(request)
+            except ReplogError as error:
+                request = steps.throw(error)
+            else:
+                request = steps.send(answer)
+    except StopIteration as end:
+        return cast("_R", end.value)
+
+
+def run_steps_blocking(steps: Generator[bytes, Any, _R], send: Callable[[bytes], Any]) -> _R:
+    """Do what ``run_steps`` does, with a blocking ``send``."""
+    try:
+        request = next(steps)
+        while True:
+            try:
+                answer = send(request)
+            except ReplogError as error:
+                request = steps.throw(error)
+            else:
+                request = steps.send(answer)
+    except StopIteration as end:
+        return cast("_R", end.value)

@@ -1,0 +1,131 @@
+"""Lets a client call a ``KV``, ``Queue`` or ``Log`` before the version that migrates its values is active (sans-IO).
+
+Some nodes may still run the old code, so the client converts. It sends the old form through ``down``, and reads the
+reply through ``up``.
+
+Each request names the one version in which it may run (``Request.only_in``). Under any other version it has no effect,
+and the client tries the next one. So the client needs no query, for which it may lack the role. It also never reads
+through a lossy ``down`` after the activation. Below cluster version 12 the nodes ignore ``only_in``, so the first
+request, which has the newest form, decides the call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from replog.errors import CommandFailed, IdempotencyConflict, Rejected
+from replog.service.calls.methods import OUTDATED_REPLY, Method, decode_request, is_rejection
+from replog.service.class_members import Layout, has_migrated_values
+from replog.service.tables.down_check import reads_back
+from replog.service.values.value_codecs import Shape, pack, unpack
+
+from .caller_version_check import compatible_since
+from .converted_methods import value_form
+
+_ANY_VERSION: Final = 0
+"""Stands for the request without ``only_in``, which a cluster serves if it is newer than the client."""
+
+
+def add_converting_callers(layout: Layout) -> None:
+    """Set ``Method.converting_call`` for the methods whose values a migration with ``down`` converts."""
+    for method in layout.methods.values():
+        part: Any = method.part
+        if has_migrated_values(method, 1, layout.version) and part._replog_migrations[-1].down:
+            # A subclass shares the methods of an inherited part with its base class, which may serve older versions.
+            declaring = vars(part).setdefault("_replog_declared_in", layout)
+            if declaring.oldest < part._replog_migrations[-1].to:
+                method.converting_call = ConvertingCaller(declaring, method).call
+
+
+class ConvertingCaller:
+    """Calls one method in the form of whichever version is active."""
+
+    def __init__(self, layout: Layout, method: Method) -> None:
+        self._layout, self._method = layout, method
+
+    def call(
+        self, last_seen: dict[int, int], args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> Generator[bytes, Any, tuple[Any, Any]]:
+        """Yield requests, and take the ``Receipt`` or ``Answer`` of each. Return the result, and the last of those.
+
+        Args:
+            last_seen: For each version of the client's classes, the version under which their last call has run.
+        """
+        newest, (own, _) = self._method.encode_call(args, kwargs), self._method._versions
+        likely, problem = dict.fromkeys((last_seen.get(own, own), own, own - 1)), ""
+        # The active version only rises, so the ascending search cannot miss it.
+        for version in (*likely, *range(self._layout.oldest, own + 1), _ANY_VERSION):
+            try:
+                codec, call = self._encoded_for(version or own, newest)
+            except ValueError as error:
+                problem = str(error)
+                continue
+            try:
+                answer = yield pack((*call, version)) if version else newest
+            except CommandFailed as error:
+                if problem and "the client is too new" in error.text:
+                    error.args = (f"{problem}. {error}",)
+                raise
+            except IdempotencyConflict as conflict:
+                return (yield from self._repeat_in_earlier_form(version or own, newest, conflict))
+            if answer.reply != OUTDATED_REPLY:
+                break
+        last_seen[own] = version
+        return self._result(codec, answer.reply), answer
+
+    def _repeat_in_earlier_form(
+        self, active: int, newest: bytes, conflict: IdempotencyConflict
+    ) -> Generator[bytes, Any, tuple[Any, Any]]:
+        """Fetch the first result of an idempotency key that the same call has used before an activation."""
+        for version in reversed(range(self._layout.oldest, active)):
+            try:
+                codec, call = self._encoded_for(version, newest)
+            except ValueError:
+                break
+            with suppress(IdempotencyConflict):
+                receipt = yield pack(call)
+                return self._result(codec, receipt.reply), receipt
+        raise conflict
+
+    def _encoded_for(self, version: int, newest: bytes) -> tuple[Method, tuple[Any, ...]]:
+        """Convert a request. Return the codec of its reply, and its items up to ``Request.fields``.
+
+        Raises:
+            ValueError: ``version`` cannot express the call.
+        """
+        layout, method, arguments = self._layout, self._method, decode_request(newest).arguments
+        if not has_migrated_values(method, version, layout.version):
+            return method, (method.name, arguments, *method._versions, method.optional_fields)
+        if (form := value_form(layout, method.name, version)) is None:
+            raise ValueError(f"up= and down= cannot convert {method.name} for version {version}")
+        for name in arguments.keys() & method.parameters.keys():
+            try:
+                arguments[name] = _down(arguments[name], method.parameters[name], form.converting.parameters[name])
+            except Exception as error:
+                raise ValueError(
+                    f"version {version} cannot store the argument {name} of {method.name} ({error!r:.200})"
+                ) from error
+        since = compatible_since(layout, method.name, version)
+        return form.converting, (method.name, arguments, version, since, form.optional_fields)
+
+    def _result(self, codec: Method, reply: bytes) -> Any:
+        try:
+            return (self._method if is_rejection(reply) else codec).decode_reply(reply)
+        except (Rejected, TypeError):
+            raise
+        except Exception as error:
+            if codec is self._method:
+                raise
+            raise TypeError(f"{codec.name} ran, but up= cannot convert its result ({error!r:.200})") from error
+
+
+def _down(plain: Any, new: Shape, converting: Shape) -> Any:
+    """Return an encoded argument in its old type. Raise an exception unless ``up`` restores it."""
+    encoded = pack(plain)  # each step gets its own copy, because a conversion may change its argument
+    old = pack(converting.unstructure(new.structure(unpack(encoded))))
+    if not reads_back(new, new.structure(unpack(encoded)), partial(converting.structure, unpack(old))):
+        raise ValueError("up= does not restore what down= has converted")
+    return unpack(old)

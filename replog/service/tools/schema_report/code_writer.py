@@ -82,12 +82,13 @@ class CodeWriter:
     Args:
         current: The types of the new code. An old class that is among them needs no copy.
         version: The version of the old types, which ends the name of each copy.
+        copies: The expressions for the old classes that the code already has, by their names.
     """
 
-    def __init__(self, current: Iterable[Type], version: int) -> None:
+    def __init__(self, current: Iterable[Type], version: int, copies: Mapping[str, str] | None = None) -> None:
         self._current = [own for root in current for own in walk(root) if is_class(own)]
         self._suffix = f"V{version}"
-        self._copies: dict[str, str] = {}
+        self._copies = dict(copies or {})
         """The name of each copy, by the name of the old class."""
         self._unfinished: set[str] = set()
         self.models: set[str] = set()

@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Any, Final
 
 from replog.service.context import Frame
-from replog.service.schema.facts import Facts
+from replog.service.schema.facts import RECORD, Facts
 from replog.service.tables.down_check import round_trip
 from replog.service.tables.table import Table
 
@@ -21,7 +21,8 @@ _NARROWER: Final = {
     "tuple": {"set", "frozenset"},
 }
 """For a type, those that cannot tell all its values apart."""
-_ADVICE: Final = "Keep the old class, and name it with previous=. It then runs until the activation."
+_FRACTIONAL: Final = frozenset({"Decimal", "float", "datetime", "time", "timedelta"})
+KEEP_OLD_CLASS: Final = "Keep the old class, and name it with previous=. It then runs until the activation."
 _PROBLEMS: Final = {
     "changed": ("down= does not restore", "A command that stores such a row fails until the activation."),
     "unreadable": ("up= cannot convert", "A call that reads such a row would fail from the deploy on."),
@@ -36,6 +37,12 @@ def has_lost_facts(old: Facts, new: Facts) -> bool:
     before, after = _row_kinds(old), _row_kinds(new)
     lost, gained = before - after, after - before
     return after.total() < before.total() or any(gained.keys() & _NARROWER.get(kind, ()) for kind in lost)
+
+
+def has_gained_facts(old: Facts, new: Facts) -> bool:
+    """Return whether a new row type holds more than the old one: more fields or members, or values with fractions."""
+    old, new = ({path: fact for path, fact in one.items() if not fact.text.startswith(RECORD)} for one in (old, new))
+    return has_lost_facts(new, old) or not _FRACTIONAL.isdisjoint(_row_kinds(new) - _row_kinds(old))
 
 
 def _row_kinds(facts: Facts) -> Counter[str]:
@@ -54,7 +61,7 @@ def report_lossy_rows(comparison: Comparison, frame: Frame, skipped_tables: set[
             found = "A check against the cluster finds those rows."
             if comparison.state is not None:
                 found = "The table has none now, but the deployed code can still write one."
-            advice = f"{_PROBLEMS['changed'][1]} {found} {_ADVICE}"
+            advice = f"{_PROBLEMS['changed'][1]} {found} {KEEP_OLD_CLASS}"
             comparison.report("warning", f"table {name}", "may have rows that down= does not restore", advice)
 
 
@@ -70,6 +77,6 @@ def _report_rows(comparison: Comparison, frame: Frame, table: Table[Any, Any]) -
     for kind, (problem, consequence) in _PROBLEMS.items():
         if count := counts[kind]:
             difference = f"{problem} {count:,} of its rows; the first keys are {', '.join(first_keys[kind])}"
-            comparison.report("missing", f"table {table.name}", difference, f"{consequence} {_ADVICE}")
+            comparison.report("missing", f"table {table.name}", difference, f"{consequence} {KEEP_OLD_CLASS}")
             comparison.require_previous()
     return any(counts.values())

@@ -11,6 +11,7 @@ from typing import Any
 
 from replog.apply.deploys.versions import COMMAND_LISTS
 from replog.service.calls.parameter_defaults import as_written
+from replog.service.class_members import has_migrated_values
 from replog.service.schema.description import INTERNAL, UNTIL, form_for, key_for, serves
 from replog.service.schema.facts import REMOVED, Facts, differences, type_at
 from replog.service.schema.rejection_finder import rejection_classes
@@ -46,7 +47,9 @@ def report_http_callers(comparison: Comparison) -> None:
         name
         for name in sorted(old.keys() & new.keys())
         if UNTIL not in name and INTERNAL not in new[name] and "._" not in f".{name}"
-        if key_for(new, name, active) != name or not serves(new[name], old[name])
+        if key_for(new, name, active) != name
+        or not serves(new[name], old[name])
+        or has_migrated_values(comparison.layout.methods[name], active, comparison.layout.version)
     ]
     if changed and all(one.verdict != "missing" for one in comparison.changes):  # only code that can be deployed
         advice = (
@@ -161,7 +164,8 @@ def _report_method(comparison: Comparison, name: str, successor: str, timer_prob
     verdict: Verdict = "warning" if is_deployable and not timers else "missing"
     is_served = is_deployable and serves(later, old) and not timers
     if name in layout.methods and is_library(layout.methods[name].function) and not timers:
-        if is_deployable and not is_served:  # otherwise the change of its part's values has been reported
+        has_values = has_migrated_values(layout.methods[name], active, layout.version)
+        if is_deployable and not is_served and not has_values:  # otherwise its part's values are reported
             comparison.report(verdict, subject, difference, f"Version {layout.version} refuses older clients.")
     elif is_served:
         _report_compatible(comparison, subject, difference, old, later or old, is_current=later is new)

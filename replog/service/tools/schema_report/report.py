@@ -16,11 +16,12 @@ from replog.service.schema.description import HANDLER, UNTIL
 
 from .code_writer import TODO
 from .comparison import Comparison, Edit, SchemaChange
+from .failing_calls import report_refused_clients, report_unstorable_rows
 from .handler_changes import report_handlers
 from .lossy_rows import report_lossy_rows
 from .method_changes import report_http_callers, report_methods, report_rejections
 from .schema_file import Deployed
-from .table_changes import report_parts, report_tables
+from .table_changes import extended_parts, report_parts, report_tables
 from .unfinished_code import report_early_timers, report_undefined_names
 from .unusable_rows import report_unusable_rows
 
@@ -60,11 +61,13 @@ def compare(layout: Layout, deployed: Deployed, state: CheckedState | None = Non
     report_tables(comparison, [one for one in tables if not one.path.startswith(HANDLER)])
     report_handlers(comparison)
     report_methods(comparison, dict(timers))
+    report_refused_clients(comparison)
     report_http_callers(comparison)
     report_rejections(comparison)
     report_undefined_names(comparison)
     report_early_timers(comparison)
     report_unusable_rows(comparison)
+    context.run(report_unstorable_rows, comparison)  # last, because the other reports must not assume its advice
     edits = comparison.edits()
     return Report(comparison.changes, edits, list(_steps(comparison, edits)))
 
@@ -101,6 +104,11 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
     if not comparison.changes and version == active:
         return
     target = f"{layout.cls.__module__}:{layout.cls.__name__}"
+    if extended := ", ".join(extended_parts(comparison)):
+        yield (
+            f"Add the new field or member of {extended} in this deploy, and use it only in the next. A store, worker "
+            "or embedded program with the old class cannot read it."
+        )
     yield (
         "Restart the nodes with the new code, one at a time. After each, wait until `replog status` says HEALTHY. If "
         "you changed what a method does, first compare its results: "
@@ -109,7 +117,9 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
     if version > active:
         if state is not None and state.versions.cluster < NEWEST_CLUSTER_VERSION:
             yield "Run `replog upgrade finalize`."
-        migrated = [name for name, table in layout.tables.items() if layout.is_converted(table, active, version)]
+        served = tuple(one._replog_path for one in layout.parts if any(m.down for m in one._replog_migrations[-1:]))
+        tables = [table for name, table in layout.tables.items() if not name.startswith(served)]
+        migrated = [table for table in tables if layout.is_converted(table, active, version)]
         has_migration = bool(migrated) or any(".migrate(" in edit.code for edit in edits)
         watchers = " A client that watches a migrated table needs the new class by then." * has_migration
         yield (
@@ -126,3 +136,5 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
             f"min_version={version} and delete any until={version} methods."
         )
     yield last
+    if extended:
+        yield "Once every store, worker and embedded program has the new class, deploy the code that uses the addition."

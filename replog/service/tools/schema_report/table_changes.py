@@ -11,7 +11,7 @@ from replog.service.schema.table_check import TableProblem
 
 from .code_writer import is_class, is_same, walk
 from .comparison import Comparison, Verdict, is_library, summary
-from .lossy_rows import has_lost_facts
+from .lossy_rows import has_gained_facts, has_lost_facts
 
 
 def report_parts(comparison: Comparison, broken: Mapping[str, str]) -> None:
@@ -81,8 +81,8 @@ def report_tables(comparison: Comparison, problems: list[TableProblem]) -> None:
     # Without the old class, replog refuses a method that has a class which a migration introduces.
     in_methods = _classes((comparison.old.methods or {}).values(), "arguments", "result")
     is_shared = any(_is_among(one, in_methods) for one in comparison.introduced)
-    is_lossy = any(has_lost_facts(old[name], new[name]) for name in migrated)  # no down= could restore such rows
-    # Only down= keeps the old clients of a part's values working. A class that already has one keeps its form.
+    is_lossy = any(has(old[name], new[name]) for name in migrated for has in (has_lost_facts, has_gained_facts))
+    # A part's values need down= for their clients anyway. A class that already has one keeps its form.
     declared = (one for table in comparison.layout.tables.values() for one in table._migrations)
     has_down = any(one.to == comparison.target and one.down for one in declared)
     prefers_previous = migrated and not has_down and not any(_value_part_of(comparison, name) for name in migrated)
@@ -217,6 +217,19 @@ def _value_part_of(comparison: Comparison, table: str) -> str:
     return table.rpartition(".")[0] if is_of_values else ""
 
 
+def extended_parts(comparison: Comparison) -> list[str]:
+    """Return the names of the parts whose values gain a field or member, which older readers lack."""
+    old, new = comparison.old.tables, comparison.new.tables
+    return sorted(
+        {
+            _value_part_of(comparison, name)
+            for name in old.keys() & new.keys()
+            if _value_part_of(comparison, name)
+            if len(_only(new[name], "row.value")) > len(_only(old[name], "row.value"))
+        }
+    )
+
+
 def previous_differs(running: type) -> str:
     """Return the advice for a difference in the class that ``previous=`` names."""
     return (
@@ -245,8 +258,9 @@ def _propose_migration(comparison: Comparison, name: str) -> None:
     receiver, writer = comparison.attribute_of(name), comparison.writer(name)
     arguments = [f"to={comparison.target}", f"old={writer.annotation(old)}"]
     arguments.append(f"up=lambda old: {writer.upgrade('old', old, new, is_stored=True)}")
-    if "previous" not in comparison.keywords:
+    if part or "previous" not in comparison.keywords:
         arguments.append(f"down=lambda new: {writer.downgrade('new', new, old)}")
+    if "previous" not in comparison.keywords:
         comparison.converted_rows |= {new.annotation: old} if is_class(new) and "[" not in new.annotation else {}
     is_declared = any(one.to == comparison.target for one in table._migrations)
     code = f"{receiver}.migrate(\n{''.join(f'    {one},' + chr(10) for one in arguments)})"

@@ -73,6 +73,16 @@ def timer_setters(comparison: Comparison, method: Method, roots: Container[str])
     return [one.__name__ for one in _running(comparison, method, roots) if own in _timer_targets(one)]
 
 
+def commands_using(comparison: Comparison, attribute: str) -> list[str]:
+    """Return the application's commands that can reach the name of a table or part in the deployed version."""
+    return [
+        name
+        for name, method in sorted(comparison.layout.methods.items())
+        if method.is_command and not is_library(method.function)
+        if any(attribute in _attributes(function) for function in _running(comparison, method, {name}))
+    ]
+
+
 def _early_timer_advice(comparison: Comparison, method: Method, deployed: Method | None) -> str:
     """Return the advice for a timer of ``method`` that is set too early. ``deployed`` is its form in that version."""
     condition = f"self.{method.function.__name__} only where self.version >= {method.since}"

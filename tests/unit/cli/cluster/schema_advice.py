@@ -32,8 +32,11 @@ def follow(source: str, printed: str) -> str:
 
 def _add_keywords(cls: ast.ClassDef, statement: str) -> None:
     first_line = statement.partition("\n")[0]
-    keywords = ast.parse(f"f({first_line.rpartition('(')[2].rstrip(':')}", mode="eval").body.keywords
-    if statement.startswith("class "):
+    receiver, migrate, arguments = first_line.partition(".migrate(")
+    keywords = ast.parse(f"f({arguments or first_line.rpartition('(')[2].rstrip(':')}", mode="eval").body.keywords
+    if migrate:
+        (target,) = (one.value for one in cls.body if ast.unparse(one).startswith(receiver + migrate))
+    elif statement.startswith("class "):
         target = cls
     elif statement.startswith("@"):
         (method,) = (one for one in cls.body if f"def {getattr(one, 'name', '')}(" in statement)

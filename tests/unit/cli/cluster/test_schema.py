@@ -422,7 +422,63 @@ def test_a_migration_to_a_type_that_holds_less_is_not_safe(
     migration = f"extra.migrate(to=2, old={old}, up=lambda old: old, down=lambda new: new)"
     project.edit({f"str, {old}]()": f"str, {new}]()\n    {migration}", "Service)": "Service, version=2)"})
     result = project.check(project.file)
-    assert (result.code, "warning  table extra" in result.out) == (0, is_lossy)
+    assert (result.code, "warning  table extra" in result.out) == (0, True)
+    assert ("rows that down= does not restore" in result.out) == is_lossy
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("new", "up", "down", "value", "fails"),
+    [
+        ("timedelta", "timedelta(old)", "new.days", "timedelta(1.5)", True),
+        ("int", "old * 1000", "new // 1000", "1500", True),
+        ("int", "-old", "-new", "-1", False),
+    ],
+)
+def test_a_wider_type_names_the_commands_that_fail_until_the_advice_is_followed(
+    project: Project, new: str, up: str, down: str, value: str, fails: bool
+) -> None:
+    table = f"holds = replog.Table[str, {new}]()\n    holds.migrate(to=2, old=int, up=lambda old: {up}, "
+    edits = {"holds = replog.Table[str, int]()": f"{table}down=lambda new: {down})", "] = 1\n": f"] = {value}\n"}
+    module = project.edit(edits | {"Service)": "Service, version=2)"})
+    with pytest.raises(CommandFailed) if fails else nullcontext():
+        Sandbox(module.Shop(), version=1).call(project.old.Shop.hold, "tea")
+    for result in (project.check(project.file), project.check()):
+        assert (result.code, "can affect _release, hold." in " ".join(result.out.split())) == (0, fails)
+    module = project.follow(result.out)
+    assert "warning" not in project.check().out
+    project.ship(module, result.out)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("value", "up", "is_guessed"),
+    [
+        ("Tag", "Tag(old.address)", True),
+        ("store_v1.Mail", "store_v1.Mail(old.address.strip())", True),
+        ("store_v1.Mail", "store_v1.Mail(old.address * 2)", False),
+    ],
+)
+def test_a_migration_of_values_without_down_names_the_refused_calls(
+    project: Project, value: str, up: str, is_guessed: bool
+) -> None:
+    project.old = project.write(DEPLOYED, "store_v1")
+    project.write("import store_v1\n" + DEPLOYED.replace("Service)", "Service, version=2, previous=store_v1.Shop)"))
+    part = f"KV[{value}]()\n    senders.migrate(to=2, old=store_v1.Mail, up=lambda old: {up})"
+    project.edit({"KV[Mail]()": part, "put(name, Mail": f"put(name, {value}"})
+    for result in (project.check(project.file), project.check()):
+        assert re.search(r"warning part senders: .*senders\.get, senders\.put", " ".join(result.out.split()))
+    module, again = project.follow(result.out), project.check()
+    assert (again.code, "refuses older" in again.out) == (int(not is_guessed), False)
+    if is_guessed:
+        project.ship(module, result.out)
+
+
+@pytest.mark.slow
+def test_a_new_field_of_a_job_takes_two_deploys(project: Project) -> None:
+    project.edit({"    address: str\n": "    address: str\n    copies: int = 1\n"})
+    first, *_, last = project.check(project.file, "--json").fields["steps"]
+    assert ("of mails, senders in this deploy" in first, "code that uses the addition" in last) == (True, True)
 
 
 @pytest.mark.slow

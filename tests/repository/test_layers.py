@@ -52,8 +52,7 @@ INNER_LAYERS = {
     ),
     "replog.service": (
         ("context",), ("values",), ("tables", "calls"), ("class_members",), ("handlers",),
-        ("schema", "idempotency"),
-        ("versions",), ("timer_calls", "table_repair"), ("tools",), ("service",),
+        ("schema",), ("versions",), ("idempotency", "timer_calls", "table_repair"), ("tools",), ("service",),
     ),
     "replog.service.tools": (("json",), ("queries", "replay", "schema_report")),
     "replog.recipes": (("job", "leases", "record", "retries"), ("queue_interface",), ("clients",), ("parts",)),

@@ -25,7 +25,7 @@ from replog.service.values.value_codecs import Shape, pack, unpack
 from .caller_version_check import compatible_since
 from .converted_methods import value_form
 
-_ANY_VERSION: Final = 0
+_UNBOUND: Final = 0
 """Stands for the request without ``only_in``, which a cluster serves if it is newer than the client."""
 
 
@@ -57,7 +57,7 @@ class ConvertingCaller:
         newest, (own, _) = self._method.encode_call(args, kwargs), self._method._versions
         likely, problem = dict.fromkeys((last_seen.get(own, own), own, own - 1)), ""
         # The active version only rises, so the ascending search cannot miss it.
-        for version in (*likely, *range(self._layout.oldest, own + 1), _ANY_VERSION):
+        for version in (*likely, *range(self._layout.oldest, own + 1), _UNBOUND):
             try:
                 codec, call = self._encoded_for(version or own, newest)
             except ValueError as error:

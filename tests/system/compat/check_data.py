@@ -10,16 +10,13 @@ import pytest
 
 from .datasets import ENDINGS, check_directories, check_recovery, check_rehearsal, check_restore, write_dataset
 from .fixtures import log_path, write_log
-from .releases import RELEASES, Release, Tree
+from .releases import RELEASES, Release, Tree, live_cases
 from .test_recorded_log import each_log
 
 
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("ending", ENDINGS)
-@pytest.mark.parametrize(
-    ("release", "machine"),
-    [pytest.param(one, machine, id=f"{one.commit}-{machine}") for one in RELEASES for machine in one.machines],
-)
+@pytest.mark.parametrize(("release", "machine"), live_cases(RELEASES, lambda release: release.machines))
 def test_data_of_a_release_opens(
     release: Release, machine: str, ending: str, tree_of: Callable[[Release], Tree], tmp_path: Path
 ) -> None:

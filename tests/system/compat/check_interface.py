@@ -3,27 +3,27 @@
 from __future__ import annotations
 
 import fcntl
-import functools
 import json
 import os
 import re
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from .fixtures import interface_path
 from .interface import Interface, breaking_changes
 from .outputs import describe_outputs
-from .releases import PROGRAMS, RELEASES, TODAY, Release, Tree
-
-PUBLIC = (
-    "replog", "replog.blocking", "replog.cli", "replog.cli_kit", "replog.client", "replog.command_start",
-    "replog.config", "replog.errors", "replog.local_cluster", "replog.ports", "replog.sim", "replog.state_machine",
-    "replog.recipes", "replog.testing", "replog.joining:rejoin_directory", "replog.paxos.effects:NoChangeCode",
-    "shop_sm", "shop_sm.answers", "shop_sm.client", "shop_sm.commands", "shop_sm.limits", "shop_sm.queries",
-    "shop_sm.replicas", "shop_sm.results", "replog.gateway",
-)  # fmt: skip
-"""Public modules, or ``module:name`` if only that name is public. A release need not have all of them."""
+from .recorded_interface import (
+    describe_commands,
+    describe_names,
+    describe_release,
+    describe_shop_routes,
+    describe_variables,
+    read_interface,
+)
+from .releases import RELEASES, TODAY, Release, Tree
 
 KNOWN_BREAKS = {
     "7792e108": (
@@ -36,25 +36,6 @@ KNOWN_BREAKS = {
     ),
 }
 """Patterns of the breaking changes that were released. Each must match a change. Do not add new ones."""
-
-each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
-
-
-def documented_imports(tree: Tree) -> tuple[str, ...]:
-    """Return ``module:name`` for each ``from ... import`` in the tree's README, docs and examples."""
-    paths = [tree.path / "README.md", *tree.path.glob("docs/**/*.md"), *tree.path.glob("examples/**/*.py")]
-    pattern = re.compile(r"^\s*from ((?:replog|shop_sm)[\w.]*) import (\([^)]*\)|[\w, ]+)", re.MULTILINE)
-    imports = {match for path in paths for match in pattern.findall(path.read_text())}
-    return tuple(sorted(f"{module}:{name}" for module, names in imports for name in re.findall(r"\w+", names)))
-
-
-def _describe(tree: Tree, *words: str) -> dict[str, dict[str, object]]:
-    return json.loads(tree.run(PROGRAMS / "describe.py", *words, is_fresh=True))  # it examines imports
-
-
-@functools.cache
-def describe_commands(tree: Tree) -> Interface:
-    return _describe(tree, "cli", "replog") | _describe(tree, "cli", "shop_sm") | _describe(tree, "cli", "bench")
 
 
 def assert_compatible(old: Interface, new: Interface, known: tuple[str, ...] = ()) -> None:
@@ -83,38 +64,18 @@ def test_todays_commands_print_json(run_folder: Path) -> None:
     assert any("replog status" in item for item in outputs_of_today(run_folder))
 
 
-@each_release
-def test_names_signatures_and_settings(release: Release, tree_of: Callable[[Release], Tree]) -> None:
-    tree = tree_of(release)
-    words = ("api", *PUBLIC, *documented_imports(tree))
-    assert_compatible(_describe(tree, *words), _describe(TODAY, *words), KNOWN_BREAKS.get(release.commit, ()))
-
-
-@each_release
-def test_commands_and_flags(release: Release, tree_of: Callable[[Release], Tree]) -> None:
-    assert_compatible(describe_commands(tree_of(release)), describe_commands(TODAY))
-
-
-@each_release
-def test_environment_variables_outside_the_settings(release: Release, tree_of: Callable[[Release], Tree]) -> None:
-    def variables(tree: Tree) -> Interface:
-        sources = [path for package in ("replog", "shop_sm", "bench") for path in (tree.path / package).rglob("*.py")]
-        pattern = re.compile(r'"((?:REPLOG|SHOP|BENCH)_[A-Z_]+)"')
-        return {f"variable {name}": {} for path in sources for name in pattern.findall(path.read_text())}
-
-    assert_compatible(variables(tree_of(release)), variables(TODAY))
-
-
-@pytest.mark.parametrize("release", [each for each in RELEASES if each.has_http], ids=lambda release: release.commit)
-def test_routes_of_the_shop(release: Release, tree_of: Callable[[Release], Tree]) -> None:
-    assert_compatible(_describe(tree_of(release), "shop-routes"), _describe(TODAY, "shop-routes"))
-
-
-@each_release
 @pytest.mark.timeout(1200)
-def test_json_keys_metrics_and_admin_routes(
-    release: Release, tree_of: Callable[[Release], Tree], run_folder: Path, tmp_path: Path
+@pytest.mark.parametrize("source", ["recorded", pytest.param("live", marks=pytest.mark.long)])
+@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
+def test_the_interface_of_a_release_still_exists(
+    release: Release, source: str, tree_of: Callable[[Release], Tree], run_folder: Path, tmp_path: Path
 ) -> None:
-    tree = tree_of(release)
-    outputs = describe_outputs(tree, describe_commands(tree), tmp_path, has_http=release.has_http)
-    assert_compatible(outputs, outputs_of_today(run_folder))
+    old = read_interface(interface_path(release.commit))
+    if source == "live" or old.python != sys.implementation.cache_tag:
+        old = describe_release(release, tree_of(release), tmp_path)
+    assert_compatible(old.names, describe_names(TODAY, old.public), KNOWN_BREAKS.get(release.commit, ()))
+    assert_compatible(old.commands, describe_commands(TODAY))
+    assert_compatible(old.variables, describe_variables(TODAY))
+    if release.has_http:
+        assert_compatible(old.shop_routes, describe_shop_routes(TODAY))
+    assert_compatible(old.outputs, outputs_of_today(run_folder))

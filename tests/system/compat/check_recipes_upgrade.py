@@ -15,7 +15,7 @@ from replog import blocking
 from .cluster import WAIT_S_MAX, Cluster
 from .datasets import check_replicas_agree
 from .programs.crew import Crew
-from .releases import PROGRAMS, RELEASES, TODAY, Release, Tree
+from .releases import PROGRAMS, RELEASES, TODAY, Release, Tree, live_cases
 
 PROGRAM = PROGRAMS / "crew.py"
 
@@ -62,7 +62,7 @@ class Crews:
         assert client.call(Crew.count) == lines.count("counted")
 
 
-@pytest.mark.parametrize("release", [one for one in RELEASES if one.has_services], ids=lambda one: one.commit)
+@pytest.mark.parametrize("release", live_cases([one for one in RELEASES if one.has_services]))
 @pytest.mark.timeout(1800)
 def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(
     release: Release, tree_of: Callable[[Release], Tree], tmp_path: Path

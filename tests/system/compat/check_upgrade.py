@@ -20,9 +20,9 @@ from .cluster import WAIT_S_MAX, Cluster
 from .datasets import Expected, check_replicas_agree, check_state, dump_state
 from .other_python import VERSION, other_python
 from .programs.ledger import Ledger
-from .releases import RELEASES, ROOT, TODAY, Release, Tree
+from .releases import RELEASES, ROOT, TODAY, Release, Tree, live_cases
 
-each_release = pytest.mark.parametrize("release", RELEASES[1:], ids=lambda release: release.commit)
+each_release = pytest.mark.parametrize("release", live_cases(RELEASES[1:]))
 """The nodes of the first release connect to no others."""
 REPLIES_PER_STEP = 10
 SUBMIT = """
@@ -135,8 +135,7 @@ def start(cluster: Cluster, tree: Tree) -> None:
 
 
 @pytest.mark.parametrize(
-    ("release", "machine"),
-    [pytest.param(one, name, id=f"{one.commit}-{name}") for one in RELEASES[1:] for name in one.services or ["ledger"]],
+    ("release", "machine"), live_cases(RELEASES[1:], lambda release: release.services or ["ledger"])
 )
 @pytest.mark.timeout(1800)
 def test_rolling_upgrade_rollback_and_finalizing(

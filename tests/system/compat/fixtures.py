@@ -1,4 +1,4 @@
-"""Small one-node datasets and a log that a release wrote, stored in the repository for the tests.
+"""A release's interface, and small one-node datasets and logs that it wrote, stored in the repository for the tests.
 
 ``python -m tests.system.compat.fixtures COMMIT`` writes them with the code of that release, which needs git history.
 """
@@ -12,6 +12,7 @@ import tempfile
 from pathlib import Path
 
 from .datasets import ENDINGS, write_dataset
+from .recorded_interface import describe_release, write_interface
 from .releases import PROGRAMS, RELEASES, MissingRelease, Release, Tree, extract
 
 FOLDER = Path(__file__).parent / "data"
@@ -27,6 +28,10 @@ def fixture_path(commit: str, machine: str, ending: str) -> Path:
 
 def log_path(commit: str, service: str) -> Path:
     return FOLDER / commit / f"{service}-log.jsonl.xz"
+
+
+def interface_path(commit: str) -> Path:
+    return FOLDER / commit / "interface.json.xz"
 
 
 def write_log(tree: Tree, service: str, folder: Path) -> bytes:
@@ -66,6 +71,7 @@ def regenerate(release: Release) -> None:
     """Replace the fixtures of a release."""
     with tempfile.TemporaryDirectory() as source, tempfile.TemporaryDirectory() as scratch:
         tree = extract(release.commit, Path(source))
+        write_interface(interface_path(release.commit), describe_release(release, tree, Path(scratch) / "interface"))
         for machine in release.machines:
             for ending in ENDINGS:
                 dataset = _write(release, tree, Path(scratch), machine, ending)

@@ -6,10 +6,12 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 import attrs
+import pytest
 
 from tests.fork_server import ForkedPopen, run_forked
 
@@ -63,6 +65,18 @@ RELEASES = (
     Release("8ebad238", "0.5.0.dev0", 13),
 )
 """Oldest first. To add a release, add a row."""
+
+
+def live_cases(releases: Sequence[Release], machines: Callable[[Release], Sequence[str]] | None = None) -> list[Any]:
+    """Return the parameters of a test that runs a cluster of each release, or of each of its ``machines``.
+
+    All but the oldest and the newest release are marked ``long``, so that CI does not grow with each release.
+    """
+    return [
+        pytest.param(one, *rest, id="-".join([one.commit, *rest]), marks=[pytest.mark.long] * (one in releases[1:-1]))
+        for one in releases
+        for rest in ([[name] for name in machines(one)] if machines else [[]])
+    ]
 
 
 class MissingRelease(Exception):

@@ -10,10 +10,10 @@ import pytest
 
 from tests.repository.test_layers import PUBLIC as PUBLIC_LAYERS
 
-from .check_interface import PUBLIC
 from .datasets import Expected, check_state
 from .interface import Interface, breaking_changes, json_keys
 from .programs.describe import describe_function
+from .recorded_interface import PUBLIC
 from .releases import MissingRelease, extract
 
 

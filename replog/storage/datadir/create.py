@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import shutil
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -39,7 +39,8 @@ def format_directory(path: str | Path, *, node: NodeId | str, members: Iterable[
     Args:
         path: The directory, which must be empty or absent. Only its owner gets access.
         node: The node that will use the directory, as ``"n1"`` or ``NodeId(1)``.
-        members: All voters of the cluster, including ``node``. These are the keys of ``ReplicaConfig.members``.
+        members: All voters of the cluster, including ``node``. If it maps their names to their addresses, the
+            directory keeps those in ``members.toml``, and ``ReplicaConfig`` needs no ``members``.
         cluster: The cluster's name, or its id as 32 hex digits. Nodes of other clusters are refused.
 
     Raises:
@@ -58,12 +59,14 @@ def format_directory(path: str | Path, *, node: NodeId | str, members: Iterable[
         names = ", ".join(map(node_name, voters)) or "(there are none)"
         raise ConfigError(f"node {node_name(own)} is not among the members {names}.")
     membership = Membership(version=1, voters=tuple(voters))
+    addresses = {_node(name): address for name, address in members.items()} if isinstance(members, Mapping) else {}
     layout.format_directory(
         path_of(path, "path"),
         node=own,
         cluster=cluster_bytes(cluster),
         membership=membership,
         founding_version=FOUNDING_VERSION,
+        addresses=addresses if all(isinstance(one, str) and one for one in addresses.values()) else {},
     )
 
 

@@ -9,6 +9,7 @@ QUICK := $(addprefix tests/unit/,paxos wire apply client service recipes gateway
 SEEDS := 0:2000
 SHOP := --state-machine shop_sm:Shop
 RECIPES := --state-machine tests.unit.recipes.audited:Audited
+LOG := --state-machine tests.unit.recipes.audited_log:AuditedLog
 # The tests start thousands of processes, so let Python cache bytecode.
 export PYTHONDONTWRITEBYTECODE :=
 
@@ -84,6 +85,7 @@ sim-slow: env
 	$(BIN)/replog sim --seeds 20:500
 	$(BIN)/replog sim --seeds 4:200 $(SHOP)
 	$(BIN)/replog sim --seeds 1:40 $(RECIPES)
+	$(BIN)/replog sim --seeds 0:10 $(LOG)
 
 types-linux: env
 	$(BIN)/mypy
@@ -107,8 +109,9 @@ sim: env  # run the simulator on 2,000 seeds
 sim-shop: env  # run the shop in the simulator on 200 seeds
 	$(BIN)/replog sim --seeds 0:200 $(SHOP)
 
-sim-recipes: env  # check the promises of the locks and the queue in the simulator on 40 seeds
+sim-recipes: env  # check the promises of the locks, the queue and the log in the simulator
 	$(BIN)/replog sim --seeds 0:40 $(RECIPES)
+	$(BIN)/replog sim --seeds 0:10 $(LOG)
 
 sim-migration: env  # migrate a service with indexes in the simulator on 200 seeds
 	$(BIN)/replog sim --seeds 0:200 --steps 10000 --state-machine tests.unit.service.migrating:Second

@@ -474,6 +474,7 @@ def open_replica(
         Refused: gevent or eventlet has patched the process.
     """
     from .embedding import open_replica as open_async  # A program that only connects need not import the node.
+    from .embedding.process_exit import store_failure_in
 
     interrupter = _Interrupter()
     opened = open_async(
@@ -484,6 +485,10 @@ def open_replica(
         try:
             runner.start()
             yield EmbeddedReplica(runner)
+        except Exception as error:
+            if (of_store := store_failure_in(error)) is not None:
+                runner.client._on_store_failed(of_store, is_raised=False)
+            raise
         finally:
             interrupter.disarm()
     finally:

@@ -41,6 +41,7 @@ from .node.clients.queries import checked as answer_checked
 from .node.settings import NodeOptions
 from .paxos.ballot import Slot
 from .paxos.values import Batch, encode_value
+from .recipes.store_check import check_store
 from .sandbox_io.activity import LOCK, Activity
 from .sandbox_io.async_client import AsyncSandboxClient, refuse_cluster_method
 from .sandbox_io.watches import BlockingSandboxWatch, SandboxWatch
@@ -49,7 +50,7 @@ from .service.service import Service
 from .state_machine import Command, Migration, StateMachine, StateView, version_range
 from .storage.state.memory_store import MemoryStateStore
 
-__all__ = ["InvariantViolated", "Sandbox", "TimerLoop"]
+__all__ = ["InvariantViolated", "Sandbox", "TimerLoop", "check_store"]
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")

@@ -528,6 +528,15 @@ class Client(AsyncCalls):
         """The number of connections that were lost or could not be established."""
         return self._io_loop.connection.reconnects
 
+    # --- for the stores of a log; an embedded replica overrides these ---
+
+    def _hosts_leader(self) -> bool:
+        """Return whether this client's own replica is the leader."""
+        return False
+
+    def _on_store_failed(self, error: BaseException, *, is_raised: bool) -> None:
+        """Note that a running store has stopped. With ``is_raised``, the program gets the error and may handle it."""
+
     # --- validation and requests ---
 
     __reduce__ = not_shared

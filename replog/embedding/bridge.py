@@ -46,7 +46,7 @@ class Bridge:
         self.node = node
         self._token = trio.lowlevel.current_trio_token()
         self._call_in_program = call_in_program
-        self._on_failed = on_failed
+        self.on_failed = on_failed
         others = {**node.config.members, **node.driver.peer_handler.address_book.addresses}
         others.pop(node.node, None)
         self.endpoints = list(filter(None, [node.address, *others.values()]))
@@ -64,7 +64,7 @@ class Bridge:
             self.fence = fence
             self.to_program(self.on_fence_changed)
         if failure is not None:
-            self._on_failed(failure)
+            self.on_failed(failure)
 
     def to_program(self, function: Callable[..., None], *arguments: Any) -> None:
         """Schedule a call on the program's event loop, unless that has ended."""

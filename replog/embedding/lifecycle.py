@@ -23,7 +23,7 @@ from replog.state_machine import StateMachine
 from .bridge import Bridge, CallSoon, current_call_soon
 from .cancellation import TaskScope, cancel_scope
 from .node_thread import NodeThread
-from .process_exit import exit_now, exit_soon
+from .process_exit import exit_now, exit_soon, store_failure_in
 from .replica import EmbeddedReplica
 from .runner import check_arguments, run_replica
 from .worker_reload import is_held_by_other_worker, wait_for_previous_worker
@@ -56,7 +56,7 @@ def open_replica(
         options: Settings of the client that the ``EmbeddedReplica`` submits commands with.
         exit_on_failure: If the running replica fails, end the process with the error's non-zero exit code, instead of
             raising. The block is cancelled first and gets five seconds to clean up. Set this under a web server, which
-            would otherwise keep running without its replica.
+            would otherwise keep running without its replica. It also covers a store of ``Log.replicate`` that fails.
         code_fingerprint: Identifies the deployed code, such as a commit hash. It overrides the setting of that name.
 
     Raises:
@@ -122,6 +122,7 @@ class _Launch:
         connected = connect(bridge.endpoints, name=name, options=self.options, tls=self.config.tls)
         client = await stack.enter_async_context(connected)
         replica = _embedded(type(client))(bridge.node, client, bridge=bridge)
+        replica._exits_on_failure = self.exit_on_failure
         stack.callback(replica._close)
         return replica
 
@@ -154,6 +155,8 @@ class _ReplicaContext(AbstractAsyncContextManager[EmbeddedReplica]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool:
+        if (failure := store_failure_in(error)) is not None and os.getpid() == self._process:
+            self._launch.on_failed(failure)
         try:
             return bool(await self._stack.__aexit__(kind, error, traceback))
         finally:

@@ -1,4 +1,4 @@
-"""End the process when its embedded replica fails (``open_replica(exit_on_failure=True)``).
+"""End the process when its embedded replica, or a store on it, fails (``open_replica(exit_on_failure=True)``).
 
 A web server outlives the task that holds the replica. Even when asked to stop, it waits for its open responses and then
 exits with code 0. So the process is ended directly, and its supervisor restarts it.
@@ -12,10 +12,22 @@ import threading
 from contextlib import suppress
 from typing import Final, NoReturn
 
-from replog.errors import ReplogError
+from replog.errors import ReplogError, leaves
 
 EXIT_GRACE_S: Final = 5.0
 """How long the cancelled block and the failed replica may take to clean up before the process ends."""
+_STORE_FAILURE: Final = "_replog_has_stopped_store"
+
+
+def mark_store_failure(error: BaseException) -> None:
+    """Make the error that has stopped a store end the process, if it also leaves the replica's block."""
+    for leaf in leaves(error):
+        vars(leaf)[_STORE_FAILURE] = True
+
+
+def store_failure_in(error: BaseException | None) -> BaseException | None:
+    """Return the marked exception in ``error``, which may be a group."""
+    return None if error is None else next((leaf for leaf in leaves(error) if _STORE_FAILURE in vars(leaf)), None)
 
 
 def exit_soon(error: BaseException) -> None:
@@ -38,7 +50,9 @@ def exit_now(error: BaseException) -> NoReturn:
 
 def _exit(error: BaseException) -> NoReturn:
     code = error.exit_code if isinstance(error, ReplogError) else 1
-    line = f"replog: exiting with code {code}, because the embedded replica failed: {type(error).__name__}: {error}\n"
+    what = "the embedded replica" if store_failure_in(error) is None else "a store"
+    line = f"replog: exiting with code {code}, because {what} failed: {type(error).__name__}: {error}\n"
+    line += "".join(f"{note}\n" for note in getattr(error, "__notes__", ()))
     with suppress(OSError):
         os.write(2, line.encode(errors="replace"))
     os._exit(code)

@@ -16,6 +16,7 @@ from replog.wire.status import NodeStatus
 from .bridge import Bridge, current_call_soon
 from .leadership_events import Term, TermIterator, Terms
 from .local_reads import LocalReads
+from .process_exit import mark_store_failure
 
 
 class EmbeddedReplica(Client):
@@ -34,6 +35,7 @@ class EmbeddedReplica(Client):
         self.__dict__ = client.__dict__  # Share the client's state, so that inherited methods cost nothing extra.
         self._bridge = bridge = bridge or Bridge(node, current_call_soon(), lambda _error: None)
         self._node = node
+        self._exits_on_failure = False
         self._local_reads = LocalReads(bridge, self._loop)
         self._terms = Terms(bridge, self._loop.check)
 
@@ -91,6 +93,15 @@ class EmbeddedReplica(Client):
             return True
         session = self._io_loop.session
         return self._options.follower_reads is not False and session.abandoned_through < session.answered_below
+
+    def _hosts_leader(self) -> bool:
+        return bool(self._terms.fence)
+
+    def _on_store_failed(self, error: BaseException, *, is_raised: bool) -> None:
+        if isinstance(error, Exception) and self._exits_on_failure and not self._terms.is_closed:
+            mark_store_failure(error)
+            if not is_raised:
+                self._bridge.on_failed(error)
 
     def _close(self) -> None:
         """End the current leadership term and wake the waiting in-process reads, just before the client is closed."""

@@ -18,6 +18,7 @@ from .parts.log import Log
 from .parts.queue import Job, Queue
 from .parts.schedules import Schedule
 from .record import HistoryReplaced, LogRecord, PositionMismatch, ResultLost, Trimmed
+from .record_store import RecordStore
 from .retries import DoNotRetry, RetryAfter
 
 __all__ = [
@@ -38,6 +39,7 @@ __all__ = [
     "LogRecord",
     "PositionMismatch",
     "Queue",
+    "RecordStore",
     "Replicated",
     "ResultLost",
     "RetryAfter",

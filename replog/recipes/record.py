@@ -10,10 +10,15 @@ import msgspec
 from crc32c import crc32c
 from typing_extensions import TypeVar
 
+from replog.apply.deploys.versions import CLEAR_LOG_REFUSALS
 from replog.errors import Rejected, ReplogError
+from replog.service.context import has_cluster_version, running
 
 ValueT = TypeVar("ValueT", default=Any)
+ResultT = TypeVar("ResultT", default=Any)
 
+LOSSY_SUFFIX: Final = "-lossy"
+"""Ends the cursors that a store gets after it has lost a field. A store on disk thus keeps that fact over a restart."""
 _CURSOR: Final = re.compile(r"([0-9]{1,18})-[0-9a-f]{1,16}-[0-9a-f]{1,16}-([0-9a-f]{8})")
 
 
@@ -36,6 +41,12 @@ class LogRecord(msgspec.Struct, Generic[ValueT], frozen=True):
 
 class PositionMismatch(Rejected):
     """A conditional append has found another last position, which is ``args[0]``. Nothing was appended."""
+
+    def __str__(self) -> str:
+        is_position = len(self.args) == 1 and type(self.args[0]) is int
+        if not is_position or (running.get(None) is not None and not has_cluster_version(CLEAR_LOG_REFUSALS)):
+            return super().__str__()
+        return f"the log's last position is {self.args[0]}, and not the expected one; nothing was appended"
 
 
 class Trimmed(Rejected):
@@ -79,6 +90,11 @@ def stamp_of(cursor: str) -> tuple[int, int]:
     """Return the history and the time in a valid cursor."""
     _, history, time_ms, _ = cursor.split("-")
     return int(history, 16), int(time_ms, 16)
+
+
+def without_suffix(after: int | str) -> int | str:
+    """Return an ``after`` argument without ``LOSSY_SUFFIX``, which only stores use."""
+    return after.removesuffix(LOSSY_SUFFIX) if isinstance(after, str) else after
 
 
 def position_of(log_name: str, after: int | str) -> int:

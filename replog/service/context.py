@@ -72,6 +72,8 @@ running: Final[ContextVar[Frame]] = ContextVar("replog.service")
 
 ITEMS_PER_CHECKPOINT: Final = 256
 """How many items of a collection a query encodes between two checks of its time."""
+_FULL_DISK_BYTES_MAX: Final = 8192
+"""A command that adds more than this is not accepted on a full disk, even if it also leases a job."""
 
 
 @contextmanager
@@ -114,14 +116,15 @@ def next_id(last: int) -> int:
     return max(last, floor) + 1
 
 
-def allow_on_full_disk() -> None:
+def allow_on_full_disk(extra_bytes: int = 0) -> None:
     """Let a leader with a full disk accept the running command or timer, even if it adds a few bytes to the state.
 
-    This is for steps towards freeing space, such as leasing a job. It changes no result.
+    This is for steps towards freeing space, such as leasing a job. It changes no result. A step that stores data,
+    such as a chunk of a checkpoint, passes its size as ``extra_bytes``.
     """
     frame = current_frame("a command")
     if frame.time_ms is not None:
-        frame.staged.is_allowed_on_full_disk = True
+        frame.staged.full_disk_bytes_max = _FULL_DISK_BYTES_MAX + extra_bytes
 
 
 def with_checkpoints(items: Iterable[Any]) -> Iterable[Any]:

@@ -174,6 +174,10 @@ RESULTS_OF_OLDER_WORKERS: Final = CLUSTER_VERSION_14
 """An older worker still gets jobs after an activation, if a migration's ``up`` converts its results."""
 CONVERTED_REPEATS: Final = CLUSTER_VERSION_14
 """An older client can repeat a newer client's call of a recipe with its idempotency key."""
+CHECKPOINT_KINDS: Final = CLUSTER_VERSION_14
+"""A log records which store has written a checkpoint, and lets its stores schedule checkpoints and trims."""
+CLEAR_LOG_REFUSALS: Final = CLUSTER_VERSION_14
+"""A log refuses too many values before it encodes them, and ``PositionMismatch`` has a message."""
 
 VERSIONS_KEY: Final = b"versions"
 COUNTED_CURSOR: Final = b"\xc1replog"

@@ -7,7 +7,7 @@ proposed, so it need not be exact: each command sees the current state, without 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -21,8 +21,6 @@ from .fixed_stack import call_with_moved_limit
 from .state_access import StagedState
 
 _Apply = Callable[[StagedState, Command], bytes]
-_ALLOWED_GROWTH_BYTES_MAX: Final = 8192
-"""A command that adds more than this is not accepted on a full disk, even if it also leases a job."""
 
 
 class SpaceEstimate(NamedTuple):
@@ -96,7 +94,7 @@ class _Trial:
         if state.failure is not None:
             raise state.failure
         growth_bytes = self._growth_bytes - growth_before
-        is_allowed = state.is_allowed_on_full_disk and growth_bytes <= _ALLOWED_GROWTH_BYTES_MAX
+        is_allowed = state.full_disk_bytes_max > 0 and growth_bytes <= state.full_disk_bytes_max
         return SpaceEstimate(self._written_bytes - written_before, growth_bytes, is_allowed)
 
     def _count(self, sizes: dict[bytes, int], key: bytes, stored_bytes: int, new_bytes: int) -> None:

@@ -353,8 +353,8 @@ class StagedState(Reader):
         "_overwritten_timers",
         "_own",
         "_usual_writes",
+        "full_disk_bytes_max",
         "has_met_lossy_down",
-        "is_allowed_on_full_disk",
         "is_rejected",
         "key_record",
         "large_bytes",
@@ -381,8 +381,8 @@ class StagedState(Reader):
         self.needs_cleanup = False
         self.is_rejected = False
         """Whether the running command's reply is a rejection, which replicas do not compare."""
-        self.is_allowed_on_full_disk = False
-        """Set by a command that is a step towards freeing space. Only a trial run (``space_estimate``) reads it."""
+        self.full_disk_bytes_max = 0
+        """What a step towards freeing space may add on a full disk, or 0. Only ``space_estimate`` reads it."""
         self.has_met_lossy_down = False
         """Whether a conversion has changed a result in this slot. See ``Safe.lossy_down_at_ms``."""
         self._id_floor: int | None = None

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from contextlib import suppress
-from typing import IO, Final
+from datetime import timedelta
+from typing import IO, Any, Final, TypeVar
 
 import anyio
 import anyio.lowlevel
 from crc32c import crc32c
 
 from replog.client import Client
-from replog.errors import CommandTooLarge, Damaged, ReplogError
+from replog.errors import CommandFailed, CommandTooLarge, Damaged, ReplogError, StorageFull
+from replog.recipes.checkpoint import Checkpoint, Retention, Writer
 
 from .log_requests import LogRequests
 
@@ -19,49 +22,136 @@ CHECKPOINT_CHUNK_BYTES: Final = 2**18 - 2**8
 """With its row's header, a chunk fills whole pages of the state. Other commands wait for one chunk at most."""
 ABANDON_S: Final = 1.0
 """How long a failed upload tries to delete its chunks. Otherwise a timer deletes them later."""
+HOLD_S_MIN: Final = 10.0
+FULL_DISK_PAUSES_S: Final = (0.01, 0.1, 0.5)
+"""The pauses before the repeats of a command that the leader has refused for lack of space."""
+
+_T = TypeVar("_T")
 
 
-async def upload(log: LogRequests, client: Client, file: IO[bytes], after: int | str, trim_through: int) -> None:
-    """Store ``file`` as the checkpoint at ``after``, unless the log has a newer one, and trim the log."""
-    size, checksum = await _measure(file)
-    if (number := await client.call(log.begin_upload, after)) is None:
-        return
-    try:
-        chunk_bytes = CHECKPOINT_CHUNK_BYTES
-        while data := file.read(chunk_bytes):
+class CheckpointTransfer:
+    """Uploads and downloads the checkpoints of one store.
+
+    Attributes:
+        full_disk_calls: The number of commands that are being repeated because the disk is full. The store appends
+            nothing meanwhile. A client sends its waiting commands together, and the leader refuses them together.
+    """
+
+    def __init__(self, log: LogRequests, client: Client, writer: Writer) -> None:
+        self._log, self._client, self.writer = log, client, writer
+        self.full_disk_calls = 0
+
+    async def call(self, method: Callable[..., _T], *arguments: Any, **keywords: Any) -> _T:
+        """Run a command that a leader with a full disk accepts if it arrives alone."""
+        with suppress(StorageFull):
+            return await self._client.call(method, *arguments, **keywords)
+        self.full_disk_calls += 1
+        try:
+            for pause_s in FULL_DISK_PAUSES_S:
+                with suppress(StorageFull):
+                    return await self._client.call(method, *arguments, **keywords)
+                await anyio.sleep(pause_s)
+            return await self._client.call(method, *arguments, **keywords)
+        finally:
+            self.full_disk_calls -= 1
+
+    async def retention(self, timeout_s: float | None = None) -> Retention | None:
+        """Ask the log about its checkpoint. Return None below cluster version 14, which does not record writers.
+
+        Raises:
+            Rejected: The checkpoint has another kind.
+        """
+        try:
+            return await self._client.with_options(timeout=timeout_s).call(self._log.retention, self.writer.kind)
+        except CommandFailed as error:
+            if error.text.startswith(LookupError.__name__):
+                return None
+            raise
+
+    async def upload(self, file: IO[bytes], after: int | str, trim_through: int, hold: Hold | None) -> None:
+        """Store ``file`` as the checkpoint at ``after``, unless the log has a newer one, and trim the log."""
+        size, checksum = await _measure(file)
+        if (number := await self._begin_upload(after)) is None:
+            return
+        try:
+            chunk_bytes = CHECKPOINT_CHUNK_BYTES
+            while data := file.read(chunk_bytes):
+                if hold is not None:
+                    await hold.renew()
+                try:
+                    await self.call(self._log.add_chunk, number, data)
+                except CommandTooLarge:  # the nodes have a low ``command_bytes_max``
+                    if not (chunk_bytes := len(data) // 2):
+                        raise
+                    file.seek(file.tell() - len(data))
+            await self.call(self._log.finish_upload, number, size, checksum, trim_through)
+        except (Exception, anyio.get_cancelled_exc_class()):
+            await self.abandon(number)
+            raise
+
+    async def _begin_upload(self, after: int | str) -> int | None:
+        if await self.retention() is not None:
             try:
-                await client.call(log.add_chunk, number, data)
-            except CommandTooLarge:  # the nodes have a low ``command_bytes_max``
-                if not (chunk_bytes := len(data) // 2):
+                return await self.call(self._log.begin_upload, after, writer=self.writer)
+            except CommandTooLarge:  # the nodes have a low ``command_bytes_max``, which release 0.5 allowed
+                if self.writer.kind:
                     raise
-                file.seek(file.tell() - len(data))
-        await client.call(log.finish_upload, number, size, checksum, trim_through)
-    except (Exception, anyio.get_cancelled_exc_class()):
+        return await self.call(self._log.begin_upload, after)
+
+    async def abandon(self, upload: int) -> None:
+        """Try to end an upload or a hold, even in a cancelled task."""
         with anyio.move_on_after(ABANDON_S, shield=True), suppress(ReplogError):
-            await client.call(log.abandon_upload, number)
-        raise
+            await self.call(self._log.abandon_upload, upload)
 
-
-async def download(log: LogRequests, client: Client, file: IO[bytes]) -> str | None:
-    """Write the newest checkpoint to ``file``, rewind it, and return the checkpoint's cursor. None if there is none."""
-    calls = client.with_options(timeout=math.inf)
-    while (checkpoint := await calls.call(log.checkpoint)) is not None:
-        file.seek(0)
+    async def download(self, checkpoint: Checkpoint, file: IO[bytes], hold: Hold) -> bool:
+        """Write a checkpoint to an empty file, and rewind that. Return False if a newer one has replaced it."""
+        calls = self._client.with_options(timeout=math.inf)
         for index in range(checkpoint.chunks):
-            if (data := await calls.call(log.chunk, checkpoint.id, index)) is None:
-                break  # a newer checkpoint has replaced this one
+            if (data := await calls.call(self._log.chunk, checkpoint.id, index)) is None:
+                return False
             file.write(data)
-        else:
-            # Truncate last. Closing a file that was truncated to zero makes ext4 write all of it at once, which
-            # stalls the fsyncs of a node on the same disk.
-            file.truncate()
-            if await _measure(file) != (checkpoint.size, checkpoint.checksum):
-                raise Damaged(
-                    f"the downloaded checkpoint of the log {log.name} has a wrong checksum, and was not given to the "
-                    "store; check the disk of the temporary directory, or take another checkpoint"
-                )
-            return str(checkpoint.cursor)
-    return None
+            await hold.renew()
+        if await _measure(file) != (checkpoint.size, checkpoint.checksum):
+            raise Damaged(
+                f"the downloaded checkpoint of the log {self._log.name} has a wrong checksum, and was not given to the "
+                "store; check the disk of the temporary directory, or take another checkpoint"
+            )
+        return True
+
+
+class Hold:
+    """A lease during which no other store begins a scheduled checkpoint. Losing it only causes repeated work."""
+
+    def __init__(self, log: LogRequests, transfer: CheckpointTransfer) -> None:
+        self._log, self._transfer = log, transfer
+        self._id, self._length, self._renew_at_s = 0, timedelta(0), math.inf
+
+    async def claim(self, replaced: int, age: timedelta, length_s: float) -> bool:
+        """Begin the hold if the checkpoint ``replaced`` is due, and no other store has a hold. Return whether it is."""
+        kind, length = self._transfer.writer.kind, self._begin(length_s)
+        self._id = await self._transfer.call(self._log.claim_checkpoint, kind, replaced, age, length)
+        return bool(self._id)
+
+    async def extend(self, length_s: float) -> None:
+        """Begin or renew the hold. A client that may not write, or whose cluster is too old, does without."""
+        with suppress(ReplogError):
+            self._id = await self._transfer.call(self._log.hold, self._begin(length_s), self._id)
+
+    async def renew(self) -> None:
+        """Renew the hold if it has begun, and a quarter of its time has passed."""
+        if anyio.current_time() >= self._renew_at_s:
+            await self.extend(self._length.total_seconds())
+
+    async def aclose(self) -> None:
+        """End the hold, if it has begun."""
+        number, self._id, self._renew_at_s = self._id, 0, math.inf
+        if number:
+            await self._transfer.abandon(number)
+
+    def _begin(self, length_s: float) -> timedelta:
+        self._length = timedelta(seconds=max(length_s, HOLD_S_MIN))
+        self._renew_at_s = anyio.current_time() + self._length.total_seconds() / 4
+        return self._length
 
 
 async def _measure(file: IO[bytes]) -> tuple[int, int]:

@@ -27,14 +27,27 @@ RECORDS_PER_TURN: Final = 64
 """An async reader lets other tasks run after this many records. Doing so for each would cost more than the record."""
 
 
-class RecordFetcher(Generic[ValueT]):
-    """Fetches the records that follow ``after`` into ``records``, from which its owner takes them."""
+class UndecodableRecord(TypeError):
+    """This program's class cannot decode the next record."""
 
-    def __init__(self, log: LogRequests, client: Client, after: int | str, timeout: float | None) -> None:
-        self._log, self._client, self._timeout = log, client, timeout
+
+class FieldLoss(Exception):
+    """The next record, or the writer of a checkpoint, has a field that this program's class would lose."""
+
+
+class RecordFetcher(Generic[ValueT]):
+    """Fetches the records that follow ``after`` into ``records``, from which its owner takes them.
+
+    With ``is_exact``, it raises ``FieldLoss`` at a record that it cannot read whole.
+    """
+
+    def __init__(
+        self, log: LogRequests, client: Client, after: int | str, timeout: float | None, *, is_exact: bool = False
+    ) -> None:
+        self._log, self._client, self._timeout, self._is_exact = log, client, timeout, is_exact
         self._calls = client.with_options(timeout=timeout)
         self._after, self._position = after, position_of(log.name, after)
-        self._is_at_end = self._is_closed = False
+        self.is_at_end = self._is_closed = False
         self._watch: Watch[bytes, bytes] | None = None
         self._scopes: set[anyio.CancelScope] = set()
         self.records: deque[LogRecord[ValueT]] = deque()
@@ -51,7 +64,7 @@ class RecordFetcher(Generic[ValueT]):
             try:
                 async with self._lock:
                     while not (self.records or self._is_closed):
-                        await (self._wait_for_append() if self._is_at_end else self.read_page())
+                        await (self._wait_for_append() if self.is_at_end else self.read_page())
             finally:
                 self._scopes.remove(scope)
 
@@ -60,26 +73,30 @@ class RecordFetcher(Generic[ValueT]):
         last, rows = await self._calls.call(self._log.page, self._after)
         if self._is_closed:
             return
+        if self._is_exact and rows:
+            count, field = self._log.first_loss(rows)
+            if not (rows := rows[:count]):
+                raise FieldLoss(f"record {self._position + 1} has {field}, which this program's class would lose")
         page: list[LogRecord[ValueT]] = []
         try:
             page.extend(self._log.decode_page(self._position, rows))
         except Exception as error:
             if not page:  # otherwise the next page begins with that record
-                raise TypeError(
+                raise UndecodableRecord(
                     f"cannot decode record {self._position + 1} of the log {self._log.name} ({error}); check that this "
                     "program has the cluster's version of the service"
                 ) from error
         if page:
             self._after, self._position = page[-1].cursor, page[-1].position
             self.records += page
-        self._is_at_end = self._position == last
+        self.is_at_end = self._position == last
 
     async def _wait_for_append(self) -> None:
         self._watch = self._watch or self._client.watch(self._log.last_prefix, timeout=self._timeout)
         async for batch in self._watch:
             last = None if batch.reset else self._log.decode_last(batch.changes[-1].key, batch.changes[-1].value)
             if last is None or last > self._position:
-                self._is_at_end = False
+                self.is_at_end = False
                 return
 
     async def aclose(self) -> None:

@@ -8,23 +8,26 @@ import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
-from typing import Any, Final, Generic
+from datetime import timedelta
+from typing import Any, Final, Generic, cast
 
 import anyio
 
 from replog import blocking
 from replog.client import Client
+from replog.client.arguments import timeout_checked
 from replog.client.threads.runner import Runner
 from replog.errors import Unavailable
-from replog.recipes.record import ValueT, position_of
+from replog.recipes.record import ResultT, ValueT, position_of, without_suffix
+from replog.recipes.record_store import STORE_METHODS, call_here, has_snapshots
 
 from .log_requests import LogLink, LogRequests
 from .store_applier import CALLED_BY_STORE, StoreApplier, is_cancellation
 
-_STORE_METHODS: Final = ("apply", "snapshot", "restore")
+KIND_CHARACTERS_MAX: Final = 255
 
 
-class Replicated(Generic[ValueT]):
+class Replicated(Generic[ValueT, ResultT]):
     """A store that follows a log. ``async with log.replicate(...)`` yields it, and any number of tasks may use it."""
 
     def __init__(self, applier: StoreApplier) -> None:
@@ -35,42 +38,54 @@ class Replicated(Generic[ValueT]):
         """The position of the last record that the store has."""
         return self._applier.position
 
-    async def submit(self, value: ValueT, *, expect: int | None = None) -> Any:
+    async def submit(self, value: ValueT, *, expect: int | None = None, idempotency_key: str | None = None) -> ResultT:
         """Append a value, and return what the store's ``apply`` has returned for it in this process.
 
-        If the call is cancelled, the record may still be committed. Every store then applies it.
+        If the call is cancelled, the record may still be committed. Every store then applies it. After the append, only
+        time without a reachable leader counts towards the client's timeout.
 
         Args:
             value: The value.
             expect: The last position that the log must have.
+            idempotency_key: Append the value only if no call has used this key in the last 24 hours. A repeat returns
+                the first result if that is among this store's last 1,000. A cluster keeps 10,000,000 keys at most.
 
         Raises:
             PositionMismatch: The log has another last position.
-            ResultLost: The record is committed, but a trim made the store get it from a checkpoint, or the block
-                has ended.
+            ResultLost: The record is committed, but this process has no result for it. The message says why.
+            Unavailable: Nothing was appended, because no leader was reachable or the store waits for its upgrade.
             ReplogError: See ``Client.submit``.
         """
-        return await self._applier.submit(value, expect)
+        return cast("ResultT", await self._applier.submit(value, expect, idempotency_key))
 
     async def sync(self) -> int:
-        """Wait until the store has every record that was acknowledged before this call. Return its position."""
+        """Wait until the store has every record that was acknowledged before this call. Return its position.
+
+        Raises:
+            Unavailable: No leader was reachable for the client's timeout, or the store waits for its upgrade.
+        """
         return await self._applier.sync()
 
     async def checkpoint(self, *, trim: bool = False) -> int:
         """Call ``sync``, upload the store's snapshot, and return its position. The log keeps only its newest one.
 
-        The snapshot passes through a temporary file. The store applies further records during the upload.
+        The snapshot passes through a temporary file. The store applies further records during the upload. If
+        ``snapshot`` raises an exception, this call raises it, and the store goes on.
 
         Args:
             trim: Also delete the records up to that position.
+
+        Raises:
+            Rejected: The log's checkpoint has another kind.
+            Refused: The store has lost a field of a record.
         """
         return await self._applier.checkpoint(trim=trim)
 
 
-class BlockingReplicated(Generic[ValueT]):
+class BlockingReplicated(Generic[ValueT, ResultT]):
     """A thread-safe, blocking version of ``Replicated``. ``with log.replicate(...)`` yields it.
 
-    A thread cannot be cancelled. If the store raises an exception, each later call and the end of the block raise it.
+    A thread cannot be cancelled. If ``apply`` raises an exception, each later call and the end of the block raise it.
     """
 
     def __init__(self, applier: StoreApplier, runner: Runner, store_thread: threading.Thread) -> None:
@@ -87,9 +102,9 @@ class BlockingReplicated(Generic[ValueT]):
         """The position of the last record that the store has."""
         return self._applier.position
 
-    def submit(self, value: ValueT, *, expect: int | None = None) -> Any:
+    def submit(self, value: ValueT, *, expect: int | None = None, idempotency_key: str | None = None) -> ResultT:
         """Append a value, and return the store's result for it. See ``Replicated.submit``."""
-        return self._runner.call(self._applier.submit(value, expect))
+        return cast("ResultT", self._runner.call(self._applier.submit(value, expect, idempotency_key)))
 
     def sync(self) -> int:
         """Wait until the store has every acknowledged record. See ``Replicated.sync``."""
@@ -100,28 +115,36 @@ class BlockingReplicated(Generic[ValueT]):
         return self._runner.call(self._applier.checkpoint(trim=trim))
 
 
-class Replication(Generic[ValueT]):
+class Replication(Generic[ValueT, ResultT]):
     """The context manager that ``Log.replicate`` returns."""
 
-    def __init__(self, log: LogRequests, client: Client | blocking.Client, store: Any, after: int | str) -> None:
-        if missing := [name for name in _STORE_METHODS if not callable(getattr(store, name, None))]:
-            raise TypeError(
-                f"a store needs the methods apply(record), snapshot(file) and restore(file), but {store!r:.100} lacks "
-                f"{' and '.join(missing)}"
-            )
-        position_of(log.name, after)
+    def __init__(
+        self,
+        log: LogRequests,
+        client: Client | blocking.Client,
+        store: Any,
+        after: int | str,
+        *,
+        kind: str | None,
+        trim_after: timedelta | None,
+        timeout: float | None,
+    ) -> None:
+        _check_arguments(store, kind, trim_after)
+        position_of(log.name, without_suffix(after))
+        self._kind, self._trim_after = kind or "", trim_after
+        self._timeout_s = None if timeout is None else timeout_checked(timeout)
         self._log, self._link, self._store, self._after = log, LogLink(client), store, after
         self._is_used = False
 
-    async def __aenter__(self) -> Replicated[ValueT]:
+    async def __aenter__(self) -> Replicated[ValueT, ResultT]:
         self._link.check_async()
-        self._async_block = self._in_task(self._new_applier(_call_here))
+        self._async_block = self._in_task(self._new_applier(call_here))
         return await self._async_block.__aenter__()
 
     async def __aexit__(self, *details: Any) -> None:
         await self._async_block.__aexit__(*details)
 
-    def __enter__(self) -> BlockingReplicated[ValueT]:
+    def __enter__(self) -> BlockingReplicated[ValueT, ResultT]:
         block = self._in_thread(self._link.runner())
         replicated, self._block = block.__enter__(), block
         return replicated
@@ -133,21 +156,23 @@ class Replication(Generic[ValueT]):
         if self._is_used:
             raise RuntimeError("this block can be entered only once; call replicate again, with the store's cursor")
         self._is_used = True
-        return StoreApplier(self._log, self._link.client, self._store, self._after, call_store)
+        return StoreApplier(self._log, self._link.client, self._store, call_store, after=self._after, kind=self._kind)
 
     @asynccontextmanager
-    async def _in_task(self, applier: StoreApplier) -> AsyncIterator[Replicated[ValueT]]:
+    async def _in_task(self, applier: StoreApplier) -> AsyncIterator[Replicated[ValueT, ResultT]]:
         async def run() -> None:
-            await applier.run()
+            await applier.run(self._trim_after)
             if applier.failure is not None:
                 tasks.cancel_scope.cancel()
 
         own_error: BaseException | None = None
+        has_begun = False
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(run)
                 try:
-                    await applier.sync()
+                    await applier.start(self._timeout_s)
+                    has_begun = True
                     yield Replicated(applier)
                     await applier.stop_between_calls()
                 except BaseException as error:
@@ -160,14 +185,17 @@ class Replication(Generic[ValueT]):
                     applier.stop()
         finally:  # a cancellation from outside must not hide these
             if applier.failure is not None:
+                if has_begun:
+                    self._link.client._on_store_failed(applier.failure, is_raised=True)
                 raise applier.failure
             if own_error is not None:
                 raise own_error
 
     @contextmanager
-    def _in_thread(self, runner: Runner) -> Iterator[BlockingReplicated[ValueT]]:
-        if any(inspect.iscoroutinefunction(getattr(self._store, name)) for name in _STORE_METHODS):
+    def _in_thread(self, runner: Runner) -> Iterator[BlockingReplicated[ValueT, ResultT]]:
+        if any(inspect.iscoroutinefunction(getattr(self._store, name, None)) for name in STORE_METHODS):
             raise TypeError("a store with async methods needs an async client")
+        has_begun = False
 
         async def call_store(function: Callable[..., Any], *arguments: Any) -> Any:
             call = asyncio.wrap_future(thread.submit(_call_in_thread, function, *arguments))
@@ -177,9 +205,20 @@ class Replication(Generic[ValueT]):
                 with anyio.CancelScope(shield=True):  # the store may still be using its file
                     await call
 
+        async def run(applier: StoreApplier) -> None:
+            await applier.run(self._trim_after)
+            if applier.failure is not None and has_begun:
+                # The block's thread may never see the error. But a released program has no kind, and may catch it.
+                self._link.client._on_store_failed(applier.failure, is_raised=not self._kind)
+
+        async def catch_up() -> None:
+            nonlocal has_begun
+            await applier.start(self._timeout_s)
+            has_begun = True
+
         async def start() -> tuple[StoreApplier, asyncio.Task[None]]:
             applier = self._new_applier(call_store)
-            return applier, asyncio.create_task(applier.run())
+            return applier, asyncio.create_task(run(applier))
 
         async def stop() -> None:
             applier.stop()
@@ -189,7 +228,7 @@ class Replication(Generic[ValueT]):
             store_thread = thread.submit(threading.current_thread).result()
             applier, task = runner.call(start())
             try:
-                runner.call(applier.sync())
+                runner.call(catch_up())
                 yield BlockingReplicated(applier, runner, store_thread)
             finally:
                 if not runner.obstacle():
@@ -199,8 +238,22 @@ class Replication(Generic[ValueT]):
             raise applier.failure
 
 
-async def _call_here(function: Callable[..., Any], *arguments: Any) -> Any:
-    return function(*arguments)
+def _check_arguments(store: object, kind: str | None, trim_after: timedelta | None) -> None:
+    can_restore = has_snapshots(store)
+    if not isinstance(kind, str | None):
+        raise TypeError(f"kind must be a str, not {type(kind).__name__}")
+    if kind is not None and not (0 < len(kind) <= KIND_CHARACTERS_MAX and kind.isprintable()):
+        raise ValueError(f"kind must have 1 to {KIND_CHARACTERS_MAX} printable characters, not {kind!r:.100}")
+    if trim_after is None:
+        return
+    if not isinstance(trim_after, timedelta):
+        raise TypeError(f"trim_after must be a datetime.timedelta, not {type(trim_after).__name__}")
+    if trim_after <= timedelta(0):
+        raise ValueError(f"trim_after must be positive, not {trim_after.total_seconds()} seconds")
+    if kind is None:
+        raise ValueError('trim_after requires kind, which names the store and protects its checkpoint: kind="book"')
+    if not can_restore:
+        raise TypeError("trim_after needs a store with the methods snapshot(file) and restore(file)")
 
 
 def _call_in_thread(function: Callable[..., Any], *arguments: Any) -> Any:

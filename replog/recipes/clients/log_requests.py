@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Iterator, Sequence
+from datetime import timedelta
 from typing import Any
 
 import attrs
@@ -11,6 +12,7 @@ import attrs
 from replog import blocking
 from replog.client import Client
 from replog.client.threads.runner import Runner
+from replog.recipes.checkpoint import Checkpoint, Retention, Writer
 from replog.recipes.record import LogRecord
 
 
@@ -22,21 +24,29 @@ class LogRequests:
         last_prefix: The key prefix of the row that holds the last position.
         decode_last: Decodes a change of that row. It returns None if a new version has dropped the log.
         decode_page: Decodes the rows of ``page``, given the position before them.
+        first_loss, writer: See ``RecordTable``.
     """
 
     name: str
     last_prefix: bytes
     decode_last: Callable[[bytes, bytes | None], int | None]
     decode_page: Callable[[int, Sequence[bytes]], Iterator[LogRecord[Any]]]
+    first_loss: Callable[[Sequence[bytes]], tuple[int, str]]
+    writer: Callable[[str, object], Writer]
     append: Callable[..., int]
     last_position: Callable[[], int]
     page: Callable[[int | str], tuple[int, list[bytes]]]
-    begin_upload: Callable[[int | str], int | None]
+    begin_upload: Callable[..., int | None]
     add_chunk: Callable[[int, bytes], None]
     finish_upload: Callable[[int, int, int, int], None]
     abandon_upload: Callable[[int], None]
-    checkpoint: Callable[[], Any]
+    checkpoint: Callable[[], Checkpoint | None]
     chunk: Callable[[int, int], bytes | None]
+    hold: Callable[[timedelta, int], int]
+    retention: Callable[[str], Retention]
+    weigh_page: Callable[[int], tuple[int, int]]
+    claim_checkpoint: Callable[[str, int, timedelta, timedelta], int]
+    trim_covered: Callable[[str, timedelta], None]
 
 
 class LogLink:

@@ -2,34 +2,51 @@
 
 Every record reaches the store through the one task that runs ``run``, including those that this process has submitted.
 So all stores see the same records in the same order.
+
+A store with a kind *waits* at a record or checkpoint that its class cannot read whole. A store without one goes on, and
+is *lossy* from then on: it takes no checkpoint, because that would spread the loss to the other copies.
 """
 
 from __future__ import annotations
 
 import inspect
 import math
-import os
 import tempfile
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
+from datetime import timedelta
+from functools import partial
 from time import monotonic
-from typing import IO, Any, Final, cast
+from typing import IO, Any, Final
 
 import anyio
 import anyio.lowlevel
+import msgspec
 
 from replog.client import Client
-from replog.errors import ReplogError, Unavailable, leaves
-from replog.recipes.record import LogRecord, ResultLost, Trimmed, position_of
+from replog.errors import Refused, ReplogError, StorageFull, Unavailable, leaves
+from replog.process.logger import Logger
+from replog.recipes.checkpoint import Checkpoint, Writer
+from replog.recipes.record import LOSSY_SUFFIX, LogRecord, ResultLost, Trimmed, position_of, without_suffix
+from replog.recipes.record_store import CallStore, has_snapshots, read_snapshot, write_snapshot
 
-from . import checkpoint_transfer
-from .log_reader import RecordFetcher
+from .checkpoint_scheduler import CheckpointScheduler
+from .checkpoint_transfer import CheckpointTransfer, Hold
+from .log_reader import FieldLoss, RecordFetcher, UndecodableRecord
 from .log_requests import LogRequests
 
 STORE_SLICE_S: Final = 0.005
 """After the store has applied records for this long, their callers and other tasks get a turn."""
+RESULTS_KEPT: Final = 1000
+"""A store whose callers use idempotency keys keeps the results of this many last records."""
+LEADER_PROBE_S: Final = 0.25
+"""While calls wait for a store that makes no progress, it checks this often that a leader is reachable."""
+WAITING_RETRY_S: Final = 5.0
+"""How often a waiting store tries again. The log may have got a checkpoint that it can read."""
 CALLED_BY_STORE: Final = "a store cannot call submit, sync or checkpoint, because they wait for the store"
+
+log = Logger(__name__)
 
 
 class StoreApplier:
@@ -44,10 +61,25 @@ class StoreApplier:
     """
 
     def __init__(
-        self, log: LogRequests, client: Client, store: Any, after: int | str, call_store: Callable[..., Awaitable[Any]]
+        self, requests: LogRequests, client: Client, store: Any, call_store: CallStore, *, after: int | str, kind: str
     ) -> None:
-        self._log, self._client, self._store, self._call_store = log, client, store, call_store
-        self._after, self.position = after, position_of(log.name, after)
+        self._log, self._client, self._store, self._call_store, self._kind = requests, client, store, call_store, kind
+        self._transfer = CheckpointTransfer(requests, client, requests.writer(kind, store))
+        self._has_snapshots = has_snapshots(store)
+        self._after = without_suffix(after)
+        self.position = position_of(requests.name, self._after)
+        self._loss = ""
+        """What the store has lost, if it is lossy."""
+        if self._after != after:
+            self._lose("an earlier run of this store had a class that lacked a field")
+        self._obstacle = ""
+        """Why the store waits, if it does."""
+        self._hold = Hold(requests, self._transfer)
+        self._restoring_since_s: float | None = None
+        """When the first download began, until the store has reached the end of the log."""
+        self._outages = 0
+        """How often no leader was reachable for the client's timeout while calls were waiting."""
+        self._is_probing = False
         self.failure: BaseException | None = None
         self._is_stopped = False
         self._is_confirmed = False
@@ -61,32 +93,67 @@ class StoreApplier:
         self._submits: dict[object, int] = {}
         """The lowest position that each pending submit can have. Its record may arrive before its reply."""
         self._results: OrderedDict[int, Any] = OrderedDict()
-        """What the store has returned for those positions."""
+        """What the store has returned for those positions, and for the last ``_results_kept`` ones."""
+        self._results_kept = 0
 
     # --- the background task ---
 
-    async def run(self) -> None:
+    async def run(self, trim_after: timedelta | None) -> None:
         """Apply records until ``stop`` is called, or until an exception occurs, which ``failure`` then holds."""
         with self._scope:
-            async with anyio.create_task_group() as self._tasks:
-                await self._apply_forever()
+            async with anyio.create_task_group() as self._tasks, aclosing(self._hold):
+                if trim_after is not None:
+                    sync, upload = self._sync_for_checkpoint, partial(self._upload_snapshot, trim=False)
+                    scheduler = CheckpointScheduler(
+                        self._log, self._client, self._transfer, trim_after, sync=sync, checkpoint=upload
+                    )
+                    self._tasks.start_soon(scheduler.run, lambda: self.position)
+                try:
+                    await self._apply_forever()
+                except BaseException as error:
+                    if is_cancellation(error):
+                        raise
+                    self.stop(error)
+                finally:
+                    self.stop()
 
     async def _apply_forever(self) -> None:
-        try:
-            if not self.position:
-                await self._restore()
-            while True:
-                try:
-                    await self._follow()
-                except Trimmed:
-                    if self.failure is not None or not await self._restore():
-                        raise
-        except BaseException as error:
-            if is_cancellation(error):
-                raise
-            self.stop(error)
-        finally:
-            self.stop()
+        while True:
+            try:
+                await self._restore_and_follow()
+            except (FieldLoss, UndecodableRecord, OSError) as error:
+                if self.failure is not None or not (self._kind or isinstance(error, FieldLoss)):
+                    raise
+                if not self._kind:
+                    self._lose(str(error))
+                elif isinstance(error, OSError):
+                    await self._wait(f"the checkpoint cannot be written to the temporary directory ({error.strerror})")
+                else:
+                    await self._wait(f"{error}. Upgrade this program")
+
+    async def _restore_and_follow(self) -> None:
+        if not self.position:
+            await self._restore(None)
+        while True:
+            try:
+                await self._follow()
+            except Trimmed as error:
+                if self.failure is not None:
+                    raise
+                first_position = error.first_position
+            await self._restore(first_position)
+
+    async def _wait(self, obstacle: str) -> None:
+        if obstacle != self._obstacle:
+            log.warning("store_paused", log=self._log.name, kind=self._kind, position=self.position, reason=obstacle)
+        self._obstacle = obstacle
+        self._wake(math.inf)
+        await self._end_restoring()
+        await anyio.sleep(WAITING_RETRY_S)
+
+    def _lose(self, loss: str) -> None:
+        self._loss = loss
+        log.warning("store_lost_field", log=self._log.name, position=self.position, reason=loss)
 
     async def stop_between_calls(self) -> None:
         """Let the store finish its current call, and stop."""
@@ -99,19 +166,26 @@ class StoreApplier:
             self.failure = failure
         self._is_stopped = True
         self._scope.cancel()
-        self._wake()
+        self._wake(math.inf)
 
     async def _follow(self) -> None:
-        async with aclosing(RecordFetcher[Any](self._log, self._client, self._after, math.inf)) as fetcher:
+        is_exact = bool(self._kind) or not self._loss
+        fetcher = RecordFetcher[Any](self._log, self._client, self._after, math.inf, is_exact=is_exact)
+        async with aclosing(fetcher):
             await fetcher.read_page()
-            self._is_confirmed = True
-            self._wake()
+            self._is_confirmed, self._obstacle = True, ""
+            self._wake(self.position)
             while True:
+                if self._restoring_since_s is not None and fetcher.is_at_end:
+                    await self._end_restoring()
                 await fetcher.fill()
                 async with self._store_lock:
                     applied: list[tuple[LogRecord[Any], Any]] = []
                     try:
                         await self._use_store(self._apply_slice, fetcher.records, applied)
+                    except BaseException as error:
+                        self._fail(error, "apply the record", self.position + len(applied) + 1)
+                        raise
                     finally:
                         self._publish(applied)
 
@@ -123,7 +197,10 @@ class StoreApplier:
 
         end_s = monotonic() + STORE_SLICE_S
         while records and not self._is_stopped:
-            result = self._store.apply(record := records.popleft())
+            given = record = records.popleft()
+            if self._loss and self._has_snapshots:
+                given = msgspec.structs.replace(record, cursor=record.cursor + LOSSY_SUFFIX)
+            result = self._store.apply(given)
             if inspect.isawaitable(result):
                 return finish()
             applied.append((record, result))
@@ -133,34 +210,70 @@ class StoreApplier:
 
     def _publish(self, applied: list[tuple[LogRecord[Any], Any]]) -> None:
         lowest = min(self._submits.values(), default=math.inf)
+        lowest = min(lowest, self.position + len(applied) + 1 - self._results_kept)
         while self._results and next(iter(self._results)) < lowest:
             self._results.popitem(last=False)
         for record, result in applied:
             self._after, self.position = record.cursor, record.position
             if record.position >= lowest:
                 self._results[record.position] = result
-        self._wake()
+        self._wake(self.position)
 
-    async def _restore(self) -> bool:
-        """Give the store the newest checkpoint. Return False if the log has none."""
-        if await self._client.with_options(timeout=math.inf).call(self._log.checkpoint) is None:
-            return False  # a program without checkpoints needs no temporary directory
-        with tempfile.TemporaryFile() as file:
-            if (cursor := await checkpoint_transfer.download(self._log, self._client, file)) is None:
-                return False
-            async with self._store_lock:
-                with _lent(file, "rb") as lent:
-                    result = await self._use_store(self._store.restore, lent)
-                if isinstance(result, type(self._store)) and result is not self._store:
-                    raise TypeError(
-                        f"the store's restore has returned a new {type(result).__name__}; it must replace the contents "
-                        "of the store that replicate was given"
-                    )
-                self._after, self.position = cursor, position_of(self._log.name, cursor)
+    async def _restore(self, first_position: int | None) -> None:
+        """Give the store the newest checkpoint. Pass the log's first position if the store needs trimmed records."""
+        while True:
+            if self._restoring_since_s is not None:  # a newer checkpoint has overtaken the last attempt
+                await self._hold.extend(4 * (anyio.current_time() - self._restoring_since_s))
+            checkpoint = await self._client.with_options(timeout=math.inf).call(self._log.checkpoint)
+            if not self._takes(checkpoint, first_position) or checkpoint is None:
+                return None
+            if self._restoring_since_s is None:
+                self._restoring_since_s = anyio.current_time()
+            with tempfile.TemporaryFile() as file:
+                if await self._transfer.download(checkpoint, file, self._hold):
+                    return await self._restore_file(checkpoint, file)
+
+    def _takes(self, checkpoint: Checkpoint | None, first_position: int | None) -> bool:
+        """Return whether the store gets a checkpoint, instead of the records. Raise if it can have neither."""
+        own, writer = self._transfer.writer, (checkpoint and checkpoint.writer) or Writer()
+        refusal, is_same, lacked = "", own.is_same_store(writer), own.lacks(writer)
+        if not self._has_snapshots:
+            refusal = "the store has no restore method, so it cannot start from a checkpoint"
+        elif checkpoint is None:
+            refusal = "it has no checkpoint; let a process that has the whole store take one"
+        elif own.kind and writer.kind and not is_same:
+            refusal = f"its checkpoint has the kind {writer.kind!r}, and not {own.kind!r}"
+        if first_position is None:
+            return is_same and not (refusal or lacked)
+        if refusal:
+            raise Trimmed(
+                f"the store is at position {self.position}, but the log {self._log.name} is trimmed through position "
+                f"{first_position - 1}, and {refusal}",
+                first_position=first_position,
+            )
+        if lacked and (own.kind or not self._loss):
+            raise FieldLoss(f"the checkpoint's writer has {lacked}, which this program's class would lose")
+        if writer.class_name and not is_same:
+            log.warning("foreign_checkpoint_used", log=self._log.name, store=own.class_name, writer=writer.class_name)
         return True
 
+    async def _restore_file(self, checkpoint: Checkpoint, file: IO[bytes]) -> None:
+        async with self._store_lock:
+            try:
+                await read_snapshot(self._use_store, self._store, file)
+            except BaseException as error:
+                self._fail(error, "restore the checkpoint", checkpoint.position)
+                raise
+            self._after, self.position = checkpoint.cursor, checkpoint.position
+            if checkpoint.writer is not None and not self._transfer.writer.lacks(checkpoint.writer):
+                self._loss = ""
+        log.info("checkpoint_restored", log=self._log.name, kind=self._kind, position=self.position)
+
+    async def _end_restoring(self) -> None:
+        self._restoring_since_s = None
+        await self._hold.aclose()
+
     async def _use_store(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Call the store. After an exception its contents are unknown, so it is never called again."""
         if self._is_stopped:
             await anyio.lowlevel.checkpoint()  # ends ``run``, for which a stop is not a failure
         self._check_running()
@@ -168,35 +281,65 @@ class StoreApplier:
             self._store_task = anyio.get_current_task().id
             result = await self._call_store(function, *arguments)
             return await result if inspect.isawaitable(result) else result
-        except BaseException as error:
-            if not is_cancellation(error):
-                self.stop(error)
-            raise
         finally:
             self._store_task = 0
 
-    def _wake(self) -> None:
-        reached = math.inf if self._is_stopped else self.position
+    def _fail(self, error: BaseException, action: str, position: int) -> None:
+        """Stop after an exception that leaves the store's contents unknown, so that it is never called again."""
+        if not is_cancellation(error):
+            self.stop(error)
+        if isinstance(error, Exception):
+            with suppress(AttributeError):  # the exception's class may be frozen
+                error.add_note(f"The store could not {action} at position {position} of the log {self._log.name}.")
+            log.error("store_failed", log=self._log.name, kind=self._kind, position=position, exc_info=error)
+
+    def _wake(self, reached: float) -> None:
         for position in [position for position in self._awaited if position <= reached]:
             self._awaited.pop(position).set()
 
+    async def _probe_leader(self) -> None:
+        """End the calls that wait for the store whenever no leader is reachable for the client's timeout."""
+        while self._awaited:
+            position = self.position
+            await anyio.sleep(LEADER_PROBE_S)
+            if self._awaited and self.position == position:
+                try:
+                    await self._client.call(self._log.last_position)
+                except ReplogError as error:
+                    self._outages += isinstance(error, Unavailable)
+                    self._wake(math.inf)
+        self._is_probing = False
+
     # --- the application's calls ---
 
-    async def submit(self, value: object, expect: int | None) -> Any:
-        """Append a value, and return the store's result for it."""
+    async def start(self, timeout_s: float | None) -> None:
+        """Wait until the store has every acknowledged record, or waits for its upgrade."""
+        last = await self._client.with_options(timeout=timeout_s).call(self._log.last_position)
+        while not (self._has(last) or self._is_stopped or self._obstacle):
+            await self._awaited[last].wait()
         self._check_running()
-        self._submits[key := object()] = self.position + 1
+
+    async def submit(self, value: object, expect: int | None, idempotency_key: str | None) -> Any:
+        """Append a value, and return the store's result for it."""
+        self._check_following()
+        if self._transfer.full_disk_calls:
+            raise StorageFull("the leader's disk is full, so nothing was appended; the store is freeing space")
+        calls: Any = self._client
+        if idempotency_key is not None:
+            calls, self._results_kept = calls.with_options(idempotency_key=idempotency_key), RESULTS_KEPT
+        self._submits[key := object()] = self.position + 1 - self._results_kept
         try:
             condition = {} if expect is None else {"expect": expect}
-            position = self._submits[key] = await self._client.call(self._log.append, value, **condition)
-            is_reached = await self._reach(position)
+            position = self._submits[key] = await calls.call(self._log.append, value, **condition)
+            reason = await self._reach(position)
             if position in self._results:
-                return self._results.pop(position)
+                return self._results[position] if self._results_kept else self._results.pop(position)
         finally:
             del self._submits[key]
         if not isinstance(self.failure, ReplogError | None):  # one of replog's errors would mean "not appended"
             raise self.failure
-        reason = "a trim made the store get it from a checkpoint" if is_reached else "the block of replicate has ended"
+        if not reason:
+            reason = "this process has not kept it" if idempotency_key else "the store got it from a checkpoint"
         raise ResultLost(
             f"the record is committed at position {position} of the log {self._log.name}, but it has no result, "
             f"because {reason}. Do not submit it again",
@@ -205,53 +348,85 @@ class StoreApplier:
 
     async def sync(self) -> int:
         """Wait until the store has every acknowledged record, and return its position."""
-        self._check_running()
-        await self._reach(await self._client.call(self._log.last_position))
-        self._check_running()
+        self._check_following()
+        reason = await self._reach(await self._client.call(self._log.last_position))
+        self._check_following()
+        if reason:
+            raise Unavailable(f"the store of the log {self._log.name} is not current, because {reason}")
         return self.position
 
     async def checkpoint(self, *, trim: bool) -> int:
         """Upload a snapshot with every acknowledged record, and return its position."""
+        if not self._has_snapshots:
+            raise TypeError("a checkpoint needs a store with the methods snapshot(file) and restore(file)")
+        await self._sync_for_checkpoint()
+        return await self._upload_snapshot(None, trim=trim)
+
+    async def _sync_for_checkpoint(self) -> None:
         await self.sync()
+        self._check_whole()
+
+    async def _upload_snapshot(self, hold: Hold | None, *, trim: bool) -> int:
         with tempfile.TemporaryFile() as file:
-            after, result = await self._snapshot(file)
-            if result and not os.fstat(file.fileno()).st_size:
-                raise TypeError(
-                    f"the store's snapshot has returned {type(result).__name__} and written nothing; write the "
-                    "snapshot to the file that it gets"
-                )
-            position = position_of(self._log.name, after)
-            await checkpoint_transfer.upload(self._log, self._client, file, after, position if trim else 0)
+            position = position_of(self._log.name, after := await self._snapshot(file))
+            await self._transfer.upload(file, after, position if trim else 0, hold)
         return position
 
-    async def _snapshot(self, file: IO[bytes]) -> tuple[int | str, object]:
-        """Return the store's cursor and the result of its ``snapshot``, which goes on if the caller is cancelled."""
-        taken: list[tuple[int | str, object]] = []
+    async def _snapshot(self, file: IO[bytes]) -> int | str:
+        """Write the store's snapshot, which goes on if the caller is cancelled. Return the store's cursor."""
+        outcome: list[int | str | Exception] = []
 
         async def take() -> None:
             try:
                 async with self._store_lock:
                     if not file.closed:
-                        with _lent(file, "r+b") as lent:
-                            result = await self._use_store(self._store.snapshot, lent)
-                        taken.append((self._after, result))
-            except (Exception, KeyboardInterrupt, SystemExit) as error:
+                        self._check_whole()
+                        await write_snapshot(self._use_store, self._store, file)
+                        outcome.append(self._after)
+            except Exception as error:  # a snapshot only reads, so the store is intact
+                outcome.append(error)
+            except (KeyboardInterrupt, SystemExit) as error:
                 self.stop(error)
-            self._wake()
+            self._wake(0)
 
+        self._check_running()
         self._tasks.start_soon(take)
-        while not taken:
+        while not outcome:
             await self._awaited[0].wait()
             self._check_running()
-        return taken[0]
+        if isinstance(after := outcome.pop(), Exception):
+            raise after
+        return after
 
-    async def _reach(self, position: int) -> bool:
-        """Wait until the store has a position. Return False if the applier stops first."""
-        while not (self._is_confirmed and self.position >= position):
+    def _has(self, position: int) -> bool:
+        return self._is_confirmed and self.position >= position
+
+    async def _reach(self, position: int) -> str:
+        """Wait until the store has a position, and return "". Otherwise return why the wait has ended."""
+        outages = self._outages
+        while not self._has(position):
             if self._is_stopped:
-                return False
-            await self._awaited[position].wait()
-        return True
+                return "the block of replicate has ended"
+            if self._obstacle or self._outages != outages:
+                return self._obstacle or "no leader was reachable within the client's timeout"
+            reached = self._awaited[position]
+            if not self._is_probing:
+                self._is_probing = True
+                self._tasks.start_soon(self._probe_leader)
+            await reached.wait()
+        return ""
+
+    def _check_whole(self) -> None:
+        if self._loss:
+            raise Refused(
+                f"this store of the log {self._log.name} takes no checkpoint, because it has lost data: {self._loss}. "
+                "Upgrade this program, and start it with an empty store"
+            )
+
+    def _check_following(self) -> None:
+        self._check_running()
+        if self._obstacle:
+            raise Unavailable(f"the store of the log {self._log.name} waits, because {self._obstacle}")
 
     def _check_running(self) -> None:
         if self._store_task and self._store_task == anyio.get_current_task().id:
@@ -265,11 +440,3 @@ class StoreApplier:
 def is_cancellation(error: BaseException) -> bool:
     """Return whether an exception is a cancellation, which a nursery may have wrapped in a group."""
     return all(isinstance(leaf, anyio.get_cancelled_exc_class()) for leaf in leaves(error))
-
-
-def _lent(file: IO[bytes], mode: str) -> IO[bytes]:
-    """Open a file a second time, at its start. The store may close that object, as ``io.TextIOWrapper`` does."""
-    os.lseek(file.fileno(), 0, os.SEEK_SET)
-    lent: Any = os.fdopen(os.dup(file.fileno()), mode)
-    del lent.raw.name  # it is a number, and a store that took it for a path would leave its snapshot empty
-    return cast("IO[bytes]", lent)

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from typing import Any, ClassVar, Final, Generic
+from bisect import bisect_left, bisect_right
+from collections.abc import Awaitable, Iterable, Sized
+from datetime import timedelta
+from typing import Any, ClassVar, Final, Generic, overload
 
 import attrs
 
 from replog import blocking
+from replog.apply.deploys.versions import CHECKPOINT_KINDS, CLEAR_LOG_REFUSALS
 from replog.client import Client
 from replog.errors import Rejected
+from replog.recipes.checkpoint import Retention, Writer
 from replog.recipes.clients.log_reader import LogReader
 from replog.recipes.clients.log_replication import Replication
 from replog.recipes.clients.log_requests import LogRequests
@@ -17,17 +21,22 @@ from replog.recipes.record import (
     HistoryReplaced,
     LogRecord,
     PositionMismatch,
+    ResultT,
     Trimmed,
     ValueT,
     cursor_suffix,
     position_of,
     stamp_of,
+    without_suffix,
 )
+from replog.recipes.record_store import AppliesRecords
 from replog.service.calls.methods import command, query
-from replog.service.context import allow_on_full_disk, current_frame
+from replog.service.context import allow_on_full_disk, current_frame, has_cluster_version
 from replog.service.tables.table import Table, row_version_checked
+from replog.state_machine import WRITES_MAX
 
 from .checkpoints import SWEEP_PAUSE, Checkpoints
+from .cluster_version_gate import added_in
 from .record_table import LAST_TABLE, RecordTable, StoredRecord
 from .value_part import ValuePart
 
@@ -101,11 +110,11 @@ class Log(ValuePart, Generic[ValueT]):
         return (expect is None and self._records.quick_append(value)) or self._add([value], expect)
 
     @command
-    def extend(self, values: list[ValueT], *, expect: int | None = None) -> int:
+    def extend(self, values: Iterable[ValueT], *, expect: int | None = None) -> int:
         """Append several values at consecutive positions, all or none. Return the log's last position.
 
         Args:
-            values: The values.
+            values: At most 65,535 values.
             expect: As for ``append``.
 
         Raises:
@@ -113,10 +122,12 @@ class Log(ValuePart, Generic[ValueT]):
         """
         return self._add(values, expect)
 
-    def _add(self, values: list[ValueT], expect: int | None) -> int:
+    def _add(self, values: Iterable[ValueT], expect: int | None) -> int:
         frame, last = current_frame("a log"), self._last.get(None, 0)
         if expect is not None and expect != last:
             raise PositionMismatch(last)
+        if isinstance(values, Sized) and len(values) >= WRITES_MAX and has_cluster_version(CLEAR_LOG_REFUSALS):
+            raise ValueError(f"one command appends at most {WRITES_MAX - 1:,} values, not {len(values):,}")
         for data in [self._records.encoded(frame, value) for value in values]:
             last += 1
             self._records.store(frame, last, data)
@@ -144,7 +155,7 @@ class Log(ValuePart, Generic[ValueT]):
         """
         if not 1 <= limit <= READ_RECORDS_MAX:
             raise Rejected(f"limit must be from 1 to {READ_RECORDS_MAX:,}, not {limit}")
-        position, _ = self._find(after)
+        position, _ = self._find(without_suffix(after) if has_cluster_version(CHECKPOINT_KINDS) else after)
         rows = self._records.page_after(position, min(limit, self.last_position() - position))
         return list(self._records.records(position, rows, is_reader=False))
 
@@ -240,17 +251,59 @@ class Log(ValuePart, Generic[ValueT]):
             self._checkpoints.discard(checkpoint.id)
 
     @command
-    def _begin_upload(self, after: int | str) -> int | None:
+    @added_in(CHECKPOINT_KINDS, "writer")
+    def _begin_upload(self, after: int | str, *, writer: Writer | None = None) -> int | None:
         """Return the id of a new upload, or None if the log has a newer checkpoint and is trimmed past ``after``."""
+        self._checkpoints.of_kind("" if writer is None else writer.kind)
         if self._position_of(after) < self._trimmed().position and self._checkpoints.current() is not None:
             return None
-        return self._checkpoints.begin(*self._find(after))
+        return self._checkpoints.begin(*self._find(after), writer)
 
     @command
     def _finish_upload(self, upload: int, size: int, checksum: int, trim_through: int) -> None:
         current = self._checkpoints.finish(upload, size, checksum)
         self._find(current.cursor)  # a trim during the upload may have deleted the records that follow it
         self.trim(trim_through)
+
+    # --- scheduled checkpoints and trims (``CheckpointScheduler``) ---
+
+    @query
+    @added_in(CHECKPOINT_KINDS)
+    def _retention_of(self, kind: str) -> Retention:
+        own, trimmed = self._checkpoints.of_kind(kind), self._trimmed().position
+        checkpoint, size, covered = (0, 0, trimmed) if own is None else (own.id, own.size, own.position)
+        first_covered_ms = self._records.stamp_at(trimmed + 1)[1] if trimmed < covered else None
+        first_uncovered_ms = self._records.stamp_at(covered + 1)[1] if covered < self.last_position() else None
+        return Retention(checkpoint, size, covered, first_covered_ms, first_uncovered_ms, self._checkpoints.is_held())
+
+    @query
+    @added_in(CHECKPOINT_KINDS)
+    def _weigh_page(self, after: int) -> tuple[int, int]:
+        """Return the number and the encoded size of the next records."""
+        rows = self._records.page_after(after, READ_RECORDS_MAX)
+        return len(rows), sum(map(len, rows))
+
+    @command
+    @added_in(CHECKPOINT_KINDS)
+    def _claim_checkpoint(self, kind: str, replaced: int, age: timedelta, length: timedelta) -> int:
+        """Return the id of a new hold, or 0 if a checkpoint is not due or another store is ahead of the caller."""
+        allow_on_full_disk()
+        now = self._retention_of(kind)
+        is_due = now.checkpoint == replaced and self._last_older_than(age) > now.covered
+        return self._checkpoints.hold(length) if is_due and not now.is_held else 0
+
+    @command
+    @added_in(CHECKPOINT_KINDS)
+    def _trim_covered(self, kind: str, age: timedelta) -> None:
+        """Trim the records that have this age, and that a checkpoint of this kind covers."""
+        allow_on_full_disk()
+        self.trim(min(self._last_older_than(age), self._retention_of(kind).covered))
+
+    def _last_older_than(self, age: timedelta) -> int:
+        """Return the last position that is trimmed, or whose record has at least this age."""
+        limit_ms = (current_frame("a log").time_ms or 0) + -age // timedelta(milliseconds=1)
+        positions, first = range(self.last_position() + 1), self._trimmed().position + 1
+        return bisect_right(positions, limit_ms, first, key=lambda position: self._records.stamp_at(position)[1]) - 1
 
     # --- in a client ---
 
@@ -272,29 +325,65 @@ class Log(ValuePart, Generic[ValueT]):
             TypeError: This program cannot decode the next record.
             Unavailable: A step reached no leader in time.
         """
-        return LogReader(self._requests(), client, 0 if after is None else after, timeout)
+        return LogReader(self._requests(), client, 0 if after is None else without_suffix(after), timeout)
 
+    @overload
     def replicate(
-        self, client: Client | blocking.Client, store: Any, *, after: int | str | None = 0
-    ) -> Replication[ValueT]:
+        self,
+        client: Client | blocking.Client,
+        store: AppliesRecords[ValueT, Awaitable[ResultT]],
+        *,
+        after: int | str | None = 0,
+        kind: str | None = None,
+        trim_after: timedelta | None = None,
+        timeout: float | None = None,
+    ) -> Replication[ValueT, ResultT]: ...
+    @overload
+    def replicate(
+        self,
+        client: Client | blocking.Client,
+        store: AppliesRecords[ValueT, ResultT],
+        *,
+        after: int | str | None = 0,
+        kind: str | None = None,
+        trim_after: timedelta | None = None,
+        timeout: float | None = None,
+    ) -> Replication[ValueT, ResultT]: ...
+    def replicate(
+        self,
+        client: Client | blocking.Client,
+        store: Any,
+        *,
+        after: int | str | None = 0,
+        kind: str | None = None,
+        trim_after: timedelta | None = None,
+        timeout: float | None = None,
+    ) -> Replication[ValueT, Any]:
         """Return a context manager that applies every record to ``store``, and yields a ``Replicated``.
 
-        The block begins when the store has every acknowledged record. A store that is new, or behind the trim, first
-        gets the newest checkpoint. If the store raises an exception, the block ends with it.
+        The block begins when the store has every acknowledged record, or waits for an upgrade of this program. A store
+        that is new, or behind the trim, first gets the newest checkpoint. If ``apply`` or ``restore`` raises an
+        exception, the block ends with it.
 
         Args:
             client: A client, an embedded replica or a sandbox. With a blocking one, use ``with``.
-            store: An object with the methods ``apply(record)``, ``snapshot(file)`` and ``restore(file)``, of which one
-                runs at a time. An async client calls them on its event loop, and they may be ``async def``. A blocking
-                client calls them in one background thread.
+            store: An object with the methods of ``RecordStore``. An async client calls them on its event loop, and a
+                blocking client in one background thread.
             after: The cursor of the last record that the store has. With 0 or None, the store must be empty.
+            kind: A name for this store, which all its processes pass. The store then never gets the checkpoint of
+                another kind. It also waits for its upgrade instead of losing a field that this program's class lacks.
+            trim_after: Let replog take the checkpoints, and trim the records that are older than this and covered by
+                one. It requires ``kind``. Without it, the log grows until you trim it.
+            timeout: Seconds to wait for a leader at the start; ``math.inf`` waits forever. Defaults to the client's
+                timeout. Later, the store waits for the cluster without a limit.
 
         Raises:
-            Trimmed: The store needs trimmed records, and the log has no checkpoint.
+            Trimmed: The store needs trimmed records, and the log has no checkpoint for it.
             HistoryReplaced: The log does not have the record that ``after`` names.
-            Unavailable: No leader was reachable at the start. Later, the store waits for the cluster without a limit.
+            Unavailable: No leader was reachable at the start.
         """
-        return Replication(self._requests(), client, store, 0 if after is None else after)
+        after = 0 if after is None else after
+        return Replication(self._requests(), client, store, after, kind=kind, trim_after=trim_after, timeout=timeout)
 
     def _requests(self) -> LogRequests:
         return LogRequests(
@@ -302,6 +391,8 @@ class Log(ValuePart, Generic[ValueT]):
             name=self._records.log_name,
             decode_last=lambda key, value: self._last.decode_change(key, value)[1],
             decode_page=lambda position, rows: self._records.records(position, rows, is_reader=True),
+            first_loss=self._records.first_loss,
+            writer=self._records.writer,
             append=self.append,
             last_position=self.last_position,
             page=self._page,
@@ -311,4 +402,9 @@ class Log(ValuePart, Generic[ValueT]):
             abandon_upload=self._checkpoints.abandon,
             checkpoint=self._checkpoints.current,
             chunk=self._checkpoints.chunk,
+            hold=self._checkpoints.hold,
+            retention=self._retention_of,
+            weigh_page=self._weigh_page,
+            claim_checkpoint=self._claim_checkpoint,
+            trim_covered=self._trim_covered,
         )

@@ -2,23 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any, Final, Generic, cast
 
 import attrs
+import msgspec
 
 from replog.errors import Rejected
+from replog.recipes.checkpoint import Writer
 from replog.recipes.record import LogRecord, ValueT, cursor_suffix
 from replog.service.context import Frame, current_frame, running
-from replog.service.tables.down_check import check_write, checks_writes
+from replog.service.schema.facts import facts_of
+from replog.service.tables.down_check import check_write, checks_writes, reads_back
 from replog.service.tables.table import K, Table, V
 from replog.service.values import keys
-from replog.service.values.batch_decoding import plan_of, tagged_decoder
+from replog.service.values.batch_decoding import Plan, plan_of, tagged_decoder
 from replog.service.values.record_codecs import LOCAL_ERRORS, Record
-from replog.service.values.value_codecs import Mismatch, pack, unpack
+from replog.service.values.unknown_fields import unknown_field
+from replog.service.values.value_codecs import Mismatch, Shape, pack, unpack
 from replog.state_machine import VERSION_MAX
 
 LOG_RECORD_BYTES_MAX: Final = 4 * 2**20
@@ -27,6 +33,9 @@ RECORD_PAGE_BYTES: Final = 2**18
 """A page ends with the record that brings it to this size."""
 LAST_TABLE: Final = "last"
 """The name of the log's table whose one row is the last position."""
+_LOST_KEY: Final = "lost"
+"""In a row that ``down`` has converted for a reader, this key names what the conversion has lost. It is not stored."""
+_EXAMPLE_TIME_MS: Final = 1_893_456_000_000
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -45,6 +54,10 @@ class RecordTable(Table[K, V]):
     @cached_property
     def log_name(self) -> str:
         return self.name.rpartition(".")[0]
+
+    @cached_property
+    def _value_shape(self) -> Shape:
+        return next(field.shape for field in cast(Record, self._codec.row).fields if field.name == "value")
 
     # --- on a replica ---
 
@@ -68,7 +81,7 @@ class RecordTable(Table[K, V]):
         if self._migrations:
             return lambda _value: 0
         name, prefix, row_version = self.name, self._prefix, self._row_version
-        shape = next(field.shape for field in cast(Record, self._codec.row).fields if field.name == "value")
+        shape = self._value_shape
         plain_class, last_key = (
             shape.plain_class,
             keys.stored_prefix(f"{self.log_name}.{LAST_TABLE}/") + keys.encode(None),
@@ -134,11 +147,27 @@ class RecordTable(Table[K, V]):
 
     def _converted_for(self, caller: int, data: bytes) -> bytes:
         try:
-            return self._encode_row(self._decode_row(data), caller)
+            converted = self._encode_row(row := self._decode_row(data), caller)
         except LOCAL_ERRORS:
             raise
         except Exception:  # ``down`` refuses the value. The reader cannot decode the newer row, and raises there.
             return data
+        if current_frame("a log").state.is_local and (lost := self._lost_by_down(row, converted)):
+            row_version, plain = unpack(converted)
+            return pack((row_version, plain | {_LOST_KEY: lost}))
+        return converted
+
+    def _lost_by_down(self, row: Any, converted: bytes) -> str:
+        """Name the part of a row's value that ``up`` does not restore from its converted form, or return ""."""
+
+        def is_kept(shape: Shape, path: str) -> bool:
+            return reads_back(shape, attrgetter(path)(row), lambda: attrgetter(path)(self._decode_row(converted)))
+
+        if is_kept(shape := self._value_shape, "value"):
+            return ""
+        fields = shape.fields if isinstance(shape, Record) and not isinstance(row.value, dict) else ()
+        lost = (f"{shape.name}.{one.name}" for one in fields if not is_kept(one.shape, f"value.{one.name}"))
+        return next(lost, "a value that down= changes")
 
     # --- on a replica or in a reader ---
 
@@ -158,8 +187,34 @@ class RecordTable(Table[K, V]):
         except Exception:  # a row has another version, or is invalid
             return (self.decode_change(self._stored_key(at), data)[1] for at, data in enumerate(rows, position + 1))
 
+    def _decode_together(self, rows: Sequence[bytes]) -> list[Any]:
+        plan, decode = self._batch_decoder
+        return list(plan.values(map(itemgetter(1), map(decode, rows))))
+
     @cached_property
-    def _decode_together(self) -> Callable[[Sequence[bytes]], list[Any]]:
-        plan = plan_of(self._codec.row)
-        decode = tagged_decoder(self._row_version_at(VERSION_MAX), plan)
-        return lambda rows: list(plan.values(map(itemgetter(1), map(decode, rows))))
+    def _batch_decoder(self) -> tuple[Plan, Callable[[bytes], tuple[int, Any]]]:
+        return (plan := plan_of(self._codec.row)), tagged_decoder(self._row_version_at(VERSION_MAX), plan)
+
+    # --- in a program with a store ---
+
+    def first_loss(self, rows: Sequence[bytes]) -> tuple[int, str]:
+        """Return how many rows of a page this class reads whole, and the field that it would lose of the next one."""
+        plan, decode = self._batch_decoder
+        if plan.is_copyable:  # the decoder then refuses every unknown field
+            with suppress(msgspec.DecodeError):
+                deque(map(decode, rows), maxlen=0)
+                return len(rows), ""
+        for count, (row_version, plain) in enumerate(map(unpack, rows)):
+            if lost := plain.get(_LOST_KEY) or unknown_field(self._row_shape(row_version), plain):
+                return count, lost
+        return len(rows), ""
+
+    def writer(self, kind: str, store: object) -> Writer:
+        """Describe a store that reads the records with this class."""
+        fields = tuple(path for path, _ in facts_of(self._value_shape, "value"))
+        return Writer(kind, type(store).__name__, self._row_version_at(VERSION_MAX), fields)
+
+    def example_rows(self, values: Iterable[object]) -> list[bytes]:
+        """Return the rows of a log to which one of these values was appended each second."""
+        rows = (StoredRecord(value, _EXAMPLE_TIME_MS + 1000 * number) for number, value in enumerate(values))
+        return [self._encode_row(row, VERSION_MAX) for row in rows]

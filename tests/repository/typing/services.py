@@ -7,7 +7,7 @@ from typing import assert_type
 
 import replog
 import replog.blocking
-from replog.recipes import KV, Job, Locks, Queue, Store
+from replog.recipes import KV, Job, Locks, Log, LogRecord, Queue, Store
 from replog.testing import Sandbox
 from tests.unit.service.flags import Flag, Flags
 
@@ -62,3 +62,21 @@ def use_blocking(client: replog.blocking.Client, sandbox: Sandbox) -> None:
     assert_type(sandbox.call(Flags.set, "dark", "on", ttl=timedelta(hours=1)), Flag)
     client.call(Flags.having, None)  # mistake
     sandbox.call(Flags.set, "dark", "on", ttl=3600)  # mistake
+
+
+class Names:
+    def apply(self, record: LogRecord[str]) -> int:
+        return record.position
+
+
+class AsyncNames:
+    async def apply(self, record: LogRecord[str]) -> bytes:
+        return record.value.encode()
+
+
+async def use_stores(client: replog.Client, sandbox: Sandbox, names: Log[str], numbers: Log[int]) -> None:
+    async with names.replicate(client, AsyncNames()) as replicated:
+        assert_type(await replicated.submit("a"), bytes)
+    with names.replicate(sandbox, Names()) as blocking:
+        assert_type(blocking.submit("a"), int)
+    numbers.replicate(client, Names())  # mistake

@@ -8,7 +8,16 @@ from typing import IO, Any
 import attrs
 
 import replog
+from replog.determinism.detector import Detector
 from replog.recipes import Log, LogRecord
+from replog.testing import Sandbox
+
+
+class FastSandbox(Sandbox):
+    def _new_detector(self, machine: replog.StateMachine) -> Detector:
+        detector = Detector(machine)
+        detector.is_enabled = False
+        return detector
 
 
 @attrs.frozen

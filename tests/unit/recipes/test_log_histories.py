@@ -20,25 +20,16 @@ from typing import Any
 import pytest
 
 import replog
-from replog.determinism.detector import Detector
 from replog.recipes import PositionMismatch, Replicated, ResultLost, Trimmed
 from replog.recipes.clients import checkpoint_transfer, store_applier
 from replog.recipes.parts import checkpoints, log
 from replog.sandbox_io.async_client import AsyncSandboxClient
 from replog.service.calls.methods import NO_RESULT, decode_request, is_rejection
-from replog.testing import Sandbox
 
-from .log_fixtures import Journal, Journal2, ListStore, Note
+from .log_fixtures import FastSandbox, Journal, Journal2, ListStore, Note
 
 SEEDS = int(os.environ.get("LOG_SEEDS", "100"))
 NOTES = Journal.notes
-
-
-class FastSandbox(Sandbox):
-    def _new_detector(self, machine: replog.StateMachine) -> Detector:
-        detector = Detector(machine)
-        detector.is_enabled = False
-        return detector
 
 
 class FaultyClient(AsyncSandboxClient):

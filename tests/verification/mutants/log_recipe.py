@@ -44,7 +44,7 @@ MUTANTS = (
         "        )\n        self.after(UPLOAD_IDLE_MAX, self.discard, upload)\n",
         "        )\n",
     ),
-    _mutant("a store's restore may return a new store", APPLIER, "result is not self._store", "False"),
-    _mutant("a snapshot's file has a number as its name", APPLIER, "del lent.raw.name", "pass"),
+    _mutant("a store's restore may return a new store", "recipes/record_store.py", "result is not store", "False"),
+    _mutant("a snapshot's file has a number as its name", "recipes/record_store.py", "del lent.raw.name", "pass"),
     _mutant("a record wakes every pending submit", APPLIER, "if position <= reached", "if True"),
 )

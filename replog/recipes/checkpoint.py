@@ -1,0 +1,85 @@
+"""The descriptions of a log's checkpoints, which the replicas and the stores share."""
+
+from __future__ import annotations
+
+from typing import ClassVar, Literal
+
+import attrs
+
+
+@attrs.frozen
+class Writer:
+    """The store that has written a checkpoint, or that wants to read one.
+
+    Attributes:
+        kind: The argument of ``replicate``, or "".
+        class_name: The name of the store's class.
+        row_version: The version of the last migration of the log that the store's program has.
+        fields: The path of each field, enum member and union member in the program's type of the values.
+    """
+
+    kind: str = ""
+    class_name: str = ""
+    row_version: int = 0
+    fields: tuple[str, ...] = ()
+
+    def is_same_store(self, writer: Writer) -> bool:
+        """Return whether ``writer`` is this store. Only a store without a kind trusts a writer that has no name."""
+        if self.kind and writer.kind:
+            return self.kind == writer.kind
+        return self.class_name == writer.class_name or not (self.kind or writer.class_name)
+
+    def lacks(self, writer: Writer) -> str:
+        """Name a field that ``writer`` knows and this store does not, or return ""."""
+        if writer.row_version < self.row_version:
+            return ""
+        otherwise = f"the values of version {writer.row_version}" if writer.row_version > self.row_version else ""
+        return min(set(writer.fields) - set(self.fields), default=otherwise)
+
+
+@attrs.frozen
+class Checkpoint:
+    """A store's snapshot after the record with ``position`` and ``cursor``.
+
+    Attributes:
+        chunks: The number of stored chunks.
+        size, checksum: The length and the CRC-32C of the bytes that have arrived.
+        writer: None if release 0.5 has written it, or the cluster version was below 14.
+        is_hold: Whether the row is no snapshot, but a lease that postpones the scheduled checkpoints.
+    """
+
+    _replog_added_fields: ClassVar = ("writer", "is_hold")
+
+    id: int
+    position: int
+    cursor: str
+    phase: Literal["uploading", "current", "discarded"]
+    chunks: int = 0
+    size: int = 0
+    checksum: int = 0
+    writer: Writer | None = None
+    is_hold: bool = False
+
+    @property
+    def kind(self) -> str:
+        return "" if self.writer is None else self.writer.kind
+
+
+@attrs.frozen
+class Retention:
+    """What a store needs to decide whether a checkpoint or a trim is due.
+
+    Attributes:
+        checkpoint, size: The id and the length of the checkpoint of the store's kind, or 0.
+        covered: The position of that checkpoint, or otherwise of the last trimmed record.
+        first_covered_ms: The log time of the oldest record that is covered and not trimmed, if there is one.
+        first_uncovered_ms: The log time of the record after ``covered``, if there is one.
+        is_held: Whether a store is taking a checkpoint, or needs more time to restore one.
+    """
+
+    checkpoint: int
+    size: int
+    covered: int
+    first_covered_ms: int | None
+    first_uncovered_ms: int | None
+    is_held: bool

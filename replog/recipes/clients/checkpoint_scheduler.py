@@ -1,0 +1,136 @@
+"""``CheckpointScheduler`` decides when a store with ``trim_after`` takes a checkpoint, and trims the log.
+
+A checkpoint is due when the records after the last one are larger than it, and the oldest of them is older than
+``trim_after``. Every process of the store runs a scheduler, and the one that gets the ``Hold`` takes the checkpoint.
+The local clock only says when to ask. The log's commands decide by log time.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from datetime import timedelta
+from random import Random
+from time import time
+from typing import Final
+
+import anyio
+
+from replog.client import Client
+from replog.client.core.retry import Backoff
+from replog.errors import ReplogError
+from replog.process.logger import Logger
+from replog.recipes.checkpoint import Retention
+
+from .checkpoint_transfer import CheckpointTransfer, Hold
+from .log_requests import LogRequests
+
+CHECK_INTERVAL_S_MIN: Final = 0.05
+CHECK_INTERVAL_S_MAX: Final = 1.0
+CHECKPOINT_RETRY_S_MAX: Final = 60.0
+VERSION_RETRY_S: Final = 10.0
+LEADER_HOST_DELAY_S: Final = 3.0
+"""How long the leader's host leaves a checkpoint to the others. A snapshot that holds the GIL can cause an election."""
+SNAPSHOT_S_MAX: Final = 600.0
+"""After this time, or after ``trim_after`` if that is shorter, another process takes over a snapshot."""
+
+log = Logger(__name__)
+
+
+class CheckpointScheduler:
+    """Takes the checkpoints of one store, and trims its log.
+
+    Args:
+        sync: Waits until the store is current. It raises if the store must not take a checkpoint.
+        checkpoint: Takes and uploads a snapshot, renews the hold meanwhile, and returns the position.
+    """
+
+    def __init__(
+        self,
+        requests: LogRequests,
+        client: Client,
+        transfer: CheckpointTransfer,
+        trim_after: timedelta,
+        *,
+        sync: Callable[[], Awaitable[None]],
+        checkpoint: Callable[[Hold], Awaitable[int]],
+    ) -> None:
+        self._log, self._client, self._transfer, self._trim_after = requests, client, transfer, trim_after
+        self._sync, self._checkpoint, self._kind = sync, checkpoint, transfer.writer.kind
+        self._age_s = trim_after.total_seconds()
+        self._weighed_checkpoint, self._weighed_through, self._weighed_bytes = -1, 0, 0
+        self._due_since_s = math.inf
+        self._has_reported_version = False
+
+    async def run(self, position: Callable[[], int]) -> None:
+        """Run until cancelled. While the store's ``position`` stays the same, ask only when something may be due."""
+        interval_s = min(max(self._age_s / 4, CHECK_INTERVAL_S_MIN), CHECK_INTERVAL_S_MAX)
+        backoff = Backoff(2 * interval_s, CHECKPOINT_RETRY_S_MAX, Random())
+        checked_position, next_s = 0, math.inf
+        while True:
+            await anyio.sleep(interval_s)
+            if position() == checked_position and self._now_s() < next_s:
+                continue
+            checked_position, next_s, weighed = position(), 0.0, self._weighed_checkpoint
+            try:
+                next_s = await self._step()
+            except Exception as error:
+                facts = {"reason": str(error)} if isinstance(error, ReplogError) else {"exc_info": error}
+                pause_s = round(backoff.next_s(), 2)
+                log.warning("checkpoint_failed", log=self._log.name, kind=self._kind, retry_in_s=pause_s, **facts)
+                await anyio.sleep(pause_s)
+            if weighed != self._weighed_checkpoint:  # some process has taken a checkpoint
+                backoff.reset()
+
+    async def _step(self) -> float:
+        """Trim, and take a checkpoint, if that is due. Return the time at which an idle log needs the next step."""
+        if (retention := await self._transfer.retention(timeout_s=math.inf)) is None:
+            if not self._has_reported_version:
+                advice = "trim_after needs cluster version 14: upgrade every node, then run `replog upgrade finalize`"
+                log.warning("trimming_postponed", log=self._log.name, kind=self._kind, reason=advice)
+            self._has_reported_version = True
+            await anyio.sleep(VERSION_RETRY_S)  # a node of release 0.5 logs each such query as a failure
+            return 0.0
+        now_s = self._now_s()
+        trim_s, checkpoint_s = (
+            (now_s if time_ms is None else time_ms / 1000) + self._age_s
+            for time_ms in (retention.first_covered_ms, retention.first_uncovered_ms)
+        )
+        if retention.first_covered_ms is not None and trim_s <= now_s:
+            await self._transfer.call(self._log.trim_covered, self._kind, self._trim_after)
+        if checkpoint_s <= now_s and not await self._is_outweighed(retention):
+            checkpoint_s = now_s + max(self._age_s, CHECK_INTERVAL_S_MAX)
+        if checkpoint_s > now_s or retention.is_held:
+            self._due_since_s = math.inf
+        elif not self._leaves_it_to_others():
+            await self._take_checkpoint(retention)
+        return min(trim_s, checkpoint_s)
+
+    async def _is_outweighed(self, retention: Retention) -> bool:
+        """Return whether the records after the checkpoint are larger than it. Each record is weighed only once."""
+        if retention.checkpoint != self._weighed_checkpoint or not retention.checkpoint:
+            self._weighed_checkpoint, self._weighed_through = retention.checkpoint, retention.covered
+            self._weighed_bytes, self._due_since_s = 0, math.inf if retention.checkpoint else self._due_since_s
+        while self._weighed_bytes <= retention.size:
+            count, size = await self._client.call(self._log.weigh_page, self._weighed_through)
+            if not count:
+                return False
+            self._weighed_through, self._weighed_bytes = self._weighed_through + count, self._weighed_bytes + size
+        return True
+
+    def _leaves_it_to_others(self) -> bool:
+        self._due_since_s = min(self._due_since_s, now_s := anyio.current_time())
+        return self._client._hosts_leader() and now_s < self._due_since_s + LEADER_HOST_DELAY_S
+
+    async def _take_checkpoint(self, retention: Retention) -> None:
+        await self._sync()  # a store that lags must not keep the others from their turn
+        async with aclosing(Hold(self._log, self._transfer)) as hold:
+            if await hold.claim(retention.checkpoint, self._trim_after, min(self._age_s, SNAPSHOT_S_MAX)):
+                position = await self._checkpoint(hold)
+                log.info("checkpoint_taken", log=self._log.name, kind=self._kind, position=position)
+
+    def _now_s(self) -> float:
+        """Estimate the log time."""
+        sandbox = getattr(self._client, "_replog_sandbox", None)
+        return time() if sandbox is None else float(sandbox.now.timestamp())

@@ -1,0 +1,207 @@
+"""Seeded histories of stores with kinds, ``trim_after`` and idempotency keys, compared with a plain list.
+
+``LOG_SEEDS=1000`` runs that many. Programs with three classes share a log: the first, one with an added field, and
+one with a migration. Their replies are lost, their snapshots fail, and they crash. Time passes with each turn of the
+event loop, so a seed always gives the same history.
+"""
+
+import asyncio
+import json
+import os
+import random
+from collections import Counter
+from contextlib import suppress
+from datetime import timedelta
+from functools import partial
+
+import attrs
+import pytest
+from structlog.testing import capture_logs
+
+import replog
+from replog.recipes import Log, ResultLost, Trimmed
+from replog.recipes.clients import checkpoint_scheduler, checkpoint_transfer, store_applier
+from replog.service.calls.methods import decode_request
+
+from .log_fixtures import FastSandbox
+from .test_log_histories import FaultyClient, History
+
+SEEDS = int(os.environ.get("LOG_SEEDS", "25"))
+TRIM_AFTER = timedelta(seconds=2)
+
+
+@attrs.frozen
+class Plain:
+    number: int
+
+
+@attrs.frozen
+class Sized(Plain):
+    size: int = 0
+
+
+@attrs.frozen
+class Tagged(Sized):
+    tag: int = 0
+
+
+class First(replog.Service):
+    log = Log[Plain]()
+
+
+class Second(replog.Service):
+    log = Log[Sized]()
+
+
+class Third(replog.Service, version=2):
+    log = Log[Tagged]()
+    log.migrate(
+        to=2, old=Sized, up=lambda old: Tagged(old.number, old.size), down=lambda new: Sized(new.number, new.size)
+    )
+
+
+PROGRAMS = [(First.log, Plain), (Second.log, Sized), (Third.log, Tagged)]
+
+
+def fields_of(value):
+    return [*attrs.astuple(value), 0, 0][:3]
+
+
+class Rows:
+    def __init__(self, history):
+        self.history, self.rows, self.cursor, self.has_kind = history, [], None, True
+
+    def apply(self, record):
+        self.rows.append(fields_of(record.value))
+        self.cursor = record.cursor
+        assert not self.has_kind or self.rows == self.history.model[: record.position]
+        return record.position
+
+    async def snapshot(self, file):
+        await self.history.pause()
+        if self.rows != self.history.model[: len(self.rows)]:
+            self.history.faults.append("a snapshot lacks a field")
+        if self.history.random.random() < 0.2:
+            raise OSError("the disk is full")
+        file.write(json.dumps([self.rows, self.cursor]).encode())
+
+    def restore(self, file):
+        self.rows, self.cursor = json.load(file)
+        assert self.rows == self.history.model[: len(self.rows)]
+
+
+class Foreign(Rows):
+    def restore(self, file):
+        raise AssertionError("the store has got the checkpoint of another one")
+
+
+class SteppedLoop(asyncio.SelectorEventLoop):
+    now_s = 0.0
+
+    def time(self):
+        return self.now_s
+
+
+class StoreHistory(History):
+    def __init__(self, seed, seen):
+        super().__init__(seed, seen)
+        self.sandbox, self.newest = FastSandbox(First()), 0
+        self.values, self.times, self.faults = {}, [], []
+
+    def commit(self, payload):
+        receipt, request = self.sandbox.submit(payload), decode_request(payload)
+        if request.method == "log.append" and request.key in self.values:
+            self.model.append(fields_of(self.values.pop(request.key)))
+            self.times.append(self.sandbox.now)
+        trim = self.sandbox.rows(First.log._trim_point).get(None)
+        if trim and self.times[trim.position - 1] > self.sandbox.now - TRIM_AFTER:
+            self.faults.append("a young record was trimmed")
+        return receipt
+
+    async def submit(self, replicated, cls):
+        self.count += 1
+        added = [int(self.random.random() < 0.2) for _ in attrs.fields(cls)[1:]]
+        value = self.values[key := str(self.count)] = cls(self.count, *added)
+        for _ in range(self.random.choice((1, 2))):
+            try:
+                position = await replicated.submit(value, idempotency_key=key)
+            except ResultLost as error:
+                position = error.position
+            except replog.OutcomeUnknown:
+                continue
+            assert self.model[position - 1] == fields_of(value)
+
+    async def process(self, client, store):
+        log, cls = PROGRAMS[self.random.choice((self.newest, self.random.randint(0, self.newest)))]
+        options = {"kind": "rows", "trim_after": TRIM_AFTER} if store.has_kind else {}
+        async with log.replicate(client, store, after=store.cursor, **options) as replicated:
+            while True:
+                await asyncio.sleep(self.random.random())
+                try:
+                    if self.random.random() < (0.05 if store.has_kind else 0.3):
+                        with suppress(OSError, replog.OutcomeUnknown, replog.Rejected, replog.Refused):
+                            await replicated.checkpoint()
+                    await self.submit(replicated, cls)
+                except replog.Unavailable:
+                    assert store.has_kind
+                    assert log is not PROGRAMS[self.newest][0]
+
+    async def host(self, has_kind):
+        store = Rows(self)
+        for _ in range(4):
+            store = self.random.choice((store, Rows(self)))
+            store.has_kind = has_kind
+            await self.interrupted(self.process(client := FaultyClient(self), store), 300, client)
+        return store
+
+    async def operate(self):
+        for deploy in (partial(self.sandbox.restart, Second()), partial(self.sandbox.upgrade, Third())):
+            await asyncio.sleep(self.random.uniform(0, 15))
+            deploy()
+            self.newest += 1
+            with suppress(Trimmed):
+                async with PROGRAMS[self.newest][0].replicate(FaultyClient(self), Foreign(self), kind="other"):
+                    pass
+
+    async def tick(self):
+        while True:
+            asyncio.get_running_loop().now_s += 0.05
+            self.sandbox.advance(timedelta(seconds=0.05))
+            await asyncio.sleep(0)
+
+    async def run(self):
+        clock, client = asyncio.create_task(self.tick()), self.sandbox.async_client()
+        *stores, _, _ = await asyncio.gather(self.host(True), self.host(True), self.host(False), self.operate())
+        self.sandbox.advance(timedelta(hours=2))
+        assert [one.phase for one in self.sandbox.rows(First.log._checkpoints._headers).values()] in ([], ["current"])
+        for store in (*stores, Rows(self)):
+            async with Third.log.replicate(client, store, after=store.cursor, kind="rows"):
+                assert store.rows == self.model
+        async with Third.log.replicate(client, Rows(self), kind="rows", trim_after=TRIM_AFTER):
+            while self.is_unbounded():  # noqa: ASYNC110
+                await asyncio.sleep(1)
+        clock.cancel()
+        assert self.faults == self.sandbox.timer_failures == []
+
+    def is_unbounded(self):
+        current = self.sandbox.call(Third.log._checkpoints.current)
+        return sum(map(len, self.sandbox.rows(b"log.records/").values())) > (current.size if current else 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(0, SEEDS, 25))
+def test_histories_agree_with_a_list(first, monkeypatch):
+    monkeypatch.setattr(checkpoint_transfer, "CHECKPOINT_CHUNK_BYTES", 60)
+    monkeypatch.setattr(store_applier, "STORE_SLICE_S", 0)
+    monkeypatch.setattr(checkpoint_scheduler, "Random", partial(random.Random, 0))
+    with capture_logs() as logs:
+        for seed in range(first, first + 25):
+            try:
+                with asyncio.Runner(loop_factory=SteppedLoop) as runner:
+                    runner.run(asyncio.wait_for(StoreHistory(seed, Counter()).run(), 1000))
+            except Exception as error:
+                error.add_note(f"seed {seed}")
+                raise
+    expected = {"checkpoint_taken", "checkpoint_failed", "checkpoint_restored", "store_paused", "store_lost_field"}
+    assert {one["event"] for one in logs} >= expected
+    assert {type(one["exc_info"]) for one in logs if "exc_info" in one} == {OSError}

@@ -1,0 +1,472 @@
+"""Stores in a sandbox: kinds, lost fields, scheduled checkpoints, idempotency keys and timeouts."""
+
+import math
+from contextlib import AsyncExitStack
+from datetime import timedelta
+from typing import Literal
+
+import attrs
+import pytest
+import trio
+from structlog.testing import capture_logs
+
+import replog
+from replog import testing
+from replog.apply.submission_format import ActivateCluster, Commands, PrepareCluster
+from replog.recipes import Log, PositionMismatch, ResultLost, Trimmed
+from replog.recipes.clients import checkpoint_transfer, store_applier
+from replog.recipes.parts.record_table import RecordTable
+from replog.sandbox_io.async_client import AsyncSandboxClient
+from replog.service.calls.methods import decode_request
+
+from .log_fixtures import FastSandbox, Journal, ListStore, Note
+
+NOTES, HOUR = Journal.notes, timedelta(hours=1)
+SCHEDULED = {"kind": "list", "trim_after": HOUR}
+Old = attrs.make_class("Order", {"price": attrs.field(type=int)}, frozen=True)
+New = attrs.make_class(
+    "Order", {"price": attrs.field(type=int), "units": attrs.field(type=int, default=1)}, frozen=True
+)
+
+
+def service(value_type):
+    return type("Exchange", (replog.Service,), {"orders": Log[value_type]()})
+
+
+Before, After = service(Old), service(New)
+
+
+class Migrated(replog.Service, version=2):
+    orders = Log[New]()
+    orders.migrate(to=2, old=Old, up=lambda old: New(old.price), down=lambda new: Old(new.price))
+
+
+class Units:
+    units, cursor = 0, None
+
+    def apply(self, record):
+        self.units, self.cursor = self.units + getattr(record.value, "units", 1), record.cursor
+
+    def snapshot(self, file):
+        file.write(b"%d" % self.units)
+
+    def restore(self, file):
+        self.units = int(file.read())
+
+
+class Other(ListStore):
+    pass
+
+
+class Counting(ListStore):
+    snapshots = failures = 0
+
+    async def snapshot(self, file):
+        self.snapshots += 1
+        if self.snapshots <= self.failures:
+            raise OSError("the disk is full")
+        await trio.sleep(5)
+        super().snapshot(file)
+
+
+class Link(AsyncSandboxClient):
+    """A client that notes its calls, and can be slow or cut off. Its timeout is 10 s."""
+
+    is_cut = is_leader = False
+    chunk_s = 0
+
+    def __init__(self, sandbox):
+        super().__init__(sandbox)
+        self.calls = []
+
+    def _hosts_leader(self):
+        return self.is_leader
+
+    async def submit(self, payload, **options):
+        self.calls.append(decode_request(payload).method)
+        await trio.sleep(self.chunk_s * self.calls[-1].endswith("add_chunk"))
+        return await super().submit(payload)
+
+    async def read(self, request, **options):
+        self.calls.append(method := decode_request(request).method)
+        deadline = trio.current_time() + (options.get("timeout") or 10)
+        await trio.sleep(self.chunk_s * method.endswith(".chunk"))
+        while self.is_cut:
+            if trio.current_time() >= deadline:
+                raise replog.Unavailable("no leader")
+            await trio.sleep(1)
+        return await super().read(request)
+
+
+@pytest.fixture
+def events():
+    with capture_logs() as logs:
+        yield lambda name: [one for one in logs if one["event"] == name]
+
+
+@pytest.fixture
+def sandbox():
+    sandbox = FastSandbox(Journal())
+    append(sandbox, "abc")
+    return sandbox
+
+
+def append(sandbox, texts):
+    sandbox.call(NOTES.extend, tuple(map(Note, texts)))
+
+
+def progress(sandbox):
+    """Return the positions of the checkpoint and of the trim."""
+    checkpoint, trim = sandbox.call(NOTES._checkpoints.current), sandbox.rows(NOTES._trim_point).get(None)
+    return checkpoint.position if checkpoint else 0, trim.position if trim else 0
+
+
+async def after(sandbox, duration):
+    sandbox.advance(duration)
+    await trio.sleep(30)
+    return progress(sandbox)
+
+
+async def checkpoint(log, sandbox, store, *, trim=False, **options):
+    async with log.replicate(sandbox.async_client(), store, **options) as replicated:
+        return await replicated.checkpoint(trim=trim)
+
+
+async def started(log, sandbox, store, **options):
+    async with log.replicate(sandbox.async_client(), store, **options):
+        return store
+
+
+# --- lost fields ---
+
+
+@pytest.mark.parametrize("is_trimmed", [False, True])
+@pytest.mark.parametrize("newer", [After, Migrated])
+async def test_an_older_store_with_a_kind_waits(autojump_clock, events, newer, is_trimmed):
+    (sandbox := FastSandbox(newer())).call(newer.orders.extend, [New(7), New(7, 50), New(7)])
+    await checkpoint(newer.orders, sandbox, Units(), trim=is_trimmed, kind="units")
+    async with Before.orders.replicate(sandbox.async_client(), store := Units(), kind="units") as replicated:
+        for call in (replicated.sync, replicated.checkpoint, lambda: replicated.submit(Old(7))):
+            with pytest.raises(replog.Unavailable, match=r"\.units"):
+                await call()
+            await trio.sleep(7)
+    assert (store.units, sandbox.call(newer.orders.last_position)) == (0 if is_trimmed else 1, 3)
+    assert [".units" in one["reason"] for one in events("store_paused")] == [True]
+    assert (await started(newer.orders, sandbox, store, after=store.cursor, kind="units")).units == 52
+
+
+@pytest.mark.parametrize("is_trimmed", [False, True])
+@pytest.mark.parametrize("newer", [After, Migrated])
+async def test_a_store_without_a_kind_goes_on_and_never_spreads_its_loss(autojump_clock, events, newer, is_trimmed):
+    (sandbox := FastSandbox(newer())).call(newer.orders.append, New(7, 50))
+    await checkpoint(newer.orders, sandbox, Units(), trim=is_trimmed)
+    async with Before.orders.replicate(sandbox.async_client(), store := Units()) as replicated:
+        await replicated.submit(Old(7))
+        with pytest.raises(replog.Refused):
+            await replicated.checkpoint()
+    assert len(events("store_lost_field")) == 1
+    with pytest.raises(replog.Refused):
+        await checkpoint(newer.orders, sandbox, store, after=store.cursor, kind="units")
+    sandbox.call(newer.orders.append, New(8, 2))
+    assert (await anext(Before.orders.follow(sandbox.async_client(), after=store.cursor))).value == Old(8)
+    assert len(sandbox.call(newer.orders.read, store.cursor)) == 1
+    await checkpoint(newer.orders, sandbox, Units(), trim=True)
+    assert (await checkpoint(newer.orders, sandbox, store, after=store.cursor), store.units) == (3, 53)
+
+
+@pytest.mark.parametrize(
+    ("type_of", "value_of"),
+    [
+        (lambda cls: cls | int, lambda one: one),
+        (lambda cls: list[cls | None], lambda one: [None, one]),
+        (lambda cls: dict[str, tuple[int, cls]], lambda one: {"a": (1, one)}),
+        (lambda cls: frozenset[cls], lambda one: frozenset([one])),
+        (lambda cls: Literal[1] if cls is Old else Literal[1, 50], lambda one: one.units),
+    ],
+)
+async def test_a_submit_behind_a_nested_field_or_a_new_member_gets_its_position(
+    autojump_clock, events, type_of, value_of
+):
+    old, new = service(type_of(Old)), service(type_of(New))
+    (sandbox := FastSandbox(new())).call(new.orders.append, value_of(New(7)))
+    (first,) = sandbox.call(old.orders.read)
+    async with old.orders.replicate(sandbox.async_client(), Units(), kind="units") as replicated:
+        sandbox.call(new.orders.append, value_of(New(7, 50)))
+        with pytest.raises(ResultLost) as caught:
+            await replicated.submit(first.value)
+        assert (replicated.position, caught.value.position) == (1, 3)
+
+
+async def test_a_waiting_store_resumes_from_a_checkpoint_that_it_can_read(autojump_clock, events):
+    (sandbox := FastSandbox(After())).call(After.orders.append, New(7))
+    older = await started(Before.orders, sandbox, Units())
+    await checkpoint(After.orders, sandbox, Units(), trim=True, kind="units")
+    async with Before.orders.replicate(sandbox.async_client(), Units(), kind="units") as replicated:
+        await checkpoint(Before.orders, sandbox, older, after=older.cursor, kind="units")
+        await trio.sleep(30)
+        assert (await replicated.sync(), len(events("store_paused"))) == (1, 1)
+
+
+async def test_a_store_waits_for_its_temporary_directory(autojump_clock, events, sandbox, monkeypatch, tmp_path):
+    await checkpoint(NOTES, sandbox, ListStore(), trim=True, kind="list")
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "absent"))
+    async with NOTES.replicate(sandbox.async_client(), ListStore(), kind="list") as replicated:
+        (tmp_path / "absent").mkdir()
+        await trio.sleep(30)
+        assert await replicated.sync() == 3
+
+
+# --- kinds ---
+
+
+@pytest.mark.parametrize(
+    ("written", "cls", "kind", "is_same"),
+    [("a", Other, "a", True), ("a", ListStore, "b", False)]
+    + [(w, c, k, c is ListStore) for c in (ListStore, Other) for w, k in ((None, None), (None, "a"), ("a", None))],
+)
+async def test_a_store_prefers_the_records_to_a_foreign_checkpoint(
+    autojump_clock, events, sandbox, written, cls, kind, is_same
+):
+    await checkpoint(NOTES, sandbox, ListStore(), kind=written)
+    store = await started(NOTES, sandbox, cls(), kind=kind)
+    assert (store.texts, store.restores) == (list("abc"), is_same)
+    sandbox.call(NOTES.trim, 1)
+    if kind == "b":
+        with pytest.raises(Trimmed, match="kind 'a'"):
+            await started(NOTES, sandbox, cls(), kind=kind)
+    else:
+        assert (await started(NOTES, sandbox, cls(), kind=kind)).restores == 1
+        assert len(events("foreign_checkpoint_used")) == (not is_same)
+
+
+async def test_only_its_kind_replaces_a_checkpoint(autojump_clock, events, sandbox):
+    await checkpoint(NOTES, sandbox, ListStore())
+    unfinished = sandbox.call(NOTES._begin_upload, 3)
+    await checkpoint(NOTES, sandbox, ListStore(), kind="a")
+    for kind in (None, "b"):
+        with pytest.raises(replog.Rejected):
+            await checkpoint(NOTES, sandbox, ListStore(), kind=kind, trim=True)
+    for call in ((NOTES._begin_upload, 3), (NOTES._finish_upload, unfinished, 0, 0, 3)):  # as release 0.5 calls them
+        with pytest.raises(replog.Rejected):
+            sandbox.call(*call)
+    async with NOTES.replicate(sandbox.async_client(), ListStore(), **SCHEDULED):
+        assert await after(sandbox, 2 * HOUR) == (3, 0)
+    assert events("checkpoint_failed")
+
+
+async def test_a_store_with_only_apply_gets_no_checkpoint(autojump_clock, events, sandbox):
+    class Plain(list):
+        apply = list.append
+
+    await checkpoint(NOTES, sandbox, ListStore(), kind="a")
+    assert len(await started(NOTES, sandbox, Plain(), kind="a")) == 3
+    for options in ({}, SCHEDULED):
+        with pytest.raises(TypeError):
+            await checkpoint(NOTES, sandbox, Plain(), **options)
+    sandbox.call(NOTES.trim, 1)
+    with pytest.raises(Trimmed) as caught:
+        await started(NOTES, sandbox, Plain(), kind="a")
+    assert "skip" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"trim_after": HOUR}, {"kind": ""}, {"kind": 1}, {"kind": "\ud800"}, {"timeout": "1"}]
+    + [{"kind": "a", "trim_after": one} for one in (60, timedelta(0))],
+)
+def test_invalid_arguments_are_refused_at_once(sandbox, options):
+    with pytest.raises((TypeError, ValueError)):
+        NOTES.replicate(sandbox.async_client(), ListStore(), **options)
+
+
+# --- scheduled checkpoints ---
+
+
+async def test_a_checkpoint_needs_age_and_weight_and_a_trim_needs_age_and_a_checkpoint(autojump_clock, events, sandbox):
+    async with NOTES.replicate(link := Link(sandbox), ListStore(), **SCHEDULED):
+        assert await after(sandbox, 0.9 * HOUR) == (0, 0)
+        append(sandbox, ["d" * 500])
+        assert await after(sandbox, 0.2 * HOUR) == (4, 3)
+        append(sandbox, ["e" * 300])
+        assert await after(sandbox, 9 * HOUR) == (4, 4)
+        link.calls.clear()
+        assert (await after(sandbox, 0.5 * HOUR), link.calls) == ((4, 4), [])
+        append(sandbox, ["f" * 300])
+        assert await after(sandbox, 0 * HOUR) == (6, 5)
+        append(sandbox, ["g" * 5000])
+        assert await after(sandbox, 0.9 * HOUR) == (6, 5)
+        for _ in range(2):
+            assert await after(sandbox, HOUR) == (7, 7)
+    assert (len(events("checkpoint_taken")), events("checkpoint_failed")) == (3, [])
+
+
+def test_the_log_decides_by_log_time_and_grants_one_claim(sandbox):
+    def claim(replaced=0):
+        return bool(sandbox.call(NOTES._claim_checkpoint, "list", replaced, HOUR, HOUR / 2))
+
+    assert not claim()
+    for _ in range(2):  # the first holder has crashed
+        sandbox.advance(HOUR)
+        assert [claim(7), claim(), claim()] == [False, True, False]
+    sandbox.call(NOTES._finish_upload, sandbox.call(NOTES._begin_upload, 3), 0, 0, 0)
+    sandbox.call(NOTES._trim_covered, "list", HOUR)
+    assert progress(sandbox) == (3, 0)
+
+
+@pytest.mark.parametrize("failures", [0, math.inf])
+async def test_one_process_uploads_and_the_leaders_host_comes_last(autojump_clock, events, sandbox, failures):
+    stores = [Counting() for _ in range(3)]
+    async with AsyncExitStack() as blocks:
+        for number, store in enumerate(stores):
+            (link := Link(sandbox)).is_leader, store.failures = not number, number and failures
+            await blocks.enter_async_context(NOTES.replicate(link, store, **SCHEDULED))
+            await trio.sleep(0.3)
+        assert await after(sandbox, HOUR) == (3, 3)
+    assert stores[0].snapshots == bool(failures)
+    assert failures or sum(store.snapshots for store in stores) == 1
+
+
+async def test_a_failed_snapshot_is_retried_with_backoff_and_ends_no_block(autojump_clock, events, sandbox):
+    (store := Counting()).failures = 8
+    async with NOTES.replicate(sandbox.async_client(), store, **SCHEDULED) as replicated:
+        with pytest.raises(OSError, match="full"):
+            await replicated.checkpoint(trim=True)
+        assert await after(sandbox, HOUR) == (0, 0)
+        assert await replicated.submit(Note("d")) == (4, "d")
+        await trio.sleep(300)
+    assert (progress(sandbox), len(events("checkpoint_failed"))) == ((4, 3), 7)
+
+
+@pytest.mark.parametrize(("chunk_s", "restore_s"), [(4, 0), (0, 30)])
+async def test_a_slow_store_catches_up_although_checkpoints_are_due(
+    autojump_clock, events, sandbox, monkeypatch, chunk_s, restore_s
+):
+    class Slow(Units):
+        def snapshot(self, file):
+            file.write(b"%10d" % self.units)
+
+        async def restore(self, file):
+            await trio.sleep(restore_s)
+            super().restore(file)
+
+    async def write():
+        while True:
+            append(sandbox, "x")
+            sandbox.advance(timedelta(seconds=2))
+            await trio.sleep(2)
+
+    monkeypatch.setattr(checkpoint_transfer, "CHECKPOINT_CHUNK_BYTES", 1)
+    (link := Link(sandbox)).chunk_s, options = chunk_s, {"kind": "units", "trim_after": timedelta(seconds=4)}
+    async with NOTES.replicate(sandbox.async_client(), Slow(), **options), trio.open_nursery() as nursery:
+        nursery.start_soon(write)
+        await trio.sleep(10)
+        with trio.fail_after(200):
+            async with NOTES.replicate(link, store := Slow(), kind="units") as replicated:
+                assert (position := await replicated.sync()) == store.units
+                await trio.sleep(12)
+                assert progress(sandbox)[1] > position
+        nursery.cancel_scope.cancel()
+
+
+async def test_trim_after_waits_for_cluster_version_14(autojump_clock, events, monkeypatch):
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 13)
+    append(sandbox := FastSandbox(Journal()), "ab")
+    async with NOTES.replicate(sandbox.async_client(), ListStore(), **SCHEDULED) as replicated:
+        await replicated.checkpoint()
+        await replicated.submit(Note("c"))
+        assert await after(sandbox, HOUR) == (2, 0)
+        assert sandbox.call(NOTES._checkpoints.current).writer is None
+        sandbox._apply(PrepareCluster(14))
+        sandbox._apply(ActivateCluster(14))
+        await trio.sleep(60)
+        assert await after(sandbox, HOUR) == (3, 3)
+    assert (len(events("trimming_postponed")), events("checkpoint_failed")) == (1, [])
+
+
+async def test_a_checkpoint_frees_a_full_disk_beside_refused_appends(autojump_clock, events, sandbox):
+    class Full(Link):
+        async def submit(self, payload, **options):
+            self.batch.append(payload)
+            batch = self.batch
+            await trio.sleep_until(math.floor(trio.current_time()) + 1)
+            self.batch = [] if self.batch is batch else self.batch
+            estimate = sandbox._applier.estimate_space(Commands(sandbox._session, 10**6, 10**6, batch, b""))
+            if not (estimate.leads_to_space or estimate.growth_bytes < 0):
+                raise replog.StorageFull("full")
+            return await super().submit(payload)
+
+    append(sandbox, ["x" * 20_000])
+    sandbox.advance(HOUR)
+    (link := Full(sandbox)).batch = []
+    async with NOTES.replicate(link, ListStore(), **SCHEDULED) as replicated:
+        with trio.fail_after(60):
+            while progress(sandbox) != (4, 4):
+                with pytest.raises(replog.StorageFull):
+                    await replicated.submit(Note("y" * 30_000))
+                await trio.sleep(0.3)
+
+
+# --- retries and waiting ---
+
+
+async def test_a_repeat_gets_the_first_result_while_that_is_kept(autojump_clock, events, sandbox, monkeypatch):
+    monkeypatch.setattr(store_applier, "RESULTS_KEPT", 3)
+    async with NOTES.replicate(sandbox.async_client(), store := ListStore()) as replicated:
+        for text in "efg":
+            assert await replicated.submit(Note("d"), expect=3, idempotency_key="k") == (4, "d")
+            await replicated.submit(Note(text))
+        with pytest.raises(ResultLost) as caught:
+            await replicated.submit(Note("d"), expect=3, idempotency_key="k")
+        with pytest.raises(replog.IdempotencyConflict):
+            await replicated.submit(Note("x"), idempotency_key="k")
+    assert (caught.value.position, store.texts) == (4, list("abcdefg"))
+
+
+async def test_only_an_outage_ends_the_wait_for_a_slow_store(autojump_clock, events):
+    class Slow(ListStore):
+        async def apply(self, record):
+            link.is_cut = record.value.text == "cut"
+            await trio.sleep(30)
+            return super().apply(record)
+
+    async with NOTES.replicate(link := Link(FastSandbox(Journal())), Slow()) as replicated:
+        for position in (1, 3):
+            assert await replicated.submit(Note("a")) == (position, "a")
+            with pytest.raises(ResultLost) as caught:
+                await replicated.submit(Note("cut"))
+            assert caught.value.position == position + 1
+            await trio.sleep(1)
+            link.is_cut = False
+
+
+async def test_the_start_waits_for_a_leader_as_long_as_it_is_told(autojump_clock, events, sandbox):
+    (link := Link(sandbox)).is_cut = True
+    with pytest.raises(replog.Unavailable):
+        await NOTES.replicate(link, ListStore()).__aenter__()
+    with trio.move_on_after(100) as scope:
+        await NOTES.replicate(link, ListStore(), timeout=math.inf).__aenter__()
+    assert scope.cancelled_caught
+
+
+# --- errors ---
+
+
+async def test_a_stores_error_names_the_log_and_the_record(autojump_clock, events, sandbox):
+    class Failing:
+        def apply(self, record):
+            return {"a": 1, "b": 2}[record.value.text]
+
+    with pytest.raises(KeyError, match="position 3 of the log notes"):
+        await started(NOTES, sandbox, Failing())
+    assert [(one["log"], one["position"]) for one in events("store_failed")] == [("notes", 3)]
+
+
+def test_too_many_values_are_refused_before_one_is_encoded(sandbox, monkeypatch):
+    monkeypatch.setattr(RecordTable, "encoded", None)
+    with pytest.raises(replog.CommandFailed, match="65,535"):
+        sandbox.call(Journal.blobs.extend, [b""] * 65_536)
+
+
+def test_a_position_mismatch_explains_itself(sandbox):
+    with pytest.raises(PositionMismatch, match="last position is 3"):
+        sandbox.call(NOTES.append, Note("x"), expect=1)

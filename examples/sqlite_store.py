@@ -1,17 +1,23 @@
 """A replicated SQLite file: each process applies one log to its own copy. See README.md."""
 
+import os
+import shutil
 import sqlite3
 import sys
-from contextlib import closing
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
 from typing import IO
 
 import attrs
 import trio
 
 import replog
-from replog.recipes import Log, LogRecord
+from replog.recipes import Log, LogRecord, ResultLost
 
 CHECKPOINT_RECORDS = 1000
+LOCK_TIMEOUT_S = 60
 
 
 @attrs.frozen
@@ -27,6 +33,7 @@ class Warehouse(replog.Service):
 class Stock:
     def __init__(self, db: sqlite3.Connection) -> None:
         self.db = db
+        db.execute("PRAGMA journal_mode = WAL")  # other programs can read the file meanwhile
         db.execute("CREATE TABLE IF NOT EXISTS stock (item TEXT PRIMARY KEY, count INTEGER)")
         db.execute("CREATE TABLE IF NOT EXISTS progress AS SELECT NULL AS cursor")
 
@@ -41,22 +48,44 @@ class Stock:
         return f"{count} in stock"
 
     def snapshot(self, file: IO[bytes]) -> None:
-        file.write(self.db.serialize())  # for a large database, use VACUUM INTO and copy that file
+        with tempfile.TemporaryDirectory() as folder:
+            with closing(sqlite3.connect(f"{folder}/copy")) as checkpoint:
+                self.db.backup(checkpoint)
+            with Path(folder, "copy").open("rb") as copy:
+                shutil.copyfileobj(copy, file)
 
     def restore(self, file: IO[bytes]) -> None:
-        with closing(sqlite3.connect(":memory:")) as checkpoint:
-            checkpoint.deserialize(file.read())
-            checkpoint.backup(self.db)  # replaces all rows and the cursor in one transaction
+        with tempfile.TemporaryDirectory() as folder:
+            with Path(folder, "copy").open("wb") as copy:
+                shutil.copyfileobj(file, copy)
+            with closing(sqlite3.connect(f"{folder}/copy")) as checkpoint:
+                checkpoint.backup(self.db)  # replaces all rows and the cursor in one transaction
+
+
+@contextmanager
+def opened_alone(path: str) -> Iterator[sqlite3.Connection]:
+    """Wait for other runs on this file. Two runs would read the same cursor, and both apply the next records."""
+    with closing(sqlite3.connect(f"{os.path.realpath(path)}.lock", timeout=LOCK_TIMEOUT_S)) as lock:
+        lock.execute("BEGIN EXCLUSIVE")  # the lock ends with the process, even after kill -9
+        with closing(sqlite3.connect(path)) as db:
+            yield db
 
 
 async def move(client: replog.Client, path: str, movement: Movement) -> str:
-    with closing(sqlite3.connect(path)) as db:
+    with opened_alone(path) as db:
         stock = Stock(db)
         (cursor,) = db.execute("SELECT cursor FROM progress").fetchone()
-        async with Warehouse.movements.replicate(client, stock, after=cursor) as replicated:
-            result: str = await replicated.submit(movement)
+        async with Warehouse.movements.replicate(client, stock, after=cursor, kind="stock") as replicated:
+            try:
+                result = await replicated.submit(movement)
+            except ResultLost as error:
+                return f"recorded as movement {error.position}"
+            # This command ends at once, so it takes the checkpoints itself. A server passes trim_after instead.
             if replicated.position % CHECKPOINT_RECORDS == 0:
-                await replicated.checkpoint(trim=True)
+                try:
+                    await replicated.checkpoint(trim=True)
+                except (replog.ReplogError, OSError, sqlite3.Error) as error:  # the movement itself has succeeded
+                    print(f"the checkpoint has failed: {error}", file=sys.stderr)
             return result
 
 

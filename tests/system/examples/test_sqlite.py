@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import sqlite3
 from collections import Counter
 from pathlib import Path
 
@@ -23,6 +24,14 @@ async def test_every_sqlite_file_has_the_same_stock(tmp_path: Path, monkeypatch:
         model[item] += 0 if is_refused else count
         result = await sqlite_store.move(client, str(path), sqlite_store.Movement(item, count))
         assert result == f"{'refused: ' * is_refused}{model[item]} in stock"
+
+
+async def test_a_second_run_on_one_file_appends_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sqlite_store, "LOCK_TIMEOUT_S", 0)
+    client, path = Sandbox(sqlite_store.Warehouse()).async_client(), str(tmp_path / "a.db")
+    with sqlite_store.opened_alone(path), pytest.raises(sqlite3.OperationalError):
+        await sqlite_store.move(client, path, sqlite_store.Movement("a", 1))
+    assert await sqlite_store.move(client, path, sqlite_store.Movement("a", 2)) == "2 in stock"
 
 
 @pytest.mark.slow

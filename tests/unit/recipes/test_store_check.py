@@ -6,6 +6,8 @@ import uuid
 import pytest
 import trio
 
+import replog
+from replog.recipes import Log
 from replog.testing import check_store
 
 from .log_fixtures import Journal, ListStore, Note
@@ -62,6 +64,17 @@ def test_a_fault_is_named_with_its_record(store, message):
         check_store(Journal.notes, correct, iter(VALUES))
     with pytest.raises(AssertionError, match=message):
         check_store(Journal.notes, store, VALUES)
+
+
+def test_a_store_may_change_the_value_that_it_gets():
+    class Batches(replog.Service):
+        numbers = Log[list[int]]()
+
+    class Consuming:
+        def apply(self, record):
+            return record.value.pop()
+
+    check_store(Batches.numbers, Consuming, [[1, 2], [3, 4]])
 
 
 async def test_an_async_store_runs_under_the_callers_library():

@@ -19,7 +19,7 @@ from replog.recipes.parts.record_table import RecordTable
 from replog.sandbox_io.async_client import AsyncSandboxClient
 from replog.service.calls.methods import decode_request
 
-from .log_fixtures import FastSandbox, Journal, ListStore, Note
+from .log_fixtures import FastSandbox, Journal, Journal2, ListStore, Note
 
 NOTES, HOUR = Journal.notes, timedelta(hours=1)
 SCHEDULED = {"kind": "list", "trim_after": HOUR}
@@ -207,6 +207,31 @@ async def test_a_waiting_store_resumes_from_a_checkpoint_that_it_can_read(autoju
         assert (await replicated.sync(), len(events("store_paused"))) == (1, 1)
 
 
+async def test_a_loss_between_the_sync_and_the_snapshot_refuses_the_checkpoint(autojump_clock, events):
+    class Slow(Units):
+        async def snapshot(self, file):
+            await trio.sleep(5)
+            super().snapshot(file)
+
+    async def append_later():
+        await trio.sleep(1)
+        sandbox.call(After.orders.append, New(7, 50))
+
+    sandbox = FastSandbox(After())
+    async with Before.orders.replicate(sandbox.async_client(), Slow()) as replicated, trio.open_nursery() as nursery:
+        nursery.start_soon(replicated.checkpoint)  # the second checkpoint waits for this one's snapshot
+        await trio.sleep(1)
+        nursery.start_soon(append_later)
+        with pytest.raises(replog.Refused):
+            await replicated.checkpoint()
+
+
+async def test_a_store_restores_a_checkpoint_from_before_a_field_was_renamed(autojump_clock, events, sandbox):
+    await checkpoint(NOTES, sandbox, Units(), trim=True, kind="units")
+    sandbox.upgrade(Journal2())
+    assert (await started(Journal2.notes, sandbox, Units(), kind="units")).units == 3
+
+
 async def test_a_store_waits_for_its_temporary_directory(autojump_clock, events, sandbox, monkeypatch, tmp_path):
     await checkpoint(NOTES, sandbox, ListStore(), trim=True, kind="list")
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "absent"))
@@ -368,6 +393,19 @@ async def test_a_slow_store_catches_up_although_checkpoints_are_due(
         nursery.cancel_scope.cancel()
 
 
+async def test_an_upload_that_outlasts_its_first_hold_stays_the_only_one(autojump_clock, events, sandbox, monkeypatch):
+    monkeypatch.setattr(checkpoint_transfer, "CHECKPOINT_CHUNK_BYTES", 4)
+    stores, second = [Counting(), Counting()], timedelta(seconds=1)
+    async with AsyncExitStack() as blocks:
+        for store in stores:
+            (link := Link(sandbox)).chunk_s = 2
+            await blocks.enter_async_context(NOTES.replicate(link, store, kind="list", trim_after=4 * second))
+        for _ in range(45):
+            sandbox.advance(second)
+            await trio.sleep(1)
+    assert (progress(sandbox), sum(store.snapshots for store in stores)) == ((3, 3), 1)
+
+
 async def test_trim_after_waits_for_cluster_version_14(autojump_clock, events, monkeypatch):
     monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 13)
     append(sandbox := FastSandbox(Journal()), "ab")
@@ -459,6 +497,16 @@ async def test_a_stores_error_names_the_log_and_the_record(autojump_clock, event
     with pytest.raises(KeyError, match="position 3 of the log notes"):
         await started(NOTES, sandbox, Failing())
     assert [(one["log"], one["position"]) for one in events("store_failed")] == [("notes", 3)]
+
+
+async def test_an_os_error_in_restore_ends_the_block_of_a_store_with_a_kind(autojump_clock, events, sandbox):
+    class Failing(ListStore):
+        def restore(self, file):
+            raise OSError("the store's own disk is full")
+
+    await checkpoint(NOTES, sandbox, ListStore(), kind="list")
+    with pytest.raises(OSError, match="position 3 of the log notes"):
+        await started(NOTES, sandbox, Failing(), kind="list")
 
 
 def test_too_many_values_are_refused_before_one_is_encoded(sandbox, monkeypatch):

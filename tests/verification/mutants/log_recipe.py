@@ -6,10 +6,11 @@ from .mutation import Change, Mutant
 
 APPLIER = "recipes/clients/store_applier.py"
 TESTS = ("tests/unit/recipes/test_log.py",)
+STORE_TESTS = ("tests/unit/recipes/test_stores.py",)
 
 
-def _mutant(name: str, path: str, old: str, new: str) -> Mutant:
-    return Mutant(name, 0, (Change(path, old, new),), tests=TESTS)
+def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = TESTS) -> Mutant:
+    return Mutant(name, 0, (Change(path, old, new),), tests=tests)
 
 
 MUTANTS = (
@@ -47,4 +48,39 @@ MUTANTS = (
     _mutant("a store's restore may return a new store", "recipes/record_store.py", "result is not store", "False"),
     _mutant("a snapshot's file has a number as its name", "recipes/record_store.py", "del lent.raw.name", "pass"),
     _mutant("a record wakes every pending submit", APPLIER, "if position <= reached", "if True"),
+    _mutant(
+        "a store that loses a field just before its snapshot uploads it",
+        APPLIER,
+        "self._check_whole()\n                        await write_snapshot",
+        "await write_snapshot",
+        STORE_TESTS,
+    ),
+    _mutant(
+        "a store with a kind retries after its own OSError",
+        APPLIER,
+        'self._fail(error, "restore the checkpoint", checkpoint.position)',
+        "pass",
+        STORE_TESTS,
+    ),
+    _mutant(
+        "a store waits at a checkpoint from before its migration",
+        "recipes/checkpoint.py",
+        "if writer.row_version < self.row_version:",
+        "if False:",
+        STORE_TESTS,
+    ),
+    _mutant(
+        "a slow upload loses its hold",
+        "recipes/clients/checkpoint_transfer.py",
+        "if hold is not None:",
+        "if False:",
+        STORE_TESTS,
+    ),
+    _mutant(
+        "check_store gives both stores the same value object",
+        "recipes/store_check.py",
+        "call_here(second.apply, same)",
+        "call_here(second.apply, record)",
+        ("tests/unit/recipes/test_store_check.py",),
+    ),
 )

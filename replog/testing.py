@@ -420,7 +420,7 @@ class Sandbox(blocking.Client):
         """Activate the newest version of the state machine, and run its migration to the end.
 
         A service first tries the new version on every row and timer. If that fails, the old version stays active, and
-        ``restart`` accepts the old code. An ``up`` that reads a table causes a ``UserWarning``.
+        ``restart`` accepts the old code. A conversion that reads a table, the clock or a file causes a ``UserWarning``.
 
         Args:
             machine: New code to restart with first.
@@ -453,7 +453,7 @@ class Sandbox(blocking.Client):
         versions, begin_trial = self._applier.versions, self._observed._replog_hooks().begin_trial
         if begin_trial is None or version <= versions.machine or versions.cluster < FULL_PREPARATIONS:
             return ""
-        trial = begin_trial(versions.machine, version)
+        trial = begin_trial(versions.machine, version, False)
         with closing(Reader(self._store)) as view:
             report = Context().run(trial.step, view, never)
         if report.problem:

@@ -167,9 +167,6 @@ class Applier:
         self._reads = ReadRunner(store, self._loop.methods)
         self.long_queries = LongQueries(machine.query, self._loop.snapshots, self._reads, tracebacks)
         self._trials = TrialRunner(self._hooks, self._reads)
-        self.keys_beside_steps = 0
-        """About how many keys commands and timers have changed during migrations. It paces the steps."""
-        self._counted_keys = 0
         self.submissions_malformed = self.slots_malformed = 0
         self._is_flushing = False
         self._failure: BaseException | None = None
@@ -417,8 +414,7 @@ class Applier:
         if time_ms >= self._loop.idempotency.next_expiry_ms:
             self._loop.idempotency.expire(time_ms)
         self._time_slice.begin_slot()
-        if self.versions.migration is not None:
-            self._counted_keys = self._store.unflushed_keys
+        self._loop.inserts.prefixes = self._hooks.visited_prefixes(self.versions) if self.versions.migration else ()
         return time_ms
 
     def _end_slot(self, run: SlotRun, is_first: bool) -> None:
@@ -433,8 +429,6 @@ class Applier:
             if results.state is not self.code_state and run.recorded_writes is None:
                 self._history.clear()
             self.code_state, self.refutation = results.state, results.refutation
-        if self.versions.migration is not None:
-            self._count_keys()
         if self._loop.state.has_met_lossy_down:
             self._loop.state.has_met_lossy_down = False
             self.note_safe(Safe(lossy_down_at_ms=self.log_time_ms))
@@ -446,10 +440,6 @@ class Applier:
             self._loop.methods.slots.append((slot, run.method_seconds))
         if is_first and self.log_time_ms:  # the first batch runs no command, because no session is open
             self._check_versions(Slot(slot + 1))
-
-    def _count_keys(self) -> None:
-        before, self._counted_keys = self._counted_keys, self._store.unflushed_keys
-        self.keys_beside_steps += max(0, self._counted_keys - before)
 
     def _apply_control(self, entry: Control, run: SlotRun, time_ms: int, *, is_first: bool) -> Iterator[bool]:
         """Apply a log entry that is not a client's: a version change, a verification entry, a tick or an erasure.
@@ -475,10 +465,7 @@ class Applier:
                 erasure_mark.write_mark(self._store, run.slot, time_ms, keys, self._sessions, self._timers.count)
             case _ if isinstance(entry, VersionEntry):
                 members = self.membership.version if self.membership else 1
-                if self.versions.migration is not None:
-                    self._count_keys()
                 yield from self._gate.apply(entry, run, time_ms, membership_version=members, is_first=is_first)
-                self._counted_keys = self._store.unflushed_keys
                 if isinstance(entry, MigrateStep):
                     self._time_slice.left = 0  # a slot can hold many steps, and each is long
                 self._follow_gate()
@@ -634,13 +621,17 @@ class Applier:
         """Return why activating this machine version would break pending timers or destroy data, or ""."""
         return self._gate.activation_problem(version) or self._gate.activation_loss(version)
 
-    def resume_trial(self, number: int, version: int) -> TrialReport:
+    def take_inserts(self) -> dict[int, int]:
+        """Return how many rows and timers each session has added to the running migration since the last call."""
+        return self._loop.inserts.take()
+
+    def resume_trial(self, number: int, version: int, only_hashes: bool = False) -> TrialReport:
         """Try ``version`` of a service on some more rows, and write nothing. An unknown number begins a trial.
 
         Raises:
             StorageError: The state could not be read.
         """
-        report = self._trials.resume(number, self.versions.machine, version)
+        report = self._trials.resume(number, self.versions.machine, version, only_hashes)
         self.raise_failure()
         return report
 

@@ -14,10 +14,13 @@ import attrs
 
 from replog.state_machine import Command, StateMachine, StateView
 
+from .deploys.versions import Versions
 from .execution.state_access import Reader, StagedState
 from .repairs import apply_repair
 from .submission_format import CommandTable
 
+INPUT_HASH_BYTES: Final = 9
+RESULT_HASH_BYTES: Final = 4
 _PLAIN_REPAIR: Final = partial(apply_repair, None)
 
 
@@ -38,6 +41,13 @@ class SampledRow(NamedTuple):
     subject: str
 
 
+class HashPage(NamedTuple):
+    """For some conversions, the hash of the input followed by that of the result. ``subject`` is as in a sample."""
+
+    subject: str = ""
+    hashes: bytes = b""
+
+
 class TrialReport(NamedTuple):
     """What the trial of a version has found so far.
 
@@ -46,8 +56,9 @@ class TrialReport(NamedTuple):
         problem: Why the version must not be activated, or "". It is set only at the end.
         warning: What the operator should know about the conversions, or "". It is set only at the end.
         is_faulty: Whether the problem is one of the code, which a preparation would not notice.
-        sample: The first conversions, which the members compare. It is None until they are done.
+        sample: The first conversions, which release 0.5 compares. It is None until they are done.
         has_lossy_rows: Whether ``down`` does not restore some stored row. It is set only at the end.
+        pages: The hashes since the last report.
     """
 
     rows: int = 0
@@ -57,6 +68,7 @@ class TrialReport(NamedTuple):
     is_faulty: bool = False
     sample: tuple[SampledRow, ...] | None = None
     has_lossy_rows: bool = False
+    pages: tuple[HashPage, ...] = ()
 
 
 class VersionTrial(Protocol):
@@ -97,8 +109,10 @@ class MachineHooks:
     """Does the same for the first rows of each table."""
     index_code: Callable[[], int] = int
     """Returns a checksum of the index functions, which is the same in each process that runs the same code."""
-    begin_trial: Callable[[int, int], VersionTrial] | None = None
-    """Returns a new trial of the change from version ``old`` to ``new``. Only a service has one."""
+    begin_trial: Callable[[int, int, bool], VersionTrial] | None = None
+    """Returns a new trial for the arguments ``old``, ``new`` and ``only_hashes``. Only a service has one."""
+    visited_prefixes: Callable[[Versions], tuple[bytes, ...]] = lambda versions: ()
+    """Returns the prefixes of the keys and timer names that the steps of the running migration go through."""
     scrub_indexes: Callable[[StateView, ScrubCursor], tuple[ScrubCursor | None, str]] = lambda view, cursor: (None, "")
     """Compares a few rows with their indexes. Returns the next cursor, or None at the end, and a problem or ""."""
     method_name: Callable[[bytes], str] = lambda payload: "apply"

@@ -14,10 +14,12 @@ from traceback import walk_stack
 from types import FrameType
 from typing import Any, Final, TypeVar
 
-from .call_sites import is_interruptible_file
+from .call_sites import is_application_file, is_interruptible_file
 
 _T = TypeVar("_T")
 _EVENTS_MAX: Final = 30_000
+_LIBRARY_EVENTS_MAX: Final = 300_000
+"""The extra budget within an installed package. It may be loading its data, and would keep only a part of that."""
 
 
 class BudgetExceeded(BaseException):
@@ -36,7 +38,11 @@ def run_with_line_budget(function: Callable[..., _T], *arguments: Any) -> _T:
     def on_line(frame: FrameType, event: str, _argument: object) -> Any:
         nonlocal left
         left -= 1
-        if left < 0 and event == "line":
+        if (
+            left < 0
+            and event == "line"
+            and (left < -_LIBRARY_EVENTS_MAX or is_application_file(frame.f_code.co_filename))
+        ):
             callers = takewhile(lambda caller: caller[0] is not entry, walk_stack(frame))
             if not any(caller.f_code.co_name in ("<module>", "__del__") for caller, _ in callers):
                 raise BudgetExceeded

@@ -47,7 +47,7 @@ from .versions.converted_methods import add_converted_methods, form_for_caller
 from .versions.converting_caller import add_converting_callers
 from .versions.lost_field_check import check_lost_fields
 from .versions.postponed_timers import postpone_timer
-from .versions.preparation import Preparation, abort_step, running_preparation
+from .versions.preparation import Preparation, abort_step, running_preparation, visited_prefixes
 from .versions.round_trip_check import check_round_trips, lossy_argument
 from .versions.trial import Trial
 
@@ -256,6 +256,7 @@ class Service(Scheduling, HookedMachine):
             sample_indexes=functools.partial(_check_indexes, self, is_complete=False),
             index_code=functools.partial(index_code, layout),
             begin_trial=functools.partial(Trial, layout),
+            visited_prefixes=functools.partial(visited_prefixes, layout),
             scrub_indexes=functools.partial(_scrub_indexes, self),
             method_name=_method_name,
             key_name=_key_name,

@@ -36,6 +36,24 @@ Text = Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)]
 Version = Annotated[int, Meta(ge=0, le=2**31)]
 
 
+class TrialId(msgspec.Struct, array_like=True, frozen=True):
+    """Identifies a leader's trial. ``slot`` is the last one that the leader had applied when the trial began."""
+
+    leader: int
+    number: int
+    slot: int
+
+
+class TrialPage(msgspec.Struct, array_like=True, frozen=True):
+    """A member's ``HashPage``. The last page has no hashes, and says whether the member's trial has failed."""
+
+    trial: TrialId
+    number: int
+    subject: Text = ""
+    hashes: bytes = b""
+    has_failed: bool = False
+
+
 class Profile(msgspec.Struct, array_like=True, frozen=True):
     """What one end of a connection runs and supports. The defaults describe release 0.1, which sends no profile.
 
@@ -55,7 +73,10 @@ class Profile(msgspec.Struct, array_like=True, frozen=True):
         durable_aborts: The number of aborts that the node's state on disk has passed.
         commands_hash: A hash of the names of a service's commands. Empty for any other state machine.
         wanted_sample: The machine version that the node is trying as the leader, or 0.
-        sample_version, sample: The answer to that: hashes of some rows and their conversions (``conversion_samples``).
+        sample_version, sample: The answer to that if either end has release 0.5: hashes of some rows and their results.
+        wanted_trial: The trial for which the leader wants pages of hashes (``conversion_comparison``).
+        compared_pages: The checksums of the members' pages that the leader has compared.
+        page: The answer to ``wanted_trial``.
     """
 
     release: Text = "0.1.0"
@@ -76,6 +97,9 @@ class Profile(msgspec.Struct, array_like=True, frozen=True):
     wanted_sample: Version = 0
     sample_version: Version = 0
     sample: tuple[tuple[int, int], ...] = ()
+    wanted_trial: TrialId | None = None
+    compared_pages: tuple[int, ...] = ()
+    page: TrialPage | None = None
 
     @property
     def required_version(self) -> int:

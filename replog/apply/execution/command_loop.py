@@ -27,6 +27,7 @@ import xxhash
 from msgspec.structs import replace
 
 from replog.apply.deploys.code_fingerprint import late_imports_of
+from replog.apply.deploys.insert_counter import InsertCounter
 from replog.apply.deploys.loaded_code.late_imports import LateImports
 from replog.apply.digest import FOLDED_BYTES, FOLDED_WRITES, RunningDigest
 from replog.apply.idempotency_table import RECORD_OVERHEAD_BYTES, RECORDED_TAG, IdempotencyTable, KeyRecord
@@ -218,6 +219,7 @@ class CommandLoop:
         """The snapshots that must not see the commands' writes."""
         self.idempotency = IdempotencyTable(store)
         self.observer: WriteObserver | None = None
+        self.inserts = InsertCounter(store)
         self.state = state
         """The state object passed to every command. It is replaced if a command keeps a reference to it."""
         self._is_state_leaked = False
@@ -261,7 +263,8 @@ class CommandLoop:
         store, digest, writes = self._store, self._digest, self._digest.writes
         slot, number, offset = run.slot, session.number, run.offset + len(run.replies)
         replies, weight, recorded, snapshots = run.replies, run.weight, run.recorded_writes, self.snapshots.opened
-        is_observed = bool(snapshots) or observer is not None or recorded is not None  # one test for the usual case
+        paced = self.inserts.prefixes
+        is_observed = bool(snapshots or paced or observer) or recorded is not None  # one test for the usual case
         context, first_offset, held = self._context, offset, getrefcount(self.state)
         limit = get_limit()
         above, has_left_something = limit + 1, False
@@ -287,6 +290,8 @@ class CommandLoop:
                 if is_observed:
                     if snapshots:
                         self.snapshots.before_write(staged)
+                    if paced:
+                        self.inserts.count(number, staged)
                     if observer is not None:
                         observer(Command(payload, slot, offset, number, time_ms, version), staged, bool(self.function))
                     if recorded is not None and run.written_bytes < RECORDED_BYTES_MAX:
@@ -311,6 +316,8 @@ class CommandLoop:
                 if state.is_rejected:
                     reply, size = run.admit_rejection(reply), FAILURE_BYTES_MAX
                 if state.timer_writes:
+                    if paced:
+                        self.inserts.count(number, state.timer_writes)
                     self._store_timers(run)
                 if state.key_record is not None:
                     self._store_key_record(state.key_record, run)

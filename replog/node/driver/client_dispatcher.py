@@ -20,7 +20,8 @@ from replog.node.clients.refusals import REASONS, lacking, refusal_of
 from replog.node.clients.registry import Clients
 from replog.node.clients.submission_queue import SubmissionQueue
 from replog.node.clients.watchers import Watchers
-from replog.node.deploys.upgrades import Upgrades, audited_name
+from replog.node.deploys.upgrade_requests import audited_name
+from replog.node.deploys.upgrades import Upgrades
 from replog.node.event_log import EventLog
 from replog.node.interface.authorization import ConnectedClient, Role, role_for
 from replog.node.interface.client_link import ClientLink
@@ -333,6 +334,8 @@ class ClientDispatcher:
             refusal: Refusal | None = Refusal.STORAGE_FULL if replica.is_refusing_for_space else Refusal.OVERLOADED
         elif space.is_short or replica.is_refusing_for_space:
             refusal = space.submit(message.submission, submission, is_exhausted=self._jobs.is_exhausted())
+        elif isinstance(submission, Commands) and self._upgrades.pacer.is_holding_back(submission.session):
+            refusal = Refusal.OVERLOADED
         else:
             refusal = replica.submit(message.submission)
         if refusal is not None:

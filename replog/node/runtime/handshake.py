@@ -98,7 +98,7 @@ class Handshake:
         continue if it reconnects without TLS.
         """
         own, config, restored = self._own_hello(), self._config, self._driver.applier.restored
-        return Welcome(
+        return Welcome(  # only a peer gets the hashes in the profile, which are derived from rows
             own.cluster,
             own.node,
             own.incarnation,
@@ -112,7 +112,7 @@ class Handshake:
             self._driver.replica.peers.remembered(NodeId(node), self.known_peers.incarnation_of(NodeId(node))),
             self._driver.replica.is_leading,
             own.lineage,
-            own.profile if node and not refusal else replace(own.profile, sample=()),  # it is derived from rows
+            own.profile if node and not refusal else replace(own.profile, sample=(), compared_pages=(), page=None),
         )
 
 

@@ -2,7 +2,8 @@
 
 - ``trial`` tries the next version on every row and timer, and writes nothing.
 - ``purity_check`` and ``table_reads`` find the conversions that depend on more than their row.
-- ``observed_state`` records the tables that a conversion reads.
+- ``present_time`` recognises today's date in a result.
+- ``observed_state`` records what a conversion reads.
 - ``example_rows`` makes up rows for those checks, because a table may be empty.
 - ``preparation`` repeats the trial's checks in the log, and ``upcoming_indexes`` builds its indexes meanwhile.
 - ``migration`` rewrites the rows and index entries once that version has taken effect.

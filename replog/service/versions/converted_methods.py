@@ -119,7 +119,7 @@ class ConvertedMethod(Method):
             return Replacement(partial(old, one), partial(_Migrated, one), partial(_old_annotation, one.migrations[0]))
 
         super().__init__(*arguments(replacement))
-        self.declared_in = [(until - 1, lambda: 0)]
+        self.declared_in, self.newest = [(until - 1, lambda: 0)], newest
         _ = self.parameters
         self.argument_tables = list({table.name: table for one in used for table in one.tables}.values())
         self.compile()

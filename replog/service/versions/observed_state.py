@@ -1,4 +1,4 @@
-"""``ObservedState`` records which tables a conversion reads, and can show it other values than the stored ones."""
+"""``ObservedState`` records what a conversion reads, and can show it other values than the stored ones."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ class ObservedState:
 
     Attributes:
         read: The names of the tables that were read, and ``table#index`` for an index.
+        values: Each key or count that was read, with its encoded value. Their order may follow that of a set.
     """
 
     is_local = False
@@ -25,10 +26,12 @@ class ObservedState:
     def __init__(self, state: Reader, change: Change | None = None) -> None:
         self._state, self._change, self.versions = state, change, state.versions
         self.read: set[str] = set()
+        self.values: set[tuple[bytes, bytes]] = set()
 
     def get(self, key: bytes, default: bytes | None = None) -> bytes | None:
         self.read.add(name_of(key))
         value = self._state.get(key) if self._change is None else self._change(key, self._state.get(key))
+        self.values.add((key, value or b""))
         return default if value is None else value
 
     def scan(self, prefix: bytes, **bounds: Any) -> Rows:
@@ -36,7 +39,14 @@ class ObservedState:
         rows, change = self._state.scan(prefix, **bounds), self._change
         if change is hidden:
             return iter(())
-        return rows if change is None else ((key, change(key, value) or value) for key, value in rows)
+        if change is None:
+            return self._recorded(repr((prefix, bounds)).encode(), rows)
+        return ((key, change(key, value) or value) for key, value in rows)
+
+    def _recorded(self, scan: bytes, rows: Rows) -> Rows:
+        for key, value in rows:
+            self.values.add((scan + key, value))
+            yield key, value
 
     def first_row(self, prefix: bytes, start: bytes | None, stop: bytes | None) -> tuple[bytes, bytes] | None:
         return next(self.scan(prefix, start=start, stop=stop), None)
@@ -44,6 +54,7 @@ class ObservedState:
     def count(self, prefix: bytes, start: bytes | None = None, stop: bytes | None = None) -> int:
         self.read.add(name_of(prefix))
         count = self._state.count(prefix, start, stop)
+        self.values.add((repr((prefix, start, stop, count)).encode(), b""))
         return int(not count) if self._change is hidden else count
 
 

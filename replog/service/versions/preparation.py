@@ -18,6 +18,7 @@ repaired it. The new version takes effect in the step that finds no suspect left
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
@@ -270,6 +271,15 @@ class Preparation:
                 return f"it calls {method.name}, and up= fails for an argument: {error_text(error).decode()}"
         return ""
 
+    def converted_arguments(self, payload: bytes) -> dict[str, Any]:
+        """Return as plain data what ``up`` makes of a timer's arguments. It is empty if none can be converted."""
+        with suppress(Exception):  # ``timer_problem`` reports it
+            request = decode_request(payload)
+            if isinstance(form := self._after.timer_method(request, self._new), ConvertedMethod):
+                form.converting.structure(request.arguments)
+                return {name: form.newest.parameters[name].unstructure(one) for name, one in request.arguments.items()}
+        return {}
+
     # --- suspects ---
 
     def _check_suspect(self, frame: Frame, listed_as: bytes, key: bytes) -> Problem | None:
@@ -349,6 +359,20 @@ def _prepared_entries(frame: Frame, layout: Layout, old: int) -> list[KeyRange]:
 
 _preparation = lru_cache(maxsize=16)(Preparation)
 _upcoming_indexes = lru_cache(maxsize=16)(UpcomingIndexes)
+
+
+def visited_prefixes(layout: Layout, versions: Versions) -> tuple[bytes, ...]:
+    """Return the prefixes of the rows and timer names that the steps of the running phase go through."""
+    assert versions.migration is not None
+    old, new = versions.migration.from_version, versions.newest_machine
+    after, timers = layout.at(new), tuple[bytes, ...]()
+    if isinstance(running := running_preparation(layout, versions), Preparation):
+        names, timers = running.tables, tuple(running.timer_prefixes)
+    else:
+        indexes = after.indexes if versions.is_reindexing else after.rebuilt_indexes(old, new)
+        names = {StoredIndex(index).table.name for index in indexes}
+        names |= {name for name, table in after.tables.items() if layout.is_converted(table, old, new)}
+    return *(after.stored_tables[name].prefix for name in names), *timers
 
 
 def running_preparation(layout: Layout, versions: Versions) -> Preparation | UpcomingIndexes | None:

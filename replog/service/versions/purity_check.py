@@ -3,14 +3,16 @@
 Each replica converts a row by itself, and does so at each read until the migration has stored it. A random id or the
 present time would therefore make the replicas diverge after the point of no return.
 
-Each row is converted twice, which finds counters and compiled sources of randomness. The first conversion runs under
-the nondeterminism detector, which also finds a source that changes slowly, such as ``date.today()``.
+The check judges results, because correct code also reads clocks and files, as validators and time zone libraries do.
+Each row is converted twice, which finds counters and randomness. A clock can change too slowly for that. So the first
+conversion runs under the nondeterminism detector, and one that reads the clock must not add the present to its result.
+Any other call that the detector finds is a warning.
 """
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import PurePath
@@ -21,17 +23,21 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from replog.determinism.detector import Detector
+from replog.determinism.line_budget import BudgetExceeded, run_with_line_budget
 from replog.determinism.sources import Kind, built_in_source
 from replog.service.class_members import Layout
 from replog.service.tables.stored_form import StoredTable
 from replog.service.values.record_codecs import Record
-from replog.service.values.value_codecs import Mismatch, pack
+from replog.service.values.value_codecs import Mismatch, pack, unpack
 
 from .preparation import ConvertedRow, Preparation
+from .present_time import input_has_present, result_has_present, with_earlier_dates
 
 _T = TypeVar("_T")
-_FOUND: Final[WeakKeyDictionary[Layout, dict[int, str]]] = WeakKeyDictionary()
-"""The detector's finding for each class and old version. A function that caches the time would pass a second trial."""
+TIMERS: Final = "pending timers"
+_CALLS: Final[WeakKeyDictionary[Layout, dict[int, dict[str, dict[str, Kind]]]]] = WeakKeyDictionary()
+"""The detector's findings by class, old version and subject. A function with a cache makes its call in one trial."""
+_SHOWN_CALLS_MAX: Final = 3
 _RULE: Final = (
     "The replicas would store different data, so up=, down= and index functions must depend only on their row. Derive "
     "an id from the row, as in uuid5(NAMESPACE_OID, old.email). Take a time from the row, or write a constant such as "
@@ -47,20 +53,34 @@ class PurityCheck:
     """Converts rows for a trial, while version ``old`` is active."""
 
     def __init__(self, layout: Layout, preparation: Preparation, old: int) -> None:
-        self._found = _FOUND.setdefault(layout, {})
+        self._calls = _CALLS.setdefault(layout, {}).setdefault(old, {})
         self._preparation, self._old, self._detector = preparation, old, Detector(None)
 
-    def watched(self, function: Callable[..., _T], *arguments: Any) -> _T:
-        """Call a function, and raise ``FaultyConversion`` if it has made a nondeterministic call."""
+    @property
+    def warnings(self) -> dict[str, str]:
+        """A message for each subject whose conversion has made a nondeterministic call."""
+        return {
+            subject: f"{self._shown_calls(subject)} in a conversion. Make sure that its result does not depend on the "
+            "time, the host or the process, or the replicas will diverge"
+            for subject in self._calls
+        }
+
+    def _shown_calls(self, subject: str) -> str:
+        return " and ".join(list(self._calls.get(subject, ()))[:_SHOWN_CALLS_MAX])
+
+    def _watched(self, subject: str, function: Callable[..., _T], *arguments: Any) -> _T:
+        """Call a function, and record its nondeterministic calls."""
         try:
             return self._detector.run(function, *arguments)
         finally:
             for site, _ in self._detector.take():
                 # A sleep changes no result, and a named time zone has the same rules on every host.
                 if site.kind is not Kind.SLEEP and site.action != "calls ZoneInfo()":
-                    self._found.setdefault(self._old, f"{site.place} {site.action} in a conversion. {_RULE}")
-            if self._old in self._found:
-                raise FaultyConversion(self._found[self._old])
+                    self._calls.setdefault(subject, {})[f"{site.place} {site.action}"] = site.kind
+
+    def _unrepeatable(self, subject: str, what: str) -> FaultyConversion:
+        calls = self._shown_calls(subject)
+        return FaultyConversion(f"{what} gives two different results for one row{calls and ': '}{calls}. {_RULE}")
 
     def convert(
         self, table: StoredTable, stored_key: bytes, data: bytes, is_repeatable: Callable[[], bool]
@@ -70,13 +90,13 @@ class PurityCheck:
         Args:
             is_repeatable: Returns whether the tables that the conversion has read are still the same.
         """
-        pending = [one for one in table.migrations if one.to > self._old]
+        subject, pending = f"table {table.name}", [one for one in table.migrations if one.to > self._old]
         if pending:
-            first, undone = self.watched(self._up_and_down, table, stored_key, data)
+            first, undone = self._watched(subject, self.up_and_down, table, stored_key, data)
         else:  # the row is not stored again, so its class may read the clock to validate it
-            row = table.decode_row(data)
-            first, undone = self.watched(self._preparation.convert_decoded, table.name, stored_key, data, row), None
-        second, undone_again = self._up_and_down(table, stored_key, data)
+            row, undone = table.decode_row(data), None
+            first = self._watched(subject, self._preparation.convert_decoded, table.name, stored_key, data, row)
+        second, undone_again = self.up_and_down(table, stored_key, data)
         if (first.data, first.entries, undone) == (second.data, second.entries, undone_again) or not is_repeatable():
             return first, undone
         functions: list[Any]
@@ -89,7 +109,41 @@ class PurityCheck:
             index = next(index for index, one, other in entries if one != other)
             what, functions = f"the index {index.name}", [index.value_of]
         places = " or ".join(map(_place, functions))
-        raise FaultyConversion(f"{what} ({places}) gives two different results for one row. {_RULE}")
+        raise self._unrepeatable(subject, f"{what} ({places})")
+
+    def convert_timer(self, payload: bytes, is_repeatable: Callable[[], bool]) -> dict[str, Any]:
+        """Convert a timer's arguments, as ``convert`` does a row."""
+        first = self._watched(TIMERS, self._preparation.converted_arguments, payload)
+        if pack(first) != pack(self._preparation.converted_arguments(payload)) and is_repeatable():
+            raise self._unrepeatable(TIMERS, "up= of a timer's argument")
+        return first
+
+    def check_clock(
+        self,
+        subject: str,
+        convert: Callable[[bytes], object],
+        data: bytes,
+        read: Iterable[tuple[bytes, bytes]],
+        *,
+        is_made_up: bool = False,
+    ) -> None:
+        """Raise ``FaultyConversion`` if a conversion reads the clock, and its result has the present from no input."""
+        clocks = [call for call, kind in self._calls.get(subject, {}).items() if kind is Kind.CLOCK]
+        if not clocks or not result_has_present(result := repr(convert(data)), is_made_up=is_made_up):
+            return
+        # A date that is computed from the row, such as a due date, can be today by chance. It moves with the row's.
+        with suppress(Exception, SystemExit, BudgetExceeded):
+            result, data = repr(run_with_line_budget(convert, earlier := with_earlier_dates(data))), earlier
+        given = repr([_plain(data), *(_plain(value) for _, value in read)])
+        if result_has_present(result, is_made_up=is_made_up) and not input_has_present(given):
+            calls = " and ".join(clocks[:_SHOWN_CALLS_MAX])
+            raise FaultyConversion(f"{calls} in a conversion whose result has the present date or time. {_RULE}")
+
+    def plain_results(self, table: StoredTable, stored_key: bytes, data: bytes) -> list[object]:
+        """Return what ``up``, ``down`` and the index functions make of a row."""
+        converted, undone = self.up_and_down(table, stored_key, data)
+        values = [index.value_of(converted.row) for index in self._preparation.indexes_of(table.name)]
+        return [_plain(converted.data), _plain(undone), values]
 
     def places(self, table: StoredTable) -> str:
         """Return where the functions that convert and index a table's rows are defined, or "" if it has none."""
@@ -104,7 +158,8 @@ class PurityCheck:
                 if encoded in (converted.data or b"") and encoded not in example:
                     raise FaultyConversion(f"up= of the table {table.name} ({self.places(table)}) {what}. {_RULE}")
 
-    def _up_and_down(self, table: StoredTable, stored_key: bytes, data: bytes) -> tuple[ConvertedRow, bytes | None]:
+    def up_and_down(self, table: StoredTable, stored_key: bytes, data: bytes) -> tuple[ConvertedRow, bytes | None]:
+        """Convert a row once, and back if it has a ``down``."""
         converted, migrations = self._preparation.convert(table.name, stored_key, data), table.migrations
         if not migrations or migrations[-1].to <= self._old or migrations[-1].down is None:
             return converted, None
@@ -114,6 +169,12 @@ class PurityCheck:
             raise
         except Exception:  # ``down`` may refuse a row, which only the callers of the old version notice
             return converted, None
+
+
+def _plain(data: bytes | None) -> object:
+    with suppress(ValueError, msgspec.DecodeError):  # the value of an index entry is an encoded key
+        return data and unpack(data)
+    return data
 
 
 def _compiled_defaults(record: Record) -> Iterator[tuple[str, bytes]]:

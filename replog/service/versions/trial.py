@@ -4,8 +4,9 @@
 the sandbox. It makes the checks of ``preparation``, and also those that must not run in the log, because replicas could
 disagree on them (``purity_check``, ``table_reads``).
 
-It begins with a *sample*: made-up rows (``example_rows``) and the first stored ones. The members of a cluster compare
-their conversions of those.
+It begins with made-up rows (``example_rows``). It reports hashes of each conversion's input and result, which the
+members of a cluster compare (``node.deploys.conversion_comparison``). Release 0.5 compares only a *sample*: the made-up
+rows and the first stored ones.
 
 Commands run between its steps, so a trial can miss a row that is written meanwhile. The preparation finds that one.
 """
@@ -22,7 +23,7 @@ from typing import Any, Final
 
 from replog.apply.deploys.versions import EXACT_MIGRATIONS
 from replog.apply.execution.state_access import Reader
-from replog.apply.machine_hooks import SampledRow, TrialReport
+from replog.apply.machine_hooks import INPUT_HASH_BYTES, RESULT_HASH_BYTES, HashPage, SampledRow, TrialReport
 from replog.apply.repairs import timer_etag
 from replog.determinism.line_budget import BudgetExceeded, run_with_line_budget
 from replog.errors import error_text
@@ -36,17 +37,24 @@ from .example_rows import example_rows
 from .migration import KeyRange
 from .observed_state import ObservedState
 from .preparation import SHOWN_PROBLEMS_MAX, ConvertedRow, Preparation, Problem, refusal_text, row_name
+from .purity_check import TIMERS as TIMERS
 from .purity_check import FaultyConversion, PurityCheck
 from .table_reads import NOT_THE_ROWS_FAULT, TableReads
 
-TIMERS: Final = "pending timers"
 REPEATED_VALUES_MAX: Final = 10_000
 """For how many repeated values of a table's unique indexes the trial counts the rows."""
 COMPARED_ROWS_MAX: Final = 128
-"""How many conversions the members compare. Their hashes must fit in a handshake."""
 SAMPLED_TABLE_ROWS_MAX: Final = 32
+"""The size of the sample, in all and of one table."""
+PAGE_ROWS_MAX: Final = 160
+"""A page of hashes must fit in a handshake."""
+_SUBJECT_BYTES_MAX: Final = 200
 KEYS_PER_CLOCK_CHECK: Final = 256
 """How many keys the trial lists or skips between two calls of ``is_over``."""
+
+
+def _hash(data: bytes, size: int) -> bytes:
+    return hashlib.blake2b(data, digest_size=size).digest()
 
 
 class _HashSet:
@@ -68,7 +76,7 @@ class _HashSet:
         return rest in bucket
 
     def _locate(self, value: bytes) -> tuple[bytearray, bytes]:
-        digest = hashlib.blake2b(value, digest_size=self._digest_bytes).digest()
+        digest = _hash(value, self._digest_bytes)
         return self._buckets[digest[:2]], digest[2:]
 
 
@@ -90,6 +98,7 @@ class Trial:
     Its findings are listed by subject: ``table NAME``, ``part NAME`` or ``TIMERS``.
 
     Args:
+        only_hashes: Convert each row once for the comparison, and leave all checks to the leader.
         is_remote: Whether the state can also change within a step.
 
     Attributes:
@@ -101,7 +110,9 @@ class Trial:
     _observed: ObservedState
     _is_over: Callable[[], bool]
 
-    def __init__(self, layout: Layout, old: int, new: int, *, is_remote: bool = False) -> None:
+    def __init__(
+        self, layout: Layout, old: int, new: int, only_hashes: bool = False, *, is_remote: bool = False
+    ) -> None:
         self._layout, self._new, self._is_remote = layout.at(new), new, is_remote
         self._preparation = Preparation(layout, old, new)
         self._purity = PurityCheck(self._layout, self._preparation, old)
@@ -109,6 +120,9 @@ class Trial:
         self._rows, self._steps, self._is_faulty = 0, self._run(), False
         self._old, self._writes_through_down, self._has_lossy_rows = old, layout.at(old) is self._layout, False
         self._sample: tuple[SampledRow, ...] | None = None
+        self._only_hashes, self._hashes, self._pages = only_hashes, list[bytes](), list[HashPage]()
+        self._compared = ""
+        """What the conversions in ``_hashes`` are of, for a message."""
         self.counts: Counter[str] = Counter()
         self.problems: dict[str, list[Problem]] = {}
         self.refusals: dict[str, str] = {}
@@ -116,7 +130,10 @@ class Trial:
     @property
     def warnings(self) -> dict[str, str]:
         """What the operator should know about a version that may be activated."""
-        return {f"table {name}": text for name, text in self._reads.warnings.items()}
+        found = {subject: text for subject, text in self._purity.warnings.items() if subject not in self.refusals}
+        for name, text in self._reads.warnings.items():
+            found[f"table {name}"] = "; ".join(filter(None, (found.get(f"table {name}"), text)))
+        return found
 
     @property
     def cause(self) -> BaseException | None:
@@ -126,15 +143,19 @@ class Trial:
     def step(self, state: Reader, is_over: Callable[[], bool]) -> TrialReport:
         """Try rows until all are done, or until ``is_over`` returns true after one of them."""
         observed: Any = ObservedState(state)
-        self._state, self._observed, self._is_over = state, observed, is_over
+        self._state, self._observed, self._pages = state, observed, []
+        self._is_over = (lambda: bool(self._pages) or is_over()) if self._only_hashes else is_over
         with entered(Frame(self._layout, observed, self._new, None)):
             for _ in self._steps:
-                return TrialReport(self._rows, sample=self._sample)
+                return TrialReport(self._rows, sample=self._sample, pages=tuple(self._pages))
+        self._end_page()
         found = list(self.refusals.values())
         if first := [problem for some in self.problems.values() for problem in some][:SHOWN_PROBLEMS_MAX]:
             found.append(refusal_text(self._new, self.counts.total(), first))
         problem, warning = "; ".join(found), "; ".join(self.warnings.values())
-        return TrialReport(self._rows, True, problem, warning, self._is_faulty, self._sample, self._has_lossy_rows)
+        return TrialReport(
+            self._rows, True, problem, warning, self._is_faulty, self._sample, self._has_lossy_rows, tuple(self._pages)
+        )
 
     def _run(self) -> Iterator[None]:
         """Do the whole trial. This generator yields at the end of each step."""
@@ -145,14 +166,15 @@ class Trial:
             for subject in sampled:
                 yield from self._sample_table(tables[subject], COMPARED_ROWS_MAX // len(sampled) or 1, sample)
             self._sample = tuple(sample[:COMPARED_ROWS_MAX])
-            for subject in tables:
+            for subject in sampled if self._only_hashes else tables:
                 yield from self._try_table(tables[subject])
             subject = TIMERS
             yield from self._try_timers()
         except FaultyConversion as fault:
             self.refusals[subject], self._is_faulty = str(fault), True
             return
-        self.refusals |= {f"part {name}": text for name, text in self._preparation.misread_results(self._state).items()}
+        misread = {} if self._only_hashes else self._preparation.misread_results(self._state)
+        self.refusals |= {f"part {name}": text for name, text in misread.items()}
 
     def _visit(self, keys: KeyRange) -> Iterator[None]:
         """Process the keys that a range has now.
@@ -201,11 +223,34 @@ class Trial:
         if self.counts[subject] <= SHOWN_PROBLEMS_MAX:
             self.problems.setdefault(subject, []).append(problem)
 
+    # --- hashes ---
+
+    def _begin_pages(self, table: StoredTable | None) -> None:
+        """Begin the hashes of a table, or of the timers. A table without a conversion or an index has none."""
+        self._end_page()
+        places = self._purity.places(table) if table else ""
+        self._compared = (places and f"{table.name} ({places})") if table else "a timer's arguments"
+
+    def _add_hash(self, key: bytes, data: bytes, result: object) -> None:
+        """Record the conversion that has just run. Its input is all that the result may depend on."""
+        if self._compared:
+            given = pack((self._state.versions.cluster, self._old, key, data, sorted(self._observed.values)))
+            self._hashes.append(_hash(given, INPUT_HASH_BYTES) + _hash(pack(result), RESULT_HASH_BYTES))
+        if len(self._hashes) >= PAGE_ROWS_MAX:
+            self._end_page()
+
+    def _end_page(self) -> None:
+        if self._hashes:
+            subject = self._compared.encode(errors="replace")[:_SUBJECT_BYTES_MAX].decode(errors="ignore")
+            self._pages.append(HashPage(subject, b"".join(self._hashes)))
+            self._hashes = []
+
     # --- the sample ---
 
     def _sample_table(self, table: StoredTable, count: int, sample: list[SampledRow]) -> Iterator[None]:
         """Convert the examples and the first rows of a table, and add up to ``count`` of them to ``sample``."""
-        subject, found = f"{table.name} ({self._purity.places(table)})", list[SampledRow]()
+        self._begin_pages(table)
+        subject, found = self._compared, list[SampledRow]()
         examples = list(example_rows(table, self._old))
         stored = () if self._is_remote else self._state.scan(table.prefix)  # only members compare samples
         keys = [key for key, _ in islice(stored, min(count, SAMPLED_TABLE_ROWS_MAX))]
@@ -222,23 +267,38 @@ class Trial:
         convert = partial(self._convert, table, stored_key, data)
         try:
             converted, undone = run_with_line_budget(convert) if is_example else convert()
+            self._check_clock(table, stored_key, data, is_made_up=is_example)
         except (FaultyConversion, *NOT_THE_ROWS_FAULT):
             raise
         except (Exception, SystemExit, BudgetExceeded):
             return b""
         if self._observed.read:
             return b""
-        if is_example:
+        if is_example and not self._only_hashes:
             self._purity.check_defaults(table, data, converted)
         return pack((converted.data, converted.entries, undone))
 
     # --- rows ---
 
     def _convert(self, table: StoredTable, stored_key: bytes, data: bytes) -> tuple[ConvertedRow, bytes | None]:
-        read = self._observed.read = set()
-        return self._purity.convert(table, stored_key, data, lambda: not (self._is_remote and read))
+        self._observed.read, self._observed.values = set(), set()
+        if self._only_hashes:
+            converted, undone = self._purity.up_and_down(table, stored_key, data)
+        else:
+            converted, undone = self._purity.convert(table, stored_key, data, self._is_repeatable)
+        self._add_hash(stored_key, data, (converted.data, converted.entries, undone))
+        return converted, undone
+
+    def _is_repeatable(self) -> bool:
+        return not (self._is_remote and self._observed.read)
+
+    def _check_clock(self, table: StoredTable, stored_key: bytes, data: bytes, *, is_made_up: bool = False) -> None:
+        if not self._only_hashes:
+            convert = partial(self._purity.plain_results, table, stored_key)
+            self._purity.check_clock(f"table {table.name}", convert, data, self._observed.values, is_made_up=is_made_up)
 
     def _try_table(self, table: StoredTable) -> Iterator[None]:
+        self._begin_pages(table)
         seen = _SeenValues()
         yield from self._visit(KeyRange(table.prefix, partial(self._try_row, table, seen)))
         if seen.repeated:
@@ -247,10 +307,15 @@ class Trial:
     def _try_row(self, table: StoredTable, seen: _SeenValues, stored_key: bytes, data: bytes) -> None:
         try:
             converted, undone = self._convert(table, stored_key, data)
+            if self._only_hashes:
+                return
+            self._check_clock(table, stored_key, data)
             self._preparation.check_converted(table.name, stored_key, converted)
         except (FaultyConversion, *NOT_THE_ROWS_FAULT):
             raise
         except Exception as error:
+            if self._only_hashes:  # the leader may be able to convert this row
+                self._add_hash(stored_key, data, None)
             self._add(f"table {table.name}", Problem(row_name(stored_key), error_text(error).decode(), error))
             return
         if self._writes_through_down and converted.data and undone != data and not self._has_lossy_rows:
@@ -303,10 +368,17 @@ class Trial:
     # --- timers ---
 
     def _try_timers(self) -> Iterator[None]:
+        self._begin_pages(None)
         for prefix in self._preparation.timer_prefixes:
             yield from self._visit(KeyRange(prefix, self._try_timer, has_timers=True))
 
     def _try_timer(self, name: bytes, payload: bytes) -> None:
-        if reason := self._purity.watched(self._preparation.timer_problem, self._state.versions, name, payload):
+        self._observed.read, self._observed.values = set(), set()
+        if self._only_hashes:
+            self._add_hash(name, payload, self._preparation.converted_arguments(payload))
+            return
+        self._add_hash(name, payload, self._purity.convert_timer(payload, self._is_repeatable))
+        self._purity.check_clock(TIMERS, self._preparation.converted_arguments, payload, self._observed.values)
+        if reason := self._preparation.timer_problem(self._state.versions, name, payload):
             timer = None if self._is_remote else self._state.stored_timer(name)
             self._add(TIMERS, Problem("a timer" if timer is None else f"the timer {timer_etag(timer)}", reason))

@@ -158,3 +158,17 @@ async def test_cluster_version_11_keeps_its_results(monkeypatch):
     monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 11)
     deployed().call(New.visit, NOTED)
     await overwrite(operator(deployed())[1], NOTED, "set")
+
+
+@pytest.mark.parametrize("down", [lambda tags: tags[:1], lambda tags: [*tags, "c"]])
+def test_a_list_that_reads_back_shorter_or_longer_is_refused(down):
+    class Tagged(replog.Service, version=2):
+        tags = replog.Table[int, list[str]]()
+        tags.migrate(to=2, old=list[str], up=list, down=down)
+
+        @replog.command
+        def tag(self) -> None:
+            self.tags[1] = ["a", "b"]
+
+    with pytest.raises(replog.CommandFailed, match="would lose"):
+        Sandbox(Tagged(), version=1).call(Tagged.tag)

@@ -5,7 +5,7 @@ import itertools
 import os
 import time
 from dataclasses import dataclass, field
-from datetime import date, timedelta
+from datetime import UTC, date, datetime, timedelta
 from random import Random
 from uuid import NAMESPACE_OID, uuid4, uuid5
 
@@ -85,9 +85,35 @@ IMPURE = {
     "random": lambda _: str(uuid4()),
     "clock": lambda _: str(date.today()),
     "counter": lambda _: str(next(COUNTER)),
-    "process": lambda _: str(os.getpid()),
-    "hash": lambda value: str(hash(value)),
+    "seconds": lambda _: str(int(time.time())),
+    "day number": lambda _: str(date.today().toordinal()),
+    "written date": lambda _: f"{date.today():%d %B %Y}",
 }
+
+
+@pytest.mark.filterwarnings("ignore::replog.NondeterminismWarning")
+@pytest.mark.parametrize(
+    ("days_ago", "form", "convert"),
+    [
+        (0, "%Y-%m-%d", lambda text: min(date.fromisoformat(text), date.today())),
+        (0, "%d.%m.%y", lambda text: min(datetime.strptime(text, "%d.%m.%y"), datetime.now())),
+        (30, "%Y-%m-%d", lambda text: min(date.fromisoformat(text), date.today()) + timedelta(30)),
+        (9, "%Y-%m-%d", lambda text: datetime.fromisoformat(text).astimezone(UTC)),
+        (9, "%Y", lambda text: hash(int(text))),
+        (9, "%Y", lambda text: os.path.exists(text)),
+    ],
+)
+def test_a_suspicious_call_with_a_repeatable_result_is_a_warning(days_ago, form, convert):
+    (sandbox := Sandbox(Old())).call(Old.add, text := format(date.today() - timedelta(days_ago), form))
+    with pytest.warns(UserWarning) as caught:  # noqa: PT030
+        sandbox.upgrade((code := new(lambda name: User(name, str(convert(name)))))())
+    assert f"test_trial.py:{convert.__code__.co_firstlineno}" in str(caught[-1].message)
+    assert "in a conversion" in str(caught[-1].message)
+    assert sandbox.rows(code.users) == {text: User(text, str(convert(text)))}
+
+
+def test_an_up_that_writes_a_table_is_refused():
+    assert "users['ann']" in refusal(filled(), new(lambda name: Old.addresses.update({name: ""}) or plain(name)))
 
 
 @pytest.mark.parametrize("place", ["value_of", "address_up", "setting_up", "down"])
@@ -148,9 +174,12 @@ def test_duplicates_are_refused_before_the_log():
     assert "cannot use 2 rows" in refusal(sandbox, Unique)
 
 
-def test_the_conversion_of_a_timer_argument_is_watched():
+@pytest.mark.parametrize("kind", ["clock", "random"])
+def test_the_conversion_of_a_timer_argument_is_watched(kind):
+    is_set = False
+
     def up(name):
-        return User(name, str(date.today())[:0] if name == "ann" else "")
+        return User(name, IMPURE[kind](name) if is_set and name == "ann" else "")
 
     class Later(replog.Service, version=2):
         users = replog.Table[str, User]()
@@ -164,9 +193,9 @@ def test_the_conversion_of_a_timer_argument_is_watched():
         def _greet(self, user: User) -> None:
             pass
 
-    with pytest.warns(replog.NondeterminismWarning):
-        (sandbox := Sandbox(Later(), version=1)).call(Later.start)
-    assert "date.today()" in refusal(sandbox, Later)
+    (sandbox := Sandbox(Later(), version=1)).call(Later.start)
+    is_set = True
+    assert f"test_trial.py:{IMPURE[kind].__code__.co_firstlineno}" in refusal(sandbox, Later)
 
 
 def test_a_cached_time_is_refused_again():

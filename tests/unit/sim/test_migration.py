@@ -3,6 +3,7 @@
 import pytest
 
 from replog.apply.deploys.version_gate import VersionGate
+from replog.node.deploys.conversion_comparison import ConversionComparison
 from replog.service.versions import migration
 from replog.service.versions.postponed_timers import postpone_timer
 from replog.sim import shrinking
@@ -30,7 +31,7 @@ def test_every_index_matches_its_table_during_a_migration(monkeypatch):
     ("service", "habits", "wanted"),
     [
         ("added_command", upgrades._HABITS, {"paused", "aborting", "activated after an abort", "command_added"}),
-        ("migrating", upgrades._HABITS[1:2], {"upgrade_passed"}),
+        ("migrating", upgrades._HABITS[1:2], {"upgrade_passed", "second page"}),
     ],
     ids=["awkward rows", "dry runs"],
 )
@@ -44,7 +45,13 @@ def test_preparations_pause_and_are_aborted_and_a_command_is_added_during_faults
         seen.update(["activated after an abort"] * (versions.aborts > 0 and versions.machine == 2))
         set_versions(gate, versions)
 
+    def compare(comparison, page, *member, add=ConversionComparison.add):
+        seen.update(["second page"] * bool(member and page.number and page.hashes))
+        add(comparison, page, *member)
+        assert not comparison.problem
+
     monkeypatch.setattr(VersionGate, "_set", record)
+    monkeypatch.setattr(ConversionComparison, "add", compare)
     for seed in range(100):
         result = run_seed(
             seed, replicas=3, changes=False, state_machine=f"tests.unit.service.{service}:Second", steps=6_000

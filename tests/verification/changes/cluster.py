@@ -13,7 +13,8 @@ from replog.apply.applier import Applier
 from replog.apply.metadata import begin_new_timeline
 from replog.apply.offline_replay import replay
 from replog.apply.submission_format import decode_submission
-from replog.node.deploys.upgrades import Upgrades, audited_name
+from replog.node.deploys.upgrade_requests import audited_name
+from replog.node.deploys.upgrades import Upgrades
 from replog.paxos.membership import Membership
 from replog.paxos.values import Batch, encode_value
 from replog.storage.state.memory_store import MemoryStateStore

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .mutation import Change, Mutant
 
-TRIAL, UPGRADES, COMPACTION = "service/versions/trial.py", "node/deploys/upgrades.py", "node/driver/file_compaction.py"
+TRIAL, TRIALS, COMPACTION = "service/versions/trial.py", "node/deploys/trials.py", "node/driver/file_compaction.py"
 TRIAL_TESTS, LEADER_TESTS = "service/test_trial.py", "node/deploys/test_trials.py"
 VALUE_TESTS, ERASURE_TESTS = "service/test_migrated_values.py", "node/driver/test_erasure.py"
 
@@ -26,8 +26,8 @@ MUTANTS = (
     _mutant(
         "a trial converts a timer's arguments without the detector",
         TRIAL,
-        "self._purity.watched(self._preparation.timer_problem, self",
-        "self._preparation.timer_problem(self",
+        "self._purity.convert_timer(payload, self._is_repeatable)",
+        "self._preparation.converted_arguments(payload)",
         TRIAL_TESTS,
     ),
     _mutant(
@@ -40,9 +40,9 @@ MUTANTS = (
     _mutant("a trial makes up no rows", TRIAL, "list(example_rows(table, self._old))", "[]", TRIAL_TESTS),
     _mutant(
         "the leader does not wait for the members' samples",
-        UPGRADES,
-        "awaited_members(key.version, peers)",
-        "[]",
+        TRIALS,
+        " and not compared.awaited",
+        "",
         LEADER_TESTS,
     ),
     _mutant(

@@ -21,7 +21,7 @@ DEPLOYED = ("tests/unit/node/deploys/test_deploys_during_preparation.py",)
 READ_ONLY = ("tests/unit/service/test_trial.py",)
 WRITTEN = ("tests/unit/service/test_down_check.py",)
 OPERATED = ("tests/unit/node/deploys/test_trials.py",)
-UPGRADES = "node/deploys/upgrades.py"
+UPGRADES = "node/deploys/upgrade_requests.py"
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = UNIT) -> Mutant:
@@ -113,7 +113,7 @@ MUTANTS = (
     _mutant("a preparation continues with other indexes", STEPS, ' if cursor.startswith(checksum) else b"")', ")"),
     _mutant(
         "a version counts as in force during its preparation",
-        "node/deploys/upgrades.py",
+        "node/deploys/upgrade_requests.py",
         "UpgradeState.PROPOSED if versions.is_preparing else ",
         "",
         LEADER,
@@ -215,7 +215,7 @@ MUTANTS = (
         "saved.slot",
         ("tests/unit/backup/test_unfinished_restore.py",),
     ),
-    _mutant("a writer outruns the steps", UPGRADES, "written // KEYS_PER_EXTRA_STEP", "0", OPERATED),
+    _mutant("a writer outruns the steps", "node/deploys/step_pacer.py", "1, self._steps_due()", "1, 1", OPERATED),
     _mutant("a late entry undoes an abort", GATE, " or entry.aborts != before.aborts", "", TRIED),
     _mutant("a dry run puts its version in force", GATE, "    if progress.is_dry_run:\n", "    if False:\n", TRIED),
     _mutant(

@@ -22,7 +22,7 @@ MUTANTS = (
     _mutant("a changed default reinterprets a timer", CHECK, 'f"the default {part.default}"', '"the default"'),
     _mutant(
         "the leader proposes an activation that breaks timers",
-        "node/deploys/upgrades.py",
+        "node/deploys/upgrade_requests.py",
         "self._position.applier.activation_problem(target)",
         '""',
         ("tests/unit/node/deploys/test_upgrades.py",),

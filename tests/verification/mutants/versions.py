@@ -6,6 +6,7 @@ from .mutation import Change, Mutant
 
 GATE = "apply/deploys/version_gate.py"
 UPGRADES = "node/deploys/upgrades.py"
+REQUESTS = "node/deploys/upgrade_requests.py"
 PROFILE = "wire/version_negotiation.py"
 
 APPLIER_TESTS = ("tests/unit/apply/test_versions.py",)
@@ -101,14 +102,14 @@ MUTANTS = (
     ),
     _mutant(
         "the cluster version is activated before every member has durably prepared it",
-        UPGRADES,
+        REQUESTS,
         "one.prepared_version < target",
         "one.cluster_max < target",
         DRIVER_TESTS,
     ),
     _mutant(
         "finalizing ignores a member of the previous release",
-        UPGRADES,
+        REQUESTS,
         "profile.cluster_max < target",
         "profile.cluster_max < 0",
         DRIVER_TESTS,
@@ -136,7 +137,7 @@ MUTANTS = (
     ),
     _mutant(
         "an activation ignores learners",
-        UPGRADES,
+        REQUESTS,
         "for node in membership.members if node not in membership.witnesses)\n        for name",
         "for node in membership.voters if node not in membership.witnesses)\n        for name",
         NODE_TESTS,

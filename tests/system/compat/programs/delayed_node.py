@@ -6,25 +6,31 @@ never proposes more than ``STEPS_MAX`` steps of a migration. Neither changes wha
 
 import runpy
 import time
+from contextlib import suppress
+from importlib import import_module
 
 STEPS_MAX = 3
 _DELAY_NS = 10 * 365 * 86_400 * 10**9
+_PROPOSERS = (
+    ("deploys.entry_proposer", "EntryProposer", "propose"),
+    ("deploys.upgrades", "Upgrades", "_propose"),  # releases 0.3 to 0.5
+    ("driver.upgrades", "Upgrades", "_propose"),
+)
 
 
 def main() -> None:
     from replog.apply.submission_format import MigrateStep
 
-    try:
-        from replog.node.deploys.upgrades import Upgrades
-    except ModuleNotFoundError:  # release 0.2
-        from replog.node.driver.upgrades import Upgrades
-
-    propose, time_ns = Upgrades._propose, time.time_ns
+    for module, cls, name in _PROPOSERS:
+        with suppress(ModuleNotFoundError):
+            proposer = getattr(import_module(f"replog.node.{module}"), cls)
+            propose, time_ns = getattr(proposer, name), time.time_ns
+            break
 
     def propose_early_steps(self, entry, now_s):
         return not (isinstance(entry, MigrateStep) and entry.step >= STEPS_MAX) and propose(self, entry, now_s)
 
-    Upgrades._propose = propose_early_steps
+    setattr(proposer, name, propose_early_steps)
     time.time_ns = lambda: time_ns() - _DELAY_NS
     runpy.run_module("replog", run_name="__main__")
 

@@ -45,6 +45,12 @@ def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(migration, "STEP_KEYS_MAX", 2)
 
 
+def finish_migration(cluster: Drivers) -> None:
+    cluster.until(
+        lambda: exchange_profiles(cluster) or not any(node.driver.applier.versions.migration for node in cluster.nodes)
+    )
+
+
 def deployed(nodes: int, cluster_version: int = NEWEST_CLUSTER_VERSION) -> Drivers:
     codes = dict.fromkeys(range(1, nodes + 1), "Texts")
     cluster = Drivers(nodes, lambda _clock: Texts(), cluster_version, codes, flush_interval_s=0.05)
@@ -59,8 +65,8 @@ def deployed(nodes: int, cluster_version: int = NEWEST_CLUSTER_VERSION) -> Drive
 def test_a_preparation_starts_again_with_other_code(nodes: int, is_unsure: bool) -> None:
     cluster = deployed(nodes)
     leader = cluster.wait_for_leader()
-    propose = leader.driver.upgrades._propose
-    leader.driver.upgrades._propose = lambda entry, now_s: (
+    propose = leader.driver.upgrades._proposer.propose
+    leader.driver.upgrades._proposer.propose = lambda entry, now_s: (
         not (isinstance(entry, MigrateStep) and entry.step == 4) and propose(entry, now_s)
     )
     ask(cluster, leader, 2)
@@ -71,7 +77,7 @@ def test_a_preparation_starts_again_with_other_code(nodes: int, is_unsure: bool)
         cluster.stop(number)
     for number in range(1, nodes + 1):
         cluster.start(number, numbers(100)(), f"unsure-{number}" if is_unsure else "corrected")
-    cluster.until(lambda: not any(node.driver.applier.versions.migration for node in cluster.nodes))
+    finish_migration(cluster)
     for node in cluster.nodes:
         assert (node.driver.applier.versions.machine, node.driver.applier.violations()) == (2, [])
         assert len(list(node.store.scan(b"rows#", b"rows$"))) == ROWS
@@ -84,10 +90,10 @@ def test_the_steps_start_again_when_the_code_in_force_changes_under_the_same_lea
     if action is UpgradeAction.REINDEX:
         ask(cluster, leader, 2)
         idle(cluster)
-    propose = leader.driver.upgrades._propose
+    propose = leader.driver.upgrades._proposer.propose
 
     def cursor_after(steps: int) -> bytes:
-        leader.driver.upgrades._propose = lambda entry, now_s: (
+        leader.driver.upgrades._proposer.propose = lambda entry, now_s: (
             not (isinstance(entry, MigrateStep) and entry.step == steps) and propose(entry, now_s)
         )
         ask(cluster, leader, 2, action=action)

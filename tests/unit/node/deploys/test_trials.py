@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from datetime import date
 from types import SimpleNamespace
 from uuid import uuid4
 
@@ -13,6 +14,7 @@ import replog
 from replog.apply.applier import Applier
 from replog.apply.deploys import trial_runner
 from replog.apply.offline_replay import replay
+from replog.apply.outcomes import SubmissionRefused
 from replog.apply.submission_format import AbortActivation, FoundCluster
 from replog.client.admin.deploy_advice import backup_advice
 from replog.node.deploys.trials import UNASKED_S_MAX
@@ -24,7 +26,7 @@ from replog.wire.status import NodeVersions
 from replog.wire.upgrade_messages import UpgradeAction, UpgradeRequest, UpgradeState
 from tests.verification.changes.cluster import Cluster, Request, version_after_restore
 
-from .test_command_list import deploy, idle
+from .test_command_list import connected, deploy, idle
 from .test_deploys_during_preparation import Texts, deployed, numbers
 from .test_upgrades import ask, exchange_profiles, follower_of, pass_trial
 
@@ -177,7 +179,7 @@ def test_members_that_convert_a_row_differently_refuse_the_activation() -> None:
     assert f"n{other} and the leader get different results for one row of rows (test_deploys" in answer.reason
     exchange_profiles(cluster)
     cluster.settle()
-    assert not any(node.driver.upgrades.profile.sample for node in cluster.nodes)
+    assert not any(node.driver.upgrades.profile.page for node in cluster.nodes)
 
 
 class Events(replog.Service):
@@ -231,6 +233,21 @@ def with_words_deployed(rows: int) -> Cluster:
     cluster.call(Numbers.append, "a", -rows, rows)
     cluster.restart(Words())
     return cluster
+
+
+@pytest.mark.parametrize("is_insert", [False, True])
+def test_only_a_repeated_bulk_insert_is_held_back_and_the_steps_stay_few(is_insert) -> None:
+    Request(cluster := with_words_deployed(1500), UpgradeAction.ACTIVATE, 2).ask()
+    cluster.turn()
+    pacer, held, steps = cluster.leader.upgrades.pacer, [], [0]
+    for turn in range(7):
+        if turn < 2:
+            cluster.call(Numbers.append, "a", 1500 * (turn if is_insert else -1), 1500)
+        cluster.turn()
+        held.append(sum(map(pacer.is_holding_back, pacer._backlogs)))
+        steps.append(cluster.versions.migration.steps)
+    assert held == [0, is_insert, is_insert, 0, 0, 0, 0]
+    assert steps == [turn * (4 if is_insert else 1) for turn in range(8)]
 
 
 def test_a_preparation_gains_on_a_writer_of_rows_without_an_index() -> None:
@@ -296,6 +313,22 @@ def test_impure_code_that_is_deployed_during_the_preparation_aborts_it(turns) ->
     assert (cluster.versions.newest_machine, cluster.versions.aborts) == (1, 1)
 
 
+def test_a_preparation_goes_on_with_a_warning_under_code_that_only_reads_the_clock() -> None:
+    class Validating(Events, version=2):
+        build = "validating"
+        by_text = Events.events.index(lambda number: min(number, date.today().year), since=2)
+
+    (cluster := Cluster(Events)).call(Events.append, "a", 0)
+    cluster.restart(Indexed())
+    Request(cluster, UpgradeAction.ACTIVATE, 2).ask()
+    cluster.turn()
+    cluster.restart(Validating())
+    for _ in range(20):
+        cluster.turn()
+    assert cluster.versions.machine == 2
+    assert "date.today()" in Request(cluster, UpgradeAction.ACTIVATE, 2).ask().warning
+
+
 def test_a_restored_preparation_waits_for_the_operator() -> None:
     (cluster := Cluster(Events)).restart(Indexed())
     Request(cluster, UpgradeAction.ACTIVATE, 2).ask()
@@ -356,3 +389,11 @@ def test_a_trial_reports_progress_while_it_lists_the_keys_beside_a_writer(monkey
     for _ in range(10):
         cluster.turn()
     assert running.report.rows == before + 10
+
+
+def test_the_leader_refuses_the_commands_of_a_session_that_is_held_back() -> None:
+    leader = connected(cluster := deployed(1))
+    leader.driver.upgrades.pacer.is_holding_back = lambda _: True
+    leader.submit(msgspec.msgpack.encode(("fill", {})))
+    cluster.settle()
+    assert [one.code for one in leader.received(SubmissionRefused)] == ["overloaded"]

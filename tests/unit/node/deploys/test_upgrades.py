@@ -52,12 +52,15 @@ def ask(cluster: Drivers, node: DrivenNode, machine_version: int = 0, **fields: 
 
 
 def pass_trial(cluster: Drivers, leader: DrivenNode, version: int = 2, **fields: Any) -> None:
-    """Begin a trial, and deliver the members' samples, so that the next request gets its result."""
+    """Begin a trial, and deliver the members' hashes, so that the next request gets its result."""
     leader.request(UpgradeRequest(1, version, **fields))
-    cluster.settle()
-    for _ in range(2):
+    slot = leader.driver.applied_through
+    cluster.until(lambda: all(node.is_partitioned or node.driver.applied_through >= slot for node in cluster.nodes))
+    for _ in range(30):
         exchange_profiles(cluster)
         cluster.settle()
+        if not leader.driver.upgrades.profile.wanted_sample:
+            break
 
 
 def follower_of(cluster: Drivers) -> DrivenNode:
@@ -238,7 +241,7 @@ def test_the_leader_refuses_an_activation_that_would_break_pending_timers() -> N
 
 def log_a_dry_run(cluster: Drivers, leader: DrivenNode) -> None:
     """Leave a passed dry run in the log, as a leader of release 0.4 does."""
-    assert leader.driver.upgrades._propose(BeginActivation(2, 1, 0, is_dry_run=True), cluster.clock.now_s)
+    assert leader.driver.upgrades._proposer.propose(BeginActivation(2, 1, 0, is_dry_run=True), cluster.clock.now_s)
     cluster.until(lambda: leader.driver.applier.versions.activation_phase == "passed")
 
 
@@ -286,6 +289,7 @@ def test_the_end_of_a_dry_run_aborts_it() -> None:
 @pytest.mark.parametrize("turns", [0, 7])
 def test_the_end_of_a_dry_run_does_not_abort_the_activation_that_has_replaced_it(turns: int) -> None:
     cluster, leader = after_a_dry_run()
+    pass_trial(cluster, leader)
     leader.request(UpgradeRequest(1, 2))
     for _ in range(turns):  # at first, the leader has not applied the activation yet
         for node in cluster.nodes:

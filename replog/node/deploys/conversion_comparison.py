@@ -1,0 +1,147 @@
+"""Compares how the members convert every row, before a service's version is activated.
+
+A trial runs in one process. It cannot see a value that each process computes once, or the order of a set of strings.
+So while the leader runs a trial, its profile asks the members to convert their rows too. Each member puts one page of
+hashes in its own profile, and the next one when the leader's profile acknowledges that page. Nothing is logged.
+
+The members may be at different slots. So two results are compared only if their inputs have the same hash, which covers
+the row and all that its conversion has read. A member first applies the slots from before the trial.
+
+A leader or member of release 0.5 has no pages, and exchanges one sample of rows.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections import defaultdict, deque
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import msgspec
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_14
+from replog.apply.machine_hooks import INPUT_HASH_BYTES, RESULT_HASH_BYTES, HashPage, TrialReport
+from replog.node.clients.position import NodePosition
+from replog.wire.version_negotiation import BASE_PROFILE, WIRE_VERSION_6, Profile, TrialId, TrialPage
+
+_TRIAL_NUMBER: Final = -1
+"""The leader's own trials count from 0."""
+_LEADER: Final = "the leader"
+
+
+def _checksum(page: TrialPage) -> int:
+    return zlib.crc32(msgspec.msgpack.encode(page))
+
+
+class ConversionHasher:
+    """A member's part: converts its rows in time slices, one page ahead of the leader.
+
+    Attributes:
+        wanted: The version that a peer asks for, or 0.
+        page, sample_version, sample: The answer, for the profile.
+    """
+
+    def __init__(self, position: NodePosition) -> None:
+        self._position = position
+        self._begin(BASE_PROFILE)
+
+    def _begin(self, leader: Profile) -> None:
+        self.wanted, self._trial, self.sample_version = leader.wanted_sample, leader.wanted_trial, 0
+        self.sample: tuple[tuple[int, int], ...] = ()
+        self.page: TrialPage | None = None
+        self._report, self._unsent = TrialReport(), deque[HashPage]()
+
+    def step(self, peers: Iterable[Profile]) -> bool:
+        """Work for the peer that asks, or forget the work if none does. Return whether more can be done at once."""
+        asking, applier = (one for one in peers if one.wanted_sample), self._position.applier
+        leader = max(asking, key=lambda one: one.wanted_trial.slot if one.wanted_trial else 0, default=BASE_PROFILE)
+        if (leader.wanted_sample, leader.wanted_trial) != (self.wanted, self._trial):
+            applier.end_trial(_TRIAL_NUMBER)
+            self._begin(leader)
+        if self.sample_version == self.wanted or (self.page and not self.page.hashes):
+            return False
+        has_state = applier.is_service and not (applier.is_stateless or applier.is_refuted)
+        if not (has_state and applier.versions.machine < self.wanted <= applier.local_versions.machine_max):
+            self._report = TrialReport(is_done=True)
+        elif self._trial and applier.applied_through < self._trial.slot:
+            return False
+        elif not (self._unsent or self._report.is_done):
+            self._report = applier.resume_trial(_TRIAL_NUMBER, self.wanted, True)
+            self._unsent += self._report.pages if self._trial else ()
+        report = self._report
+        if self._trial is None:
+            if report.is_done or report.sample is not None:
+                self.sample_version, self.sample = self.wanted, tuple(row[:2] for row in report.sample or ())
+        elif (self._unsent or report.is_done) and (not self.page or _checksum(self.page) in leader.compared_pages):
+            page = self._unsent.popleft() if self._unsent else HashPage()
+            self.page = TrialPage(self._trial, self.page.number + 1 if self.page else 0, *page, report.is_faulty)
+        return not (self._unsent or report.is_done)
+
+
+class ConversionComparison:
+    """The leader's part: keeps the first result for each input, and compares the later ones with it.
+
+    Attributes:
+        compared_pages: The checksum of each member's last page.
+        awaited: The connected members that have more to send.
+        count: How many conversions the members have sent.
+        problem: The refusal for the first difference, or "".
+        warning: Names the members that cannot compare every row, or is "".
+    """
+
+    def __init__(self, trial: TrialId, version: int) -> None:
+        self.trial, self._version = trial, version
+        self._results: dict[bytes, bytearray] = defaultdict(bytearray)
+        """By the first two bytes of an input's hash: its other bytes, the result's hash, and the sender's number."""
+        self._senders, self._finished = {_LEADER: 0}, set[str]()
+        self.compared_pages: dict[str, int] = {}
+        self.awaited: list[str] = []
+        self.count, self.problem, self.warning = 0, "", ""
+
+    def add(self, page: HashPage | TrialPage, name: str = _LEADER) -> None:
+        """Compare a page with all earlier ones."""
+        sender, size = self._senders.setdefault(name, len(self._senders)), INPUT_HASH_BYTES + RESULT_HASH_BYTES
+        for end in range(size, len(page.hashes) + 1, size):
+            pair = page.hashes[end - size : end]
+            bucket, rest = self._results[pair[:2]], pair[2:]
+            if (at := bucket.find(rest[:-RESULT_HASH_BYTES])) < 0 or at % (len(rest) + 1):
+                bucket.extend([*rest, sender % 256])
+            elif not bucket.startswith(rest, at):
+                self._refuse(name, list(self._senders)[bucket[at + len(rest)]], page.subject)
+            self.count += bool(sender)
+
+    def collect(self, own: TrialReport, members: Mapping[str, Profile]) -> None:
+        """Compare what is new in the profiles of the connected members."""
+        for name, profile in members.items():
+            if (page := profile.page) and page.trial == self.trial and self.compared_pages.get(name) != _checksum(page):
+                self.compared_pages[name] = _checksum(page)
+                self.add(page, name)
+                if page.has_failed:
+                    self.problem = f"a conversion on {name} exits or runs out of memory"
+                elif not page.hashes:
+                    self._finished.add(name)
+        earlier = {name: one for name, one in members.items() if one.cluster_max < CLUSTER_VERSION_14}
+        for name in sorted(earlier.keys() - self._finished) if own.sample is not None else ():
+            if earlier[name].sample_version == self._version or earlier[name].wire_max < WIRE_VERSION_6:
+                self._finished.add(name)
+                theirs = dict(earlier[name].sample)
+                for row in own.sample or ():
+                    if theirs.get(row.stored, row.converted) != row.converted:
+                        self._refuse(name, _LEADER, row.subject)
+        is_over = self.problem or own.is_faulty or (own.is_done and not self._results)
+        self.awaited = [] if is_over else sorted(members.keys() - self._finished)
+        names = ", ".join(sorted(earlier)) if self._results else ""
+        self.warning = names and f"not every row was compared with {names}, because an earlier replog runs there"
+
+    def forget(self, name: str) -> None:
+        """Ask a member again, because it may come back with other code."""
+        self._finished.discard(name)
+        self.compared_pages.pop(name, None)
+
+    def _refuse(self, one: str, other: str, subject: str) -> None:
+        who = f"two conversions on {one}" if one == other else " and ".join(sorted((one, other)))
+        self.problem = self.problem or (
+            f"{who} get different results for one row of {subject}. Every member must run the same up=, down= and "
+            "index functions, and these must depend only on their row. Use sorted() for a set, and write a constant in "
+            "place of a value that each process computes, such as a module's uuid4() or datetime.now()"
+        )

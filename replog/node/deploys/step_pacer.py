@@ -1,0 +1,98 @@
+"""Flow control for the steps of a preparation, migration or reindex.
+
+Every caller waits for the steps that precede it in the log, so the leader proposes only a few at a time. But a bulk
+writer could then insert rows faster than the steps get through them. So the rows that a session inserts into the
+visited tables are its *backlog*, which the steps work off. The leader applies backpressure to a session with a large
+backlog, and to no other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import attrs
+
+from replog.apply.deploys.versions import (
+    BOUNDED_STEP_RANGES,
+)
+from replog.apply.submission_format import (
+    MigrateStep,
+    RestartableStep,
+)
+from replog.node.interface.applier_port import ApplierPort
+
+from .entry_proposer import EntryProposer
+
+INSERTS_PER_STEP: Final = 32
+"""How much backlog a step works off. It handles 64 rows, so the steps gain on the writers."""
+STEPS_AT_ONCE: Final = 4
+BACKLOG_ROWS_MAX: Final = 1024
+"""The limit on a session's backlog. Its largest write does not count, so one bulk command never holds it back."""
+OVERRUN_ROWS: Final = 32_768
+"""Timers and short-lived sessions cannot be held back. The steps grow with the square of their backlog in this unit."""
+STEPS_AT_ONCE_MAX: Final = 1024
+
+
+@attrs.define
+class _Backlog:
+    rows: float = 0
+    largest_write: int = 0
+
+
+class StepPacer:
+    """Proposes the steps, and says which sessions must wait for them."""
+
+    def __init__(self, proposer: EntryProposer) -> None:
+        self._proposer = proposer
+        self.reset()
+
+    def reset(self) -> None:
+        """Release all sessions, because the steps have ended or cannot go on."""
+        self._backlogs: dict[int, _Backlog] = {}
+        self._next_step = 0
+        """The number after the last proposed step."""
+
+    def is_holding_back(self, session: int) -> bool:
+        """Return whether the leader must refuse a session's commands for now."""
+        one = self._backlogs.get(session)
+        return one is not None and session != 0 and one.rows > one.largest_write + BACKLOG_ROWS_MAX
+
+    def step(self, applier: ApplierPort, done: int, inserts: Mapping[int, int], now_s: float) -> bool:
+        """Propose more steps once the ``done`` ones include all proposed ones. Return whether any was proposed."""
+        for session, rows in inserts.items() if applier.versions.cluster >= BOUNDED_STEP_RANGES else ():
+            one = self._backlogs.setdefault(session, _Backlog())
+            one.rows, one.largest_write = one.rows + rows, max(one.largest_write, rows)
+        if done < self._next_step and now_s < self._proposer.repeat_at_s:
+            return False
+        if not self._proposer.propose(_step_entry(applier, done), now_s):
+            return False
+        if done >= self._next_step:  # otherwise that was a repetition
+            count, due = 1, self._steps_due()
+            while count < due and self._proposer.propose(_step_entry(applier, done + count), now_s):
+                count += 1
+            self._next_step = done + count
+            self._work_off(count * INSERTS_PER_STEP)
+        return True
+
+    def _steps_due(self) -> int:
+        unchecked = [one for session, one in self._backlogs.items() if not self.is_holding_back(session)]
+        overrun = sum(one.rows for one in unchecked) - max((one.largest_write for one in unchecked), default=0)
+        limit = min(STEPS_AT_ONCE + (max(overrun, 0) / OVERRUN_ROWS) ** 2, STEPS_AT_ONCE_MAX)
+        return int(min(1 + sum(one.rows for one in self._backlogs.values()) / INSERTS_PER_STEP, limit))
+
+    def _work_off(self, rows: float) -> None:
+        """Divide ``rows`` evenly among the sessions. What a small backlog does not need goes to the larger ones."""
+        ordered = sorted(self._backlogs.items(), key=lambda item: item[1].rows)
+        for at, (session, one) in enumerate(ordered):
+            share = min(one.rows, rows / (len(ordered) - at))
+            one.rows, rows = one.rows - share, rows - share
+            if not one.rows:
+                del self._backlogs[session]
+
+
+def _step_entry(applier: ApplierPort, number: int) -> MigrateStep:
+    versions, state = applier.versions, applier.code_state
+    if not versions.has_restartable_steps:
+        return MigrateStep(versions.newest_machine, number)
+    return RestartableStep(versions.newest_machine, number, applier.code, state.in_force if state else "")

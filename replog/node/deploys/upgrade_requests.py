@@ -1,0 +1,407 @@
+"""The leader's answers to an operator who finalizes an upgrade, activates a version, aborts that, or reindexes.
+
+The leader decides from the profiles that the members sent in their handshakes. A member that is not connected has no
+known profile, so it blocks every change.
+
+Finalizing takes two phases, because release 0.1 would skip the activation and then misapply later slots. First every
+member durably marks its state (``PrepareCluster``). From then on the old release refuses that state, and the member
+refuses peers of the old release. Only then is ``ActivateCluster`` proposed, so no old node can ever receive it, not
+even one that joins or is rolled back meanwhile.
+
+Activating a machine version takes one phase, because code that lacks the version stops before its slot. The entry names
+the membership that was checked, and has no effect if another membership precedes it in the log.
+
+A service's activation is proposed only after its read-only trial has passed (``trials``). A dry run is only that.
+
+An abort always goes through the log, because an activation may be in the log and not applied yet. Its client
+may also have begun the trial under another leader.
+
+An abort is done only when every member has flushed its last step. A member that restarts replays its log from the last
+flush, and the old code would stop at the slots of the preparation. A member that reaches those slots anyway, such as
+one that joins, fetches a snapshot from after the abort.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+import attrs
+
+from replog.apply.deploys.versions import (
+    FULL_PREPARATIONS,
+    MACHINE_VERSIONS,
+    NEWEST_CLUSTER_VERSION,
+    REINDEXING,
+    MigrationProgress,
+    Versions,
+    describe_range,
+    waiting_commands,
+)
+from replog.apply.metadata import Safe
+from replog.apply.submission_format import (
+    AbortActivation,
+    ActivateCluster,
+    ActivateMachine,
+    BeginActivation,
+    PrepareCluster,
+    Reindex,
+)
+from replog.node.clients.position import NodePosition
+from replog.node.event_log import EventLog
+from replog.node.interface.applier_port import ApplierPort
+from replog.paxos.ballot import NodeId
+from replog.paxos.replica import Replica
+from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.version_negotiation import RELEASE, Profile
+
+from .command_list import CommandList
+from .entry_proposer import EntryProposer
+from .trials import UNASKED_S_MAX, TrialKey, Trials
+
+_NOT_APPLIED: Final = "the log entry is not applied yet"
+_AUDITED_NAMES: Final = {
+    UpgradeAction.ACTIVATE: "activate_version",
+    UpgradeAction.DRY_RUN: "try_version",
+    UpgradeAction.ABORT: "abort_activation",
+    UpgradeAction.ABORT_DRY_RUN: "abort_activation",
+    UpgradeAction.REINDEX: "reindex",
+}
+
+_Entry = PrepareCluster | ActivateCluster | ActivateMachine | BeginActivation | AbortActivation | Reindex
+_Plan = tuple[UpgradeState, str, _Entry | None]
+"""How far a request has come, the reason to report, and the entry to propose."""
+
+
+@attrs.define
+class LeaderTerm:
+    """What a leader remembers of its operators' requests. Each election and each new state resets it.
+
+    Attributes:
+        begun: The version of an activation that this leader has proposed and not applied, or 0.
+        is_cancelled: Whether an abort has come after the last new request for an activation.
+        abort_entries: The value of ``LocalVersions.abort_entries`` when the leader proposed an abort without knowing of
+            a migration, or None. The abort is applied once that number has changed.
+        has_stopped_activation: Whether that abort has met a trial or a proposed activation.
+        abort_asked_at_s: When a client last asked for that abort.
+        dry_run_version: The version of the last dry run that has ended, or 0.
+    """
+
+    established_at: int | None
+    applier: ApplierPort
+    begun: int = 0
+    is_cancelled: bool = False
+    abort_entries: int | None = None
+    has_stopped_activation: bool = False
+    abort_asked_at_s: float = 0.0
+    dry_run_version: int = 0
+
+    @property
+    def awaits_abort(self) -> bool:
+        return self.abort_entries == self.applier.local_versions.abort_entries
+
+
+def audited_name(request: UpgradeRequest) -> str:
+    """Return the name of an operator's request in the audit log."""
+    if request.action is UpgradeAction.ACTIVATE and not request.machine_version:
+        return "finalize_upgrade"
+    return _AUDITED_NAMES[request.action]
+
+
+def _running(what: str, progress: MigrationProgress) -> str:
+    rows = f"{progress.rows:,} rows and " if progress.rows else ""
+    return f"the {what} is running, and {rows}{progress.steps:,} steps are done"
+
+
+@attrs.define
+class UpgradeRequests:
+    """Checks the operators' requests, proposes their log entries, and audits them."""
+
+    _replica: Replica
+    _position: NodePosition
+    _log: EventLog
+    _proposer: EntryProposer
+    _trials: Trials
+    _command_list: CommandList
+    _profiles_of: Callable[[Iterable[NodeId]], dict[str, Profile | None]]
+    term: LeaderTerm
+    _unaudited: dict[str, Any] | None = None
+    """The audit fields of the change that this node proposed and has not seen in force."""
+
+    def answer(self, request: UpgradeRequest, now_s: float, asker: dict[str, str], is_founding: bool) -> UpgradeAnswer:
+        """Do the work of ``Upgrades.on_request``."""
+        versions, warning = self._position.applier.versions, ""
+        if not self._proposer.is_current() or is_founding:
+            state, reason, entry = UpgradeState.WAITING, "the leader is still applying earlier slots", None
+        elif request.action in (UpgradeAction.ABORT, UpgradeAction.ABORT_DRY_RUN):
+            state, reason, entry = self._plan_abort(request, versions, now_s, asker)
+        elif request.action is UpgradeAction.REINDEX:
+            state, reason, entry = self._plan_reindex(request, versions)
+        elif request.machine_version or request.action is UpgradeAction.DRY_RUN:
+            state, reason, entry = self._plan_activation(request, versions)
+            if isinstance(entry, BeginActivation):
+                (state, reason, entry), warning = self._plan_trial(request, entry, now_s, asker)
+            elif request.machine_version == self._trials.passed_version == versions.newest_machine:
+                warning = self._trials.warning
+        else:
+            state, reason, entry = self._plan_finalization(versions)
+        if entry is not None and self._proposer.propose(entry, now_s):
+            if isinstance(entry, BeginActivation):
+                self.term.begun, self.term.abort_entries = entry.version, None
+            facts = {**asker, "version": entry.version}
+            if self._unaudited is None or self._unaudited | {"other": asker["other"]} != facts:  # each try reconnects
+                self._log.info("audit_proposed", **facts)
+            self._unaudited = facts
+        failures = versions.migration.failures if versions.migration else 0
+        return UpgradeAnswer(
+            request.request,
+            state,
+            reason,
+            versions.cluster,
+            versions.machine,
+            failures,
+            versions.aborts,
+            versions.reindexes,
+            warning,
+        )
+
+    def _plan_finalization(self, versions: Versions) -> _Plan:
+        target = NEWEST_CLUSTER_VERSION
+        if versions.cluster >= target:
+            return UpgradeState.DONE, "", None
+        profiles = self._profiles_of(self._replica.membership.members)
+        for name, profile in profiles.items():
+            if profile is not None and profile.cluster_max < target:
+                has = describe_range(profile.cluster_min, profile.cluster_max)
+                reason = f"{name} runs replog {profile.release}, which has cluster {has} and lacks {target}"
+                return UpgradeState.REFUSED, f"{reason}; upgrade it to {RELEASE} first", None
+        if reason := _unreached(profiles):
+            return UpgradeState.UNREACHED, reason, None
+        if unprepared := [name for name, one in profiles.items() if one is None or one.prepared_version < target]:
+            reason = f"the state of {', '.join(unprepared)} is not marked with cluster version {target} yet"
+            return UpgradeState.PROPOSED, reason, PrepareCluster(target)
+        return UpgradeState.PROPOSED, _NOT_APPLIED, ActivateCluster(target)
+
+    def _plan_activation(self, request: UpgradeRequest, versions: Versions) -> _Plan:
+        target, progress = request.machine_version, versions.migration
+        is_dry_run = request.action is UpgradeAction.DRY_RUN
+        if request.aborts is None and not is_dry_run:
+            self.term.is_cancelled = False
+        if is_dry_run:
+            is_cancelled = request.aborts is not None and request.aborts < versions.aborts - versions.early_aborts
+        else:
+            is_cancelled = self.term.is_cancelled or request.aborts not in (None, versions.aborts)
+        if versions.is_aborting or (is_cancelled and target > versions.machine):
+            return UpgradeState.REFUSED, "the activation was aborted; see `replog upgrade status`", None
+        if is_dry_run and (reason := self._why_no_dry_run(target, versions)):
+            return UpgradeState.REFUSED, reason, None
+        if target == versions.newest_machine:
+            if progress is None:
+                return UpgradeState.DONE, "", None
+            if progress.is_dry_run or is_dry_run:
+                pass  # an activation replaces a logged dry run, and a trial ignores a paused preparation
+            elif not progress.is_stopped:
+                if (trial := self._trials.running.get(TrialKey(target, False))) and not trial.outcome.is_done:
+                    return UpgradeState.PROPOSED, trial.progress, None
+                if trial and (problem := trial.comparison.problem):
+                    return UpgradeState.REFUSED, f"{problem}. The preparation waits for that or for an abort", None
+                state = UpgradeState.PROPOSED if versions.is_preparing else UpgradeState.MIGRATING
+                return state, _running("preparation" if versions.is_preparing else "migration", progress), None
+            elif request.resume_after != progress.failures:
+                return UpgradeState.PAUSED, _why_paused(versions, progress), None
+        elif reason := _why_impossible(target, versions):
+            return UpgradeState.REFUSED, reason, None
+        membership = self._replica.membership
+        profiles = self._profiles_of(node for node in membership.members if node not in membership.witnesses)
+        for name, profile in profiles.items():
+            if profile is not None and not profile.machine_min <= target <= profile.machine_max:
+                has = describe_range(profile.machine_min, profile.machine_max)
+                reason = f"{name} runs {profile.machine} with {has}; deploy code that has version {target} first"
+                return UpgradeState.REFUSED, reason, None
+        if reason := _unreached(profiles):
+            return UpgradeState.UNREACHED, reason, None
+        if waiting_commands(self._position.applier.local_versions, versions):  # the version may rely on them
+            if names := ", ".join(self._command_list.differing_members()):
+                reason = f"the commands of {names} differ from the leader's; deploy the same code everywhere first"
+                return UpgradeState.REFUSED, reason, None
+            return UpgradeState.WAITING, "the log does not list the new commands yet", None
+        if reason := self._position.applier.activation_problem(target):
+            return UpgradeState.REFUSED, reason, None
+        if versions.cluster < FULL_PREPARATIONS:
+            return UpgradeState.PROPOSED, _NOT_APPLIED, ActivateMachine(target, membership.version)
+        if self.term.awaits_abort:
+            return UpgradeState.WAITING, "an abort is not applied yet", None
+        return UpgradeState.PROPOSED, _NOT_APPLIED, BeginActivation(target, membership.version, versions.aborts, False)
+
+    def _plan_trial(
+        self, request: UpgradeRequest, entry: BeginActivation, now_s: float, asker: dict[str, str]
+    ) -> tuple[_Plan, str]:
+        """Hold ``entry`` back until the version's trial has passed. Also return the warning of that trial."""
+        applier, key = self._position.applier, TrialKey(entry.version, request.action is UpgradeAction.DRY_RUN)
+        if not applier.is_service or entry.version == applier.versions.machine:
+            return (UpgradeState.PROPOSED, _NOT_APPLIED, entry), ""
+        report = self._trials.ask(key, now_s, is_first=request.aborts is None)
+        # A client takes a result in its first reply for that of an earlier dry run.
+        if not report.is_done or (key.is_dry_run and request.aborts is None):
+            return (UpgradeState.PROPOSED, self._trials.running[key].progress, None), ""
+        if not (report.problem or key.is_dry_run):
+            if report.has_lossy_rows:  # the new code would refuse the logged calls that have stored them
+                applier.note_safe(Safe(lossy_down_at_ms=applier.log_time_ms))
+            self._trials.note_passed(key.version, report.warning)
+            return (UpgradeState.PROPOSED, _NOT_APPLIED, entry), report.warning
+        self._trials.end(key)
+        problem = report.problem and f"{report.problem}. Version {applier.versions.machine} stays in force"
+        if key.is_dry_run:
+            self.term.dry_run_version = key.version
+            self._log.info("audit_done", **asker, version=key.version)
+            state = UpgradeState.PAUSED if problem else UpgradeState.PASSED
+            return (state, problem and f"{problem}.", None), report.warning
+        advice = "and nothing was changed. Repair the data or deploy corrected code, then run the command again"
+        return (UpgradeState.REFUSED, f"{problem}, {advice}", None), ""
+
+    def _why_no_dry_run(self, target: int, versions: Versions) -> str:
+        progress = versions.migration
+        if target <= versions.machine:
+            return f"version {versions.machine} is already in force"
+        if versions.cluster < FULL_PREPARATIONS:
+            return f"cluster version {versions.cluster} has no dry runs; run `replog upgrade finalize` first"
+        if not self._position.applier.is_service:
+            return "only a replog.Service has a preparation; use `replog upgrade rehearse --activate` on a backup"
+        if progress is not None and versions.is_preparing and not (progress.is_dry_run or progress.is_stopped):
+            return f"version {versions.newest_machine} is being activated; see `replog upgrade status`"
+        return ""
+
+    def _plan_abort(self, request: UpgradeRequest, versions: Versions, now_s: float, asker: dict[str, str]) -> _Plan:
+        progress, is_dry_run = versions.migration, request.action is UpgradeAction.ABORT_DRY_RUN
+        if request.aborts not in (None, versions.aborts):  # a later activation is someone else's
+            return self._await_flushed_abort(versions)
+        if is_dry_run and (progress is None or not progress.is_dry_run):  # only release 0.4 has logged its dry runs
+            tried = self.term.dry_run_version or self._position.applier.local_versions.machine_max
+            if versions.machine < tried and (progress is None or progress.is_stopped):
+                return UpgradeState.DONE, "", None
+            return UpgradeState.REFUSED, "an activation has replaced the dry run; see `replog upgrade status`", None
+        if progress is None:
+            return self._plan_early_abort(versions, now_s, asker)
+        if not versions.is_preparing:
+            reason = f"version {versions.machine} has taken effect, and a version cannot be taken back"
+            return UpgradeState.REFUSED, reason, None
+        if versions.cluster < FULL_PREPARATIONS:
+            reason = f"cluster version {versions.cluster} has no aborts; run `replog upgrade finalize` first"
+            return UpgradeState.REFUSED, reason, None
+        if progress.is_aborting and not progress.error:
+            return UpgradeState.PROPOSED, _running("abort", progress), None
+        return (
+            UpgradeState.PROPOSED,
+            _NOT_APPLIED,
+            AbortActivation(versions.newest_machine, versions.aborts, is_dry_run),
+        )
+
+    def _plan_early_abort(self, versions: Versions, now_s: float, asker: dict[str, str]) -> _Plan:
+        """Stop an activation that is still in its trial or in the log. The abort's entry directly follows that one."""
+        term = self.term
+        if versions.cluster < FULL_PREPARATIONS:
+            return self._await_flushed_abort(versions)
+        is_stale = not term.is_cancelled or now_s > term.abort_asked_at_s + UNASKED_S_MAX
+        if term.abort_entries is None or (is_stale and not term.awaits_abort):
+            stopped = [key for key in self._trials.running if not key.is_dry_run]
+            version = term.begun or (stopped[0].version if stopped else versions.machine)
+            self._proposer.forget()  # an equal entry may precede the activation
+            if not self._proposer.propose(AbortActivation(version, versions.aborts), now_s):
+                return UpgradeState.WAITING, "the leader cannot propose the abort yet", None
+            term.abort_entries = term.applier.local_versions.abort_entries
+            term.has_stopped_activation = bool(term.begun or stopped)
+            if term.has_stopped_activation:
+                self._log.info("audit_proposed", **asker, version=version)
+            for key in stopped:
+                self._trials.end(key)
+        term.is_cancelled, term.abort_asked_at_s = True, now_s
+        if term.awaits_abort:
+            return UpgradeState.PROPOSED if term.has_stopped_activation else UpgradeState.WAITING, _NOT_APPLIED, None
+        plan = self._await_flushed_abort(versions)
+        if plan[0] is UpgradeState.DONE:
+            term.abort_entries, term.begun = None, 0
+        return plan
+
+    def _await_flushed_abort(self, versions: Versions) -> _Plan:
+        membership = self._replica.membership
+        profiles = self._profiles_of(node for node in membership.members if node not in membership.witnesses)
+        needed = versions.aborts - versions.early_aborts
+        if behind := [name for name, one in profiles.items() if one and one.durable_aborts < needed]:
+            return UpgradeState.PROPOSED, f"the abort is not on the disk of {', '.join(behind)} yet", None
+        if needed and (absent := ", ".join(name for name, one in profiles.items() if one is None)):
+            reason = (
+                f"the cluster has aborted it, but the leader is not connected to {absent}, which may still need the "
+                "new code to replay its log. Start every member with the new code, and run this command again"
+            )
+            return UpgradeState.UNREACHED, reason, None
+        return UpgradeState.DONE, "", None
+
+    def _plan_reindex(self, request: UpgradeRequest, versions: Versions) -> _Plan:
+        progress = versions.migration
+        if not self._position.applier.is_service:
+            return UpgradeState.REFUSED, "only a replog.Service has indexes", None
+        if versions.cluster < REINDEXING:
+            reason = f"cluster version {versions.cluster} cannot do that; run `replog upgrade finalize` first"
+            return UpgradeState.REFUSED, reason, None
+        if progress is not None and progress.error and versions.is_reindexing:
+            return UpgradeState.REFUSED, _why_paused(versions, progress), None
+        if progress is not None and versions.is_reindexing:
+            return UpgradeState.MIGRATING, _running("reindex", progress), None
+        if request.reindexes is not None and request.reindexes < versions.reindexes:
+            return UpgradeState.DONE, "", None
+        if progress is not None:
+            return UpgradeState.REFUSED, _why_impossible(versions.machine, versions), None
+        return UpgradeState.PROPOSED, _NOT_APPLIED, Reindex(versions.machine, versions.reindexes)
+
+    def audit_done(self, versions: Versions) -> None:
+        facts = self._unaudited
+        if facts is None:
+            return
+        is_done = {
+            "finalize_upgrade": facts["version"] <= versions.cluster,
+            "activate_version": facts["version"] <= versions.machine,
+            "abort_activation": facts["version"] > versions.newest_machine,
+            "reindex": versions.migration is None,
+        }
+        if is_done[facts["what"]]:
+            self._log.info("audit_done", **facts)
+            self._unaudited = None
+
+
+def _why_paused(versions: Versions, progress: MigrationProgress) -> str:
+    """Return why a migration has paused, and what the operator can do."""
+    target = versions.newest_machine
+    if versions.is_preparing and versions.cluster >= FULL_PREPARATIONS:
+        problem = f"{progress.error.removeprefix('SchemaChanged: ')}. Version {versions.machine} stays in force."
+        advice = (
+            f" Repair the data or deploy corrected code, then run `replog upgrade activate {target}` again. To go back "
+            "to the old code, run `replog upgrade abort` first. If you change the code, take a new backup: only the "
+            "present code can replay the failed preparation from the archive."
+        )
+        return problem + advice
+    phase = "is not in force yet, and" if versions.is_preparing else "is in force, but"
+    return (
+        f"state machine version {target} {phase} its migration is paused because step {progress.steps + 1:,} failed: "
+        f"{progress.error}. The step's writes were undone. Deploy a corrected migrate_step, then activate the version "
+        "again. Take a new backup too: only the present code can replay the failed step from the archive."
+    )
+
+
+def _why_impossible(target: int, versions: Versions) -> str:
+    """Return why the log does not allow a switch to machine version ``target``, or an empty string."""
+    if target < versions.machine:
+        return f"version {versions.machine} is in force, and a version cannot be taken back; activate a newer one"
+    if versions.cluster < MACHINE_VERSIONS:
+        return f"cluster version {versions.cluster} has no state machine versions; run `replog upgrade finalize` first"
+    if versions.migration is not None:
+        return f"the migration to version {versions.newest_machine} is unfinished; see `replog upgrade status`"
+    return ""
+
+
+def _unreached(profiles: dict[str, Profile | None]) -> str:
+    """Return an error text that names the members whose supported versions are unknown; empty if there are none."""
+    names = ", ".join(name for name, profile in profiles.items() if profile is None)
+    return names and (
+        f"the leader is not connected to {names}, so it cannot tell which versions run there; start every member, "
+        "or remove a lost one with `replog member remove`"
+    )

@@ -1,0 +1,108 @@
+"""The members compare their conversions of every row, wherever the inputs are equal."""
+
+import sys
+
+import pytest
+from msgspec.structs import replace
+
+import replog
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
+from replog.apply.submission_format import BeginActivation
+from replog.node.deploys.conversion_comparison import ConversionComparison
+from replog.node.interface.events import PeerProfileChanged
+from replog.service.versions import trial
+from replog.wire.upgrade_messages import UpgradeRequest, UpgradeState
+from replog.wire.version_negotiation import TrialId
+from tests.unit.node.drivers import Drivers
+from tests.verification.changes.cluster import Cluster
+
+from .test_command_list import call, deploy
+from .test_deploys_during_preparation import finish_migration
+from .test_upgrades import ask, follower_of
+
+
+class First(replog.Service):
+    build = "first"
+    rows = replog.Table[int, int]()
+    others = replog.Table[int, int]()
+
+    @replog.command
+    def fill(self, others: int = 50) -> None:
+        self.rows.update({key: key for key in range(50)})
+        self.others.update(dict.fromkeys(range(others), others))
+
+
+def second(up=abs, down=abs, value_of=None):
+    class Second(First, version=2):
+        rows = replog.Table[int, int]()
+        rows.migrate(to=2, old=int, up=up, down=down)
+        if value_of:
+            by_value = rows.index(value_of, since=2)
+
+    return Second
+
+
+def with_odd_member(usual, odd):
+    cluster = Drivers(
+        3, lambda _: First(), NEWEST_CLUSTER_VERSION, dict.fromkeys((1, 2, 3), "First"), flush_interval_s=0.05
+    )
+    assert call(cluster, "fill")
+    deploy(cluster, usual, 1, 2, 3)
+    leader = cluster.wait_for_leader()
+    cluster.stop(number := follower_of(cluster).number)
+    return cluster, leader, cluster.start(number, odd(), cluster.codes[number])
+
+
+@pytest.mark.parametrize(
+    ("place", "usual", "odd"),
+    [
+        *((place, abs, lambda row: row % 49) for place in ("up", "down", "value_of")),
+        ("up", lambda row: First.others[row], lambda row: First.others[row] + (row == 40)),
+        ("up", abs, lambda row: row // (row != 49)),
+        ("up", abs, lambda row: sys.exit() if row == 49 else row),
+    ],
+)
+def test_one_late_row_that_differs_on_one_member_refuses_the_version(place, usual, odd, monkeypatch) -> None:
+    monkeypatch.setattr(trial, "PAGE_ROWS_MAX", 16)
+    cluster, leader, member = with_odd_member(second(**{place: usual}), second(**{place: odd}))
+    answer = ask(cluster, leader, 2, aborts=0)
+    assert (answer.state, f"n{member.number} " in answer.reason) == (UpgradeState.REFUSED, True)
+
+
+@pytest.mark.parametrize(
+    "up", [lambda row: First.others[row], lambda _: len(First.others), lambda _: sum(First.others.values())]
+)
+def test_conversions_that_have_read_different_values_are_not_compared(up) -> None:
+    comparison = ConversionComparison(TrialId(1, 0, 0), 2)
+    for others in (50, 51):
+        (cluster := Cluster(First)).call(First.fill, others)
+        cluster.restart(second(up)())
+        for page in cluster._applier.resume_trial(0, 2).pages:
+            comparison.add(page, f"n{others}")
+    assert (comparison.count >= 100, comparison.problem) == (True, "")
+
+
+@pytest.mark.parametrize("differs", [False, True])
+def test_release_0_5_exchanges_a_sample(differs) -> None:
+    cluster, leader, member = with_odd_member(second(), second(lambda row: row + differs))
+    leader.request(UpgradeRequest(1, 2))
+    for sender, receiver in ((leader, member), (member, leader)):
+        cluster.settle()
+        profile = replace(sender.driver.upgrades.profile, cluster_max=13, wanted_trial=None)
+        receiver.driver.put(PeerProfileChanged(sender.number, profile))
+    cluster.settle()
+    (running,) = leader.driver.upgrades._trials.running.values()
+    assert f"n{member.number}" not in running.comparison.awaited
+    assert (bool(running.outcome.problem), f"n{member.number}" in running.outcome.warning) == (differs, True)
+
+
+def test_a_preparation_that_had_no_trial_waits_until_the_members_agree() -> None:
+    cluster, leader, member = with_odd_member(second(), second(lambda row: row % 49))
+    assert leader.driver.upgrades._proposer.propose(BeginActivation(2, 1, 0, False), cluster.clock.now_s)
+    cluster.until(lambda: leader.driver.applier.versions.migration)
+    assert ask(cluster, leader, 2).state is UpgradeState.REFUSED
+    assert leader.driver.applier.versions.migration.steps == 0
+    cluster.stop(member.number)
+    cluster.start(member.number, second()(), cluster.codes[member.number])
+    finish_migration(cluster)
+    assert leader.driver.applier.versions.machine == 2

@@ -1,8 +1,8 @@
 """Flow control for the steps of a preparation, migration or reindex.
 
 Every caller waits for the steps that precede it in the log, so the leader proposes only a few at a time. But a bulk
-writer could then insert rows faster than the steps get through them. So the rows that a session inserts into the
-visited tables are its *backlog*, which the steps work off. The leader applies backpressure to a session with a large
+writer could then insert rows faster than the steps get through them. So the rows that a client inserts into the
+visited tables are its *backlog*, which the steps work off. The leader applies backpressure to a client with a large
 backlog, and to no other.
 """
 
@@ -28,10 +28,12 @@ INSERTS_PER_STEP: Final = 32
 """How much backlog a step works off. It handles 64 rows, so the steps gain on the writers."""
 STEPS_AT_ONCE: Final = 4
 BACKLOG_ROWS_MAX: Final = 1024
-"""The limit on a session's backlog. Its largest write does not count, so one bulk command never holds it back."""
+"""The limit on a client's backlog. Its largest write does not count, so one bulk command never holds it back."""
 OVERRUN_ROWS: Final = 32_768
-"""Timers and short-lived sessions cannot be held back. The steps grow with the square of their backlog in this unit."""
+"""Timers and short-lived clients cannot be held back. The steps grow with the square of their backlog in this unit."""
 STEPS_AT_ONCE_MAX: Final = 1024
+_UNKNOWN: Final = -1
+"""The client of timers, and of commands that were admitted before the first step."""
 
 
 @attrs.define
@@ -41,27 +43,35 @@ class _Backlog:
 
 
 class StepPacer:
-    """Proposes the steps, and says which sessions must wait for them."""
+    """Proposes the steps, and says which clients must wait for them."""
 
     def __init__(self, proposer: EntryProposer) -> None:
         self._proposer = proposer
         self.reset()
 
     def reset(self) -> None:
-        """Release all sessions, because the steps have ended or cannot go on."""
+        """Release all clients, because the steps have ended or cannot go on."""
         self._backlogs: dict[int, _Backlog] = {}
+        self._clients: dict[int, int] = {}
+        """The number of each session's connection, which identifies a client."""
         self._next_step = 0
         """The number after the last proposed step."""
 
-    def is_holding_back(self, session: int) -> bool:
-        """Return whether the leader must refuse a session's commands for now."""
-        one = self._backlogs.get(session)
-        return one is not None and session != 0 and one.rows > one.largest_write + BACKLOG_ROWS_MAX
+    def admits(self, connection: int, session: int) -> bool:
+        """Return whether a client may submit commands now. After a refusal, it may come with a new session."""
+        if not self._next_step:
+            return True
+        self._clients[session] = connection
+        return not self._is_held_back(connection)
+
+    def _is_held_back(self, client: int) -> bool:
+        one = self._backlogs.get(client)
+        return one is not None and client != _UNKNOWN and one.rows > one.largest_write + BACKLOG_ROWS_MAX
 
     def step(self, applier: ApplierPort, done: int, inserts: Mapping[int, int], now_s: float) -> bool:
         """Propose more steps once the ``done`` ones include all proposed ones. Return whether any was proposed."""
         for session, rows in inserts.items() if applier.versions.cluster >= BOUNDED_STEP_RANGES else ():
-            one = self._backlogs.setdefault(session, _Backlog())
+            one = self._backlogs.setdefault(self._clients.get(session, _UNKNOWN), _Backlog())
             one.rows, one.largest_write = one.rows + rows, max(one.largest_write, rows)
         if done < self._next_step and now_s < self._proposer.repeat_at_s:
             return False
@@ -76,19 +86,19 @@ class StepPacer:
         return True
 
     def _steps_due(self) -> int:
-        unchecked = [one for session, one in self._backlogs.items() if not self.is_holding_back(session)]
+        unchecked = [one for client, one in self._backlogs.items() if not self._is_held_back(client)]
         overrun = sum(one.rows for one in unchecked) - max((one.largest_write for one in unchecked), default=0)
         limit = min(STEPS_AT_ONCE + (max(overrun, 0) / OVERRUN_ROWS) ** 2, STEPS_AT_ONCE_MAX)
         return int(min(1 + sum(one.rows for one in self._backlogs.values()) / INSERTS_PER_STEP, limit))
 
     def _work_off(self, rows: float) -> None:
-        """Divide ``rows`` evenly among the sessions. What a small backlog does not need goes to the larger ones."""
+        """Divide ``rows`` evenly among the clients. What a small backlog does not need goes to the larger ones."""
         ordered = sorted(self._backlogs.items(), key=lambda item: item[1].rows)
-        for at, (session, one) in enumerate(ordered):
+        for at, (client, one) in enumerate(ordered):
             share = min(one.rows, rows / (len(ordered) - at))
             one.rows, rows = one.rows - share, rows - share
             if not one.rows:
-                del self._backlogs[session]
+                del self._backlogs[client]
 
 
 def _step_entry(applier: ApplierPort, number: int) -> MigrateStep:

@@ -334,7 +334,7 @@ class ClientDispatcher:
             refusal: Refusal | None = Refusal.STORAGE_FULL if replica.is_refusing_for_space else Refusal.OVERLOADED
         elif space.is_short or replica.is_refusing_for_space:
             refusal = space.submit(message.submission, submission, is_exhausted=self._jobs.is_exhausted())
-        elif isinstance(submission, Commands) and self._upgrades.pacer.is_holding_back(submission.session):
+        elif isinstance(submission, Commands) and not self._upgrades.pacer.admits(link.number, submission.session):
             refusal = Refusal.OVERLOADED
         else:
             refusal = replica.submit(message.submission)

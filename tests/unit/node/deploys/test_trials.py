@@ -239,15 +239,18 @@ def with_words_deployed(rows: int) -> Cluster:
 def test_only_a_repeated_bulk_insert_is_held_back_and_the_steps_stay_few(is_insert) -> None:
     Request(cluster := with_words_deployed(1500), UpgradeAction.ACTIVATE, 2).ask()
     cluster.turn()
-    pacer, held, steps = cluster.leader.upgrades.pacer, [], [0]
+    pacer, held, steps = cluster.leader.upgrades.pacer, [], [1]
+    cluster.turn()
+    (session,) = cluster._applier._sessions._open
+    assert pacer.admits(1, session)
     for turn in range(7):
         if turn < 2:
             cluster.call(Numbers.append, "a", 1500 * (turn if is_insert else -1), 1500)
         cluster.turn()
-        held.append(sum(map(pacer.is_holding_back, pacer._backlogs)))
+        held.append(not pacer.admits(1, session))
         steps.append(cluster.versions.migration.steps)
     assert held == [0, is_insert, is_insert, 0, 0, 0, 0]
-    assert steps == [turn * (4 if is_insert else 1) for turn in range(8)]
+    assert steps == [1 + turn * (4 if is_insert else 1) for turn in range(8)]
 
 
 def test_a_preparation_gains_on_a_writer_of_rows_without_an_index() -> None:
@@ -393,7 +396,7 @@ def test_a_trial_reports_progress_while_it_lists_the_keys_beside_a_writer(monkey
 
 def test_the_leader_refuses_the_commands_of_a_session_that_is_held_back() -> None:
     leader = connected(cluster := deployed(1))
-    leader.driver.upgrades.pacer.is_holding_back = lambda _: True
+    leader.driver.upgrades.pacer.admits = lambda *_: False
     leader.submit(msgspec.msgpack.encode(("fill", {})))
     cluster.settle()
     assert [one.code for one in leader.received(SubmissionRefused)] == ["overloaded"]

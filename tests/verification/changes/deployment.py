@@ -313,7 +313,7 @@ class Deployment:
         cluster.turn()
         old, new = before.migration, cluster.versions.migration
         if cluster.versions.machine == 2 and not self._is_active:
-            require(self._fault not in IMPURITIES, "an impure conversion took effect")
+            require(not self._is_impure(), "an impure conversion took effect")
             require(not (bad := [*model.bad_keys(), *model.bad_settings()]), "a version took effect over bad rows", bad)
             model.activate()
             self._is_active, self._client = True, self._classes.cleaned_up()
@@ -437,12 +437,16 @@ class Deployment:
 
     # --- the oracle ---
 
+    def _is_impure(self) -> bool:
+        """Return whether a result depends on more than its row. ``down`` discards the time that it reads."""
+        return self._fault in IMPURITIES and self.pair.faulty != "down"
+
     def _has_cause(self) -> bool:
         """Return whether the new version may be refused now."""
         model, changes = self._model, self.pair.changes
         return not self._is_active and bool(
-            self._fault in IMPURITIES
-            or (self._fault and any(row["amount"] == 700 for row in model.rows.values()))
+            self._is_impure()
+            or (self._fault == "raises" and any(row["amount"] == 700 for row in model.rows.values()))
             or model.bad_keys()
             or model.bad_settings()
             or (model.timers and "timer" in changes)

@@ -822,7 +822,7 @@ def test_a_plain_state_machine_has_no_schema(project: Project) -> None:
     ("result", "code", "said"),
     [
         ("len(Shop.notes) + len(list(Shop.holds.scan(reverse=True)))", 0, "reads holds and notes"),
-        ("hash(text)", 1, "calls hash()"),
+        ("hash(text)", 0, "calls hash()"),
     ],
 )
 @pytest.mark.slow

@@ -75,6 +75,7 @@ class Retention:
         first_covered_ms: The log time of the oldest record that is covered and not trimmed, if there is one.
         first_uncovered_ms: The log time of the record after ``covered``, if there is one.
         is_held: Whether a store is taking a checkpoint, or needs more time to restore one.
+        version: The active version of the service.
     """
 
     checkpoint: int
@@ -83,3 +84,4 @@ class Retention:
     first_covered_ms: int | None
     first_uncovered_ms: int | None
     is_held: bool
+    version: int

@@ -28,7 +28,7 @@ class RecordStore(Protocol[_V, _R_co]):
     """The methods of a store for ``Log.replicate``. ``RecordStore[V, R]`` has values ``V`` and results ``R``.
 
     A store need not inherit from this protocol. replog calls one method at a time. With an async client, each may be
-    ``async def``. A store may leave out both ``snapshot`` and ``restore``, and then never gets a checkpoint.
+    ``async def``. A store that does not inherit may have only ``apply``, and then never gets a checkpoint.
     """
 
     @abstractmethod

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 import tempfile
+import warnings
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
@@ -20,8 +21,8 @@ _V = TypeVar("_V")
 def check_store(log: Log[_V], make_store: Callable[[], AppliesRecords[_V, object]], values: Iterable[_V]) -> None:
     """Check that the copies of a store return the same results, also after a snapshot and a restore.
 
-    It applies the values to two stores. It then repeats that, and replaces one of them after each record by a store
-    that has restored its snapshot: first by a new store, and in a last pass by one that is a record behind.
+    It applies the values to two stores, in four passes. From the second pass on, one of them takes a snapshot after
+    each record. In the third pass a new store restores that and continues, and in the fourth a store that is behind.
 
     It compares only what ``apply`` returns, so include values whose results depend on each part of the state. Async
     methods run under the caller's async library, or otherwise under asyncio.
@@ -41,7 +42,10 @@ def check_store(log: Log[_V], make_store: Callable[[], AppliesRecords[_V, object
     if len(rows := log._records.example_rows(values)) < 2:
         raise ValueError(f"check_store needs at least two values, not {len(rows)}")
 
-    async def compare(cause: str, restored_into: Callable[[Any], Any] | None = None) -> None:
+    has_results = False
+
+    async def compare(cause: str, successor: Callable[[Any, Any], Any] | None = None) -> None:
+        nonlocal has_results
         first, second, behind = make_store(), make_store(), make_store()
         copies = (log._records.records(0, rows, is_reader=True) for _ in range(2))  # a store may change its value
         for record, same in zip(*copies, strict=True):
@@ -50,18 +54,23 @@ def check_store(log: Log[_V], make_store: Callable[[], AppliesRecords[_V, object
             result = await _checked(f"{cause}: apply of {where}", call_here(second.apply, same))
             if not _is_equal(expected, result):
                 raise AssertionError(f"{cause}: the result of {where} is {result!r:.200}, and not {expected!r:.200}")
-            if restored_into is not None:
-                behind, second = second, restored_into(behind)
+            has_results |= expected is not None
+            if successor is not None:
+                behind, second = second, successor(second, behind)
                 with tempfile.TemporaryFile() as file:
                     await _checked(f"snapshot after {where}", write_snapshot(call_here, behind, file))
-                    await _checked(f"restore after {where}", read_snapshot(call_here, second, file))
+                    if second is not behind:
+                        await _checked(f"restore after {where}", read_snapshot(call_here, second, file))
 
     async def check() -> None:
         can_restore = has_snapshots(make_store())
         await compare("apply is not deterministic, or two stores share their state")
+        if not has_results:
+            warnings.warn("apply returns only None, so check_store cannot compare the stores", stacklevel=1)
         if can_restore:
-            await compare("snapshot or restore leaves out some state", lambda _: make_store())
-            await compare("restore keeps some of the earlier state", lambda behind: behind)
+            await compare("snapshot changes the store", lambda same, _: same)
+            await compare("snapshot or restore leaves out some state", lambda *_: make_store())
+            await compare("restore keeps some of the earlier state", lambda _, behind: behind)
 
     try:
         backend = sniffio.current_async_library()

@@ -177,7 +177,7 @@ CONVERTED_REPEATS: Final = CLUSTER_VERSION_14
 CHECKPOINT_KINDS: Final = CLUSTER_VERSION_14
 """A log records which store has written a checkpoint, and lets its stores schedule checkpoints and trims."""
 CLEAR_LOG_REFUSALS: Final = CLUSTER_VERSION_14
-"""A log refuses too many values before it encodes them, and ``PositionMismatch`` has a message."""
+"""A log refuses too many values before encoding them, and rejects a negative trim. ``PositionMismatch`` has a text."""
 
 VERSIONS_KEY: Final = b"versions"
 COUNTED_CURSOR: Final = b"\xc1replog"

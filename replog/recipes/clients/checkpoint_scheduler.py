@@ -16,10 +16,11 @@ from time import time
 from typing import Final
 
 import anyio
+import anyio.lowlevel
 
 from replog.client import Client
 from replog.client.core.retry import Backoff
-from replog.errors import ReplogError
+from replog.errors import ReplogError, leaves
 from replog.process.logger import Logger
 from replog.recipes.checkpoint import Retention
 
@@ -32,8 +33,10 @@ CHECKPOINT_RETRY_S_MAX: Final = 60.0
 VERSION_RETRY_S: Final = 10.0
 LEADER_HOST_DELAY_S: Final = 3.0
 """How long the leader's host leaves a checkpoint to the others. A snapshot that holds the GIL can cause an election."""
-SNAPSHOT_S_MAX: Final = 600.0
-"""After this time, or after ``trim_after`` if that is shorter, another process takes over a snapshot."""
+CLAIM_S_MAX: Final = 600.0
+"""The longest time for which the other processes wait for an uploader that has crashed."""
+CHECKPOINT_S_MAX: Final = 3600.0
+"""A checkpoint that takes longer counts as stuck. Its hold is no longer renewed, so another process takes over."""
 
 log = Logger(__name__)
 
@@ -43,7 +46,7 @@ class CheckpointScheduler:
 
     Args:
         sync: Waits until the store is current. It raises if the store must not take a checkpoint.
-        checkpoint: Takes and uploads a snapshot, renews the hold meanwhile, and returns the position.
+        checkpoint: Takes and uploads a snapshot, and returns the position.
     """
 
     def __init__(
@@ -54,14 +57,14 @@ class CheckpointScheduler:
         trim_after: timedelta,
         *,
         sync: Callable[[], Awaitable[None]],
-        checkpoint: Callable[[Hold], Awaitable[int]],
+        checkpoint: Callable[[], Awaitable[int]],
     ) -> None:
         self._log, self._client, self._transfer, self._trim_after = requests, client, transfer, trim_after
         self._sync, self._checkpoint, self._kind = sync, checkpoint, transfer.writer.kind
         self._age_s = trim_after.total_seconds()
         self._weighed_checkpoint, self._weighed_through, self._weighed_bytes = -1, 0, 0
         self._due_since_s = math.inf
-        self._has_reported_version = False
+        self._postponement, self._last_checkpoint_s = "", 0.0
 
     async def run(self, position: Callable[[], int]) -> None:
         """Run until cancelled. While the store's ``position`` stays the same, ask only when something may be due."""
@@ -73,9 +76,13 @@ class CheckpointScheduler:
             if position() == checked_position and self._now_s() < next_s:
                 continue
             checked_position, next_s, weighed = position(), 0.0, self._weighed_checkpoint
+            error = None
             try:
                 next_s = await self._step()
-            except Exception as error:
+            except* Exception as raised:  # the group may also hold a cancellation
+                error = next(leaves(raised))
+            if error is not None:
+                await anyio.lowlevel.checkpoint()  # the end of the block is no failure
                 facts = {"reason": str(error)} if isinstance(error, ReplogError) else {"exc_info": error}
                 pause_s = round(backoff.next_s(), 2)
                 log.warning("checkpoint_failed", log=self._log.name, kind=self._kind, retry_in_s=pause_s, **facts)
@@ -86,10 +93,7 @@ class CheckpointScheduler:
     async def _step(self) -> float:
         """Trim, and take a checkpoint, if that is due. Return the time at which an idle log needs the next step."""
         if (retention := await self._transfer.retention(timeout_s=math.inf)) is None:
-            if not self._has_reported_version:
-                advice = "trim_after needs cluster version 14: upgrade every node, then run `replog upgrade finalize`"
-                log.warning("trimming_postponed", log=self._log.name, kind=self._kind, reason=advice)
-            self._has_reported_version = True
+            self._postpone("trim_after needs cluster version 14; upgrade every node, and run `replog upgrade finalize`")
             await anyio.sleep(VERSION_RETRY_S)  # a node of release 0.5 logs each such query as a failure
             return 0.0
         now_s = self._now_s()
@@ -103,9 +107,16 @@ class CheckpointScheduler:
             checkpoint_s = now_s + max(self._age_s, CHECK_INTERVAL_S_MAX)
         if checkpoint_s > now_s or retention.is_held:
             self._due_since_s = math.inf
+        elif (needed := self._transfer.writer.row_version) > retention.version:
+            self._postpone(f"after a rollback, no store could read this one's checkpoint; activate version {needed}")
         elif not self._leaves_it_to_others():
             await self._take_checkpoint(retention)
         return min(trim_s, checkpoint_s)
+
+    def _postpone(self, reason: str) -> None:
+        if reason != self._postponement:
+            log.warning("trimming_postponed", log=self._log.name, kind=self._kind, reason=reason)
+        self._postponement = reason
 
     async def _is_outweighed(self, retention: Retention) -> bool:
         """Return whether the records after the checkpoint are larger than it. Each record is weighed only once."""
@@ -125,9 +136,15 @@ class CheckpointScheduler:
 
     async def _take_checkpoint(self, retention: Retention) -> None:
         await self._sync()  # a store that lags must not keep the others from their turn
+        # A snapshot that blocks the event loop cannot renew the hold.
+        length_s, began_s = min(max(self._age_s, 2 * self._last_checkpoint_s), CLAIM_S_MAX), anyio.current_time()
         async with aclosing(Hold(self._log, self._transfer)) as hold:
-            if await hold.claim(retention.checkpoint, self._trim_after, min(self._age_s, SNAPSHOT_S_MAX)):
-                position = await self._checkpoint(hold)
+            if await hold.claim(retention.checkpoint, self._trim_after, length_s):
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(hold.keep, CHECKPOINT_S_MAX)
+                    position = await self._checkpoint()
+                    tasks.cancel_scope.cancel()
+                self._last_checkpoint_s = anyio.current_time() - began_s
                 log.info("checkpoint_taken", log=self._log.name, kind=self._kind, position=position)
 
     def _now_s(self) -> float:

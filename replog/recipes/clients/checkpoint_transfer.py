@@ -68,7 +68,7 @@ class CheckpointTransfer:
                 return None
             raise
 
-    async def upload(self, file: IO[bytes], after: int | str, trim_through: int, hold: Hold | None) -> None:
+    async def upload(self, file: IO[bytes], after: int | str, trim_through: int) -> None:
         """Store ``file`` as the checkpoint at ``after``, unless the log has a newer one, and trim the log."""
         size, checksum = await _measure(file)
         if (number := await self._begin_upload(after)) is None:
@@ -76,8 +76,6 @@ class CheckpointTransfer:
         try:
             chunk_bytes = CHECKPOINT_CHUNK_BYTES
             while data := file.read(chunk_bytes):
-                if hold is not None:
-                    await hold.renew()
                 try:
                     await self.call(self._log.add_chunk, number, data)
                 except CommandTooLarge:  # the nodes have a low ``command_bytes_max``
@@ -141,6 +139,13 @@ class Hold:
         """Renew the hold if it has begun, and a quarter of its time has passed."""
         if anyio.current_time() >= self._renew_at_s:
             await self.extend(self._length.total_seconds())
+
+    async def keep(self, limit_s: float) -> None:
+        """Renew the hold for some time, or until cancelled."""
+        with anyio.move_on_after(limit_s):
+            while True:
+                await anyio.sleep_until(self._renew_at_s)
+                await self.renew()
 
     async def aclose(self) -> None:
         """End the hold, if it has begun."""

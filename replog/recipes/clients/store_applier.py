@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import inspect
 import math
+import os
 import tempfile
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Awaitable, Callable
@@ -25,7 +26,7 @@ import anyio.lowlevel
 import msgspec
 
 from replog.client import Client
-from replog.errors import Refused, ReplogError, StorageFull, Unavailable, leaves
+from replog.errors import CommandFailed, Refused, ReplogError, StorageFull, Unavailable, leaves
 from replog.process.logger import Logger
 from replog.recipes.checkpoint import Checkpoint, Writer
 from replog.recipes.record import LOSSY_SUFFIX, LogRecord, ResultLost, Trimmed, position_of, without_suffix
@@ -72,6 +73,10 @@ class StoreApplier:
         """What the store has lost, if it is lossy."""
         if self._after != after:
             self._lose("an earlier run of this store had a class that lacked a field")
+        self._is_resumed = bool(self.position)
+        """Whether the store's contents are from an earlier run."""
+        self._foreign_writer = ""
+        """The class whose checkpoint the store has restored, if that may be another store."""
         self._obstacle = ""
         """Why the store waits, if it does."""
         self._hold = Hold(requests, self._transfer)
@@ -103,7 +108,10 @@ class StoreApplier:
         with self._scope:
             async with anyio.create_task_group() as self._tasks, aclosing(self._hold):
                 if trim_after is not None:
-                    sync, upload = self._sync_for_checkpoint, partial(self._upload_snapshot, trim=False)
+                    sync, upload = (
+                        self._sync_for_schedule,
+                        partial(self._upload_snapshot, trim=False, is_scheduled=True),
+                    )
                     scheduler = CheckpointScheduler(
                         self._log, self._client, self._transfer, trim_after, sync=sync, checkpoint=upload
                     )
@@ -121,6 +129,10 @@ class StoreApplier:
         while True:
             try:
                 await self._restore_and_follow()
+            except CommandFailed as error:
+                if self.failure is not None or not (self._kind and error.text.endswith("Upgrade the client")):
+                    raise
+                await self._wait("the nodes no longer serve this version of the service. Upgrade this program")
             except (FieldLoss, UndecodableRecord, OSError) as error:
                 if self.failure is not None or not (self._kind or isinstance(error, FieldLoss)):
                     raise
@@ -253,7 +265,7 @@ class StoreApplier:
             )
         if lacked and (own.kind or not self._loss):
             raise FieldLoss(f"the checkpoint's writer has {lacked}, which this program's class would lose")
-        if writer.class_name and not is_same:
+        if not is_same:
             log.warning("foreign_checkpoint_used", log=self._log.name, store=own.class_name, writer=writer.class_name)
         return True
 
@@ -265,7 +277,9 @@ class StoreApplier:
                 self._fail(error, "restore the checkpoint", checkpoint.position)
                 raise
             self._after, self.position = checkpoint.cursor, checkpoint.position
-            if checkpoint.writer is not None and not self._transfer.writer.lacks(checkpoint.writer):
+            own, writer = self._transfer.writer, checkpoint.writer or Writer()
+            self._is_resumed, self._foreign_writer = False, "" if own.is_same_store(writer) else writer.class_name
+            if checkpoint.writer is not None and not own.lacks(writer):
                 self._loss = ""
         log.info("checkpoint_restored", log=self._log.name, kind=self._kind, position=self.position)
 
@@ -359,17 +373,28 @@ class StoreApplier:
         """Upload a snapshot with every acknowledged record, and return its position."""
         if not self._has_snapshots:
             raise TypeError("a checkpoint needs a store with the methods snapshot(file) and restore(file)")
-        await self._sync_for_checkpoint()
-        return await self._upload_snapshot(None, trim=trim)
-
-    async def _sync_for_checkpoint(self) -> None:
         await self.sync()
-        self._check_whole()
+        if self._is_resumed and not (self._kind or self._loss):  # a restored snapshot has a cursor without the suffix
+            current = await self._client.call(self._log.checkpoint)
+            if current and current.writer and (lacked := self._transfer.writer.lacks(current.writer)):
+                self._check_whole(f"an earlier run may have restored a checkpoint whose writer has {lacked}")
+        return await self._upload_snapshot(trim=trim, is_scheduled=False)
 
-    async def _upload_snapshot(self, hold: Hold | None, *, trim: bool) -> int:
+    async def _sync_for_schedule(self) -> None:
+        await self.sync()
+        self._check_whole(self._loss)
+        if self._foreign_writer and (current := await self._client.call(self._log.checkpoint)) and not current.kind:
+            raise Refused(
+                f"this store has started from a checkpoint of the class {self._foreign_writer}, and would replace it; "
+                "if that is the same store, call checkpoint() once"
+            )
+
+    async def _upload_snapshot(self, *, trim: bool, is_scheduled: bool) -> int:
         with tempfile.TemporaryFile() as file:
             position = position_of(self._log.name, after := await self._snapshot(file))
-            await self._transfer.upload(file, after, position if trim else 0, hold)
+            if is_scheduled and not os.fstat(file.fileno()).st_size:  # the method may be a stub
+                raise Refused("the store's snapshot is empty; with trim_after, it must write at least one byte")
+            await self._transfer.upload(file, after, position if trim else 0)
         return position
 
     async def _snapshot(self, file: IO[bytes]) -> int | str:
@@ -380,7 +405,7 @@ class StoreApplier:
             try:
                 async with self._store_lock:
                     if not file.closed:
-                        self._check_whole()
+                        self._check_whole(self._loss)
                         await write_snapshot(self._use_store, self._store, file)
                         outcome.append(self._after)
             except Exception as error:  # a snapshot only reads, so the store is intact
@@ -416,10 +441,10 @@ class StoreApplier:
             await reached.wait()
         return ""
 
-    def _check_whole(self) -> None:
-        if self._loss:
+    def _check_whole(self, loss: str) -> None:
+        if loss:
             raise Refused(
-                f"this store of the log {self._log.name} takes no checkpoint, because it has lost data: {self._loss}. "
+                f"this store of the log {self._log.name} takes no checkpoint, because it has lost data: {loss}. "
                 "Upgrade this program, and start it with an empty store"
             )
 

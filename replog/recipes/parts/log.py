@@ -205,7 +205,10 @@ class Log(ValuePart, Generic[ValueT]):
         Raises:
             Rejected: The position is beyond the log's end, or beyond its checkpoint, which needs the later records.
         """
-        if not 0 <= through <= (last := self.last_position()):
+        if through < 0 and not has_cluster_version(CLEAR_LOG_REFUSALS):
+            raise UnboundLocalError("through must not be negative")  # the type that release 0.5 raises
+        last = self.last_position()
+        if not 0 <= through <= last:
             raise Rejected(f"through must be a position from 0 to {last}, not {through}")
         if (checkpoint := self._checkpoints.current()) is not None and through > checkpoint.position:
             raise Rejected(
@@ -274,7 +277,8 @@ class Log(ValuePart, Generic[ValueT]):
         checkpoint, size, covered = (0, 0, trimmed) if own is None else (own.id, own.size, own.position)
         first_covered_ms = self._records.stamp_at(trimmed + 1)[1] if trimmed < covered else None
         first_uncovered_ms = self._records.stamp_at(covered + 1)[1] if covered < self.last_position() else None
-        return Retention(checkpoint, size, covered, first_covered_ms, first_uncovered_ms, self._checkpoints.is_held())
+        is_held = self._checkpoints.is_held()
+        return Retention(checkpoint, size, covered, first_covered_ms, first_uncovered_ms, is_held, self.version)
 
     @query
     @added_in(CHECKPOINT_KINDS)
@@ -370,8 +374,8 @@ class Log(ValuePart, Generic[ValueT]):
             store: An object with the methods of ``RecordStore``. An async client calls them on its event loop, and a
                 blocking client in one background thread.
             after: The cursor of the last record that the store has. With 0 or None, the store must be empty.
-            kind: A name for this store, which all its processes pass. The store then never gets the checkpoint of
-                another kind. It also waits for its upgrade instead of losing a field that this program's class lacks.
+            kind: A name for this store, which all its processes pass. The store then waits for its upgrade instead
+                of losing a field. From cluster version 14, it never gets the checkpoint of another kind.
             trim_after: Let replog take the checkpoints, and trim the records that are older than this and covered by
                 one. It requires ``kind``. Without it, the log grows until you trim it.
             timeout: Seconds to wait for a leader at the start; ``math.inf`` waits forever. Defaults to the client's

@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.long, pytest.mark.timeout(900)]
 
 PROBE = """
 import ctypes, os, structlog
-structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(20))
+structlog.configure([structlog.processors.KeyValueRenderer()], wrapper_class=structlog.make_filtering_bound_logger(20))
 
 class {store}({store}):
     def apply(self, record):
@@ -169,9 +169,9 @@ def test_no_voter_exits_and_the_copies_end_equal(program, tmp_path):
         hosts.serve()
         assert hosts.count("checkpoint_restored")
 
-        space = os.statvfs(disk)
-        with (disk / "filler").open("wb") as filler:
-            os.posix_fallocate(filler.fileno(), 0, space.f_bavail * space.f_frsize)
+        with suppress(OSError), (disk / "filler").open("wb", buffering=0) as filler:
+            while filler.write(bytes(2**20)):
+                pass
         wait_until(lambda: not any(map(hosts.accepts, range(3))) and hosts.count("storage_full"), "a full disk")
         (disk / "filler").unlink()
         hosts.serve_until("checkpoint_taken")

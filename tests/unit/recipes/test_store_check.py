@@ -40,6 +40,12 @@ class Forgetful(Seen):
         file.write(b"[]")
 
 
+class Draining(Seen):
+    def snapshot(self, file):
+        super().snapshot(file)
+        self.texts.clear()
+
+
 class Merging(Seen):
     def restore(self, file):
         self.texts += json.load(file)
@@ -55,6 +61,7 @@ class Unreadable(Seen):
     [
         (RandomId, "not deterministic.*record 3"),
         (Forgetful, "leaves out.*record 4"),
+        (Draining, "changes.*record 4"),
         (Merging, "keeps.*record 4"),
         (Unreadable, "restore after record 1"),
     ],
@@ -93,3 +100,8 @@ async def test_an_async_store_runs_under_the_callers_library():
 def test_a_check_that_could_find_nothing_is_refused(arguments):
     with pytest.raises((TypeError, ValueError)):
         check_store(*arguments)
+
+
+def test_a_store_without_results_gets_a_warning():
+    with pytest.warns(UserWarning, match="only None"):
+        check_store(Journal.notes, type("Plain", (list,), {"apply": list.append}), VALUES)

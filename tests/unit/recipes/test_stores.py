@@ -241,6 +241,25 @@ async def test_a_store_waits_for_its_temporary_directory(autojump_clock, events,
         assert await replicated.sync() == 3
 
 
+async def test_a_restart_does_not_hide_the_loss_in_a_restored_checkpoint(autojump_clock, events):
+    (sandbox := FastSandbox(After())).call(After.orders.append, New(7, 50))
+    await checkpoint(After.orders, sandbox, newer := Units(), trim=True)
+    with pytest.raises(replog.Refused):
+        await checkpoint(Before.orders, sandbox, await started(Before.orders, sandbox, Units()), after=newer.cursor)
+
+
+async def test_a_store_waits_when_the_nodes_no_longer_serve_its_version(autojump_clock, events):
+    class Cleaned(replog.Service, version=2, min_version=2):
+        orders = Log[New](row_version=2)
+
+    sandbox = FastSandbox(Migrated())
+    async with Before.orders.replicate(sandbox.async_client(), Units(), kind="units"):
+        sandbox.restart(Cleaned())
+        sandbox.call(Cleaned.orders.append, New(7))
+        await trio.sleep(30)
+    assert len(events("store_paused")) == 1
+
+
 # --- kinds ---
 
 
@@ -444,6 +463,44 @@ async def test_a_checkpoint_frees_a_full_disk_beside_refused_appends(autojump_cl
                 await trio.sleep(0.3)
 
 
+async def test_no_scheduled_checkpoint_prevents_the_rollback_of_a_migration(autojump_clock, events, sandbox):
+    sandbox.restart(Journal2())
+    async with Journal2.notes.replicate(sandbox.async_client(), Units(), **SCHEDULED):
+        assert (await after(sandbox, HOUR), len(events("trimming_postponed"))) == ((0, 0), 1)
+        sandbox.upgrade()
+        assert await after(sandbox, HOUR) == (3, 3)
+
+
+async def test_only_an_explicit_checkpoint_replaces_a_restored_foreign_one(autojump_clock, events, sandbox):
+    await checkpoint(NOTES, sandbox, ListStore(), trim=True)
+    append(sandbox, "d")
+    async with NOTES.replicate(sandbox.async_client(), Other(), **SCHEDULED) as replicated:
+        assert await after(sandbox, HOUR) == (3, 3)
+        await replicated.checkpoint()
+        await replicated.submit(Note("e" * 500))
+        await trio.sleep(60)
+        assert await after(sandbox, HOUR) == (5, 5)
+
+
+async def test_nothing_is_trimmed_behind_a_snapshot_that_is_a_stub(autojump_clock, events, sandbox):
+    (store := ListStore()).snapshot = lambda file: None
+    async with NOTES.replicate(sandbox.async_client(), store, **SCHEDULED):
+        assert await after(sandbox, HOUR) == (0, 0)
+
+
+async def test_a_long_snapshot_keeps_its_hold(autojump_clock, events, sandbox, monkeypatch):
+    monkeypatch.setattr(checkpoint_transfer, "HOLD_S_MIN", 2)
+    client, options = sandbox.async_client(), {"kind": "list", "trim_after": timedelta(seconds=1)}
+    async with (
+        NOTES.replicate(client, one := Counting(), **options),
+        NOTES.replicate(client, two := Counting(), **options),
+    ):
+        for _ in range(20):
+            sandbox.advance(timedelta(seconds=0.5))
+            await trio.sleep(0.5)
+    assert (progress(sandbox), one.snapshots + two.snapshots) == ((3, 3), 1)
+
+
 # --- retries and waiting ---
 
 
@@ -518,3 +575,8 @@ def test_too_many_values_are_refused_before_one_is_encoded(sandbox, monkeypatch)
 def test_a_position_mismatch_explains_itself(sandbox):
     with pytest.raises(PositionMismatch, match="last position is 3"):
         sandbox.call(NOTES.append, Note("x"), expect=1)
+
+
+def test_a_negative_trim_is_rejected(sandbox):
+    with pytest.raises(replog.Rejected):
+        sandbox.call(NOTES.trim, -1)

@@ -51,7 +51,7 @@ MUTANTS = (
     _mutant(
         "a store that loses a field just before its snapshot uploads it",
         APPLIER,
-        "self._check_whole()\n                        await write_snapshot",
+        "self._check_whole(self._loss)\n                        await write_snapshot",
         "await write_snapshot",
         STORE_TESTS,
     ),
@@ -71,9 +71,9 @@ MUTANTS = (
     ),
     _mutant(
         "a slow upload loses its hold",
-        "recipes/clients/checkpoint_transfer.py",
-        "if hold is not None:",
-        "if False:",
+        "recipes/clients/checkpoint_scheduler.py",
+        "tasks.start_soon(hold.keep, CHECKPOINT_S_MAX)",
+        "pass",
         STORE_TESTS,
     ),
     _mutant(

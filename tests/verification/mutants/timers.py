@@ -100,7 +100,7 @@ MUTANTS = (
     _mutant(
         "a take lets any amount of data onto a full disk",
         ESTIMATE,
-        " and growth_bytes <= _ALLOWED_GROWTH_BYTES_MAX",
+        " and growth_bytes <= state.full_disk_bytes_max",
         "",
         FULL_DISK,
     ),

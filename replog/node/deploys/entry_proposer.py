@@ -6,10 +6,7 @@ from typing import Final
 
 import msgspec
 
-from replog.apply.submission_format import (
-    ControlEntry,
-    MigrateStep,
-)
+from replog.apply.submission_format import ControlEntry, MigrateStep
 from replog.node.clients.position import NodePosition
 from replog.paxos.replica import Replica
 

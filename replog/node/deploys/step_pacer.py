@@ -4,6 +4,9 @@ Every caller waits for the steps that precede it in the log, so the leader propo
 writer could then insert rows faster than the steps get through them. So the rows that a client inserts into the
 visited tables are its *backlog*, which the steps work off. The leader applies backpressure to a client with a large
 backlog, and to no other.
+
+A client is released with an empty backlog. Its next bulk write therefore does not hold it back again, and the calls
+that have queued behind that write get through too.
 """
 
 from __future__ import annotations
@@ -13,13 +16,8 @@ from typing import Final
 
 import attrs
 
-from replog.apply.deploys.versions import (
-    BOUNDED_STEP_RANGES,
-)
-from replog.apply.submission_format import (
-    MigrateStep,
-    RestartableStep,
-)
+from replog.apply.deploys.versions import BOUNDED_STEP_RANGES
+from replog.apply.submission_format import MigrateStep, RestartableStep
 from replog.node.interface.applier_port import ApplierPort
 
 from .entry_proposer import EntryProposer
@@ -29,17 +27,20 @@ INSERTS_PER_STEP: Final = 32
 STEPS_AT_ONCE: Final = 4
 BACKLOG_ROWS_MAX: Final = 1024
 """The limit on a client's backlog. Its largest write does not count, so one bulk command never holds it back."""
+HOLD_S_MAX: Final = 7.0
+"""How long a client is held back at a time. It must be able to retry within the default timeout of a call."""
 OVERRUN_ROWS: Final = 32_768
 """Timers and short-lived clients cannot be held back. The steps grow with the square of their backlog in this unit."""
 STEPS_AT_ONCE_MAX: Final = 1024
 _UNKNOWN: Final = -1
-"""The client of timers, and of commands that were admitted before the first step."""
+"""The client of timers, of commands from before the first step, and of the backlog that outlasts a hold."""
 
 
 @attrs.define
 class _Backlog:
     rows: float = 0
     largest_write: int = 0
+    held_until_s: float | None = None
 
 
 class StepPacer:
@@ -66,13 +67,22 @@ class StepPacer:
 
     def _is_held_back(self, client: int) -> bool:
         one = self._backlogs.get(client)
-        return one is not None and client != _UNKNOWN and one.rows > one.largest_write + BACKLOG_ROWS_MAX
+        return one is not None and one.held_until_s is not None
+
+    def _update_holds(self, now_s: float) -> None:
+        for client, one in list(self._backlogs.items()):
+            if one.held_until_s is None:
+                if client != _UNKNOWN and one.rows > one.largest_write + BACKLOG_ROWS_MAX:
+                    one.held_until_s = now_s + HOLD_S_MAX
+            elif now_s >= one.held_until_s:
+                self._backlogs.setdefault(_UNKNOWN, _Backlog()).rows += self._backlogs.pop(client).rows
 
     def step(self, applier: ApplierPort, done: int, inserts: Mapping[int, int], now_s: float) -> bool:
         """Propose more steps once the ``done`` ones include all proposed ones. Return whether any was proposed."""
         for session, rows in inserts.items() if applier.versions.cluster >= BOUNDED_STEP_RANGES else ():
             one = self._backlogs.setdefault(self._clients.get(session, _UNKNOWN), _Backlog())
             one.rows, one.largest_write = one.rows + rows, max(one.largest_write, rows)
+        self._update_holds(now_s)
         if done < self._next_step and now_s < self._proposer.repeat_at_s:
             return False
         if not self._proposer.propose(_step_entry(applier, done), now_s):

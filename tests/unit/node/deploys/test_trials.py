@@ -249,7 +249,7 @@ def test_only_a_repeated_bulk_insert_is_held_back_and_the_steps_stay_few(is_inse
         cluster.turn()
         held.append(not pacer.admits(1, session))
         steps.append(cluster.versions.migration.steps)
-    assert held == [0, is_insert, is_insert, 0, 0, 0, 0]
+    assert held == [False] + [is_insert] * 6
     assert steps == [1 + turn * (4 if is_insert else 1) for turn in range(8)]
 
 

@@ -68,6 +68,7 @@ class Activation:
         tables: What they changed.
         problems: Why the activation failed, or what is wrong with the state after it. Empty if nothing is.
         earlier_violations: The violations of invariants that the state had before.
+        warnings: What the trial has warned of. A warning does not stop an activation.
     """
 
     from_version: int
@@ -77,6 +78,7 @@ class Activation:
     tables: list[ChangedTable]
     problems: list[str]
     earlier_violations: list[str]
+    warnings: list[str]
 
 
 class _Migration:
@@ -86,6 +88,7 @@ class _Migration:
         self._replay, self._store, self._values, self._on_step = replay, store, values, on_step
         self.tables: dict[str, ChangedTable] = {}
         self.steps = 0
+        self.warnings: list[str] = []
         self._has_written = False
         replay.applier.observe_writes(self._on_writes)
 
@@ -108,6 +111,8 @@ class _Migration:
             while not report.is_done:
                 report = applier.resume_trial(0, version)
             applier.end_trial(0)
+        if report.warning:
+            self.warnings.append(report.warning)
         return report.problem and f"the cluster would refuse the activation: {report.problem}"
 
     def run_steps(self, version: int) -> str:
@@ -174,6 +179,7 @@ def rehearse_activation(
         tables=list(migration.tables.values()),
         problems=problems,
         earlier_violations=earlier_violations,
+        warnings=migration.warnings,
     )
 
 

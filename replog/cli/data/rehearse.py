@@ -89,6 +89,8 @@ def rehearse(
             _print_activation(activation, values)
         elif result.difference is None and (newest := version_range(machine)[1]) > result.version:
             note(("next:", "bold"), f"  version {newest} was not rehearsed; add --activate to run its migration")
+    for warning in activation.warnings if activation else ():
+        note(f"warning: {warning}.")
     if result.gap:
         note(f"warning: the replay ended early: {result.gap}.")
     return ExitCode.BUG if result.difference or (activation and activation.problems) else ExitCode.OK

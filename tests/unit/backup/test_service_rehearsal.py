@@ -116,3 +116,13 @@ def test_a_migration_that_makes_no_progress_is_reported(replog: Replog, new_log:
     log.save()
     done = replog("upgrade", "rehearse", log.backup, "--state-machine", f"{__name__}:Endless", "--activate")
     assert (done.code, "never ends" in done.out) == (1, True)
+
+
+class Yearly(BillingV2):
+    by_year = BillingV2.invoices.index(lambda _: min(2000, date.today().year), since=2)
+
+
+def test_the_warning_of_the_trial_is_reported(replog: Replog, log: Log) -> None:
+    done = rehearse(replog, log, Yearly, "--activate", "--json")
+    (warning,) = done.fields["activation"]["warnings"]
+    assert (done.code, "date.today()" in warning, "date.today()" in done.err) == (0, True, True)

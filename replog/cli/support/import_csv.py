@@ -131,7 +131,7 @@ class _NullCheck:
         are_quotes_forced = self._quotes_all and len(record.quoted) == len(record.cells)
         for at, spelling in self._columns:
             cell, is_text = record.cells[at], spelling.has_empty_text
-            self._is_none_empty |= not (cell or is_text)
+            self._is_none_empty |= not (cell or is_text or spelling.spells_null)
             if cell in spelling.null_words and (are_quotes_forced or at not in record.quoted):
                 self._is_none_word |= not is_text
                 findings = self._doubts if is_text else invalid

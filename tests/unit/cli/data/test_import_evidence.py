@@ -4,7 +4,7 @@ import csv
 import io
 from decimal import Decimal
 from random import Random
-from typing import Any
+from typing import Any, NotRequired, TypedDict
 
 import pytest
 
@@ -87,3 +87,13 @@ def test_the_node_refuses_the_cell_for_a_client_of_release_0_5(
 ) -> None:
     monkeypatch.setattr(table_import, "AskImport", lambda *fields, **_: AskImport(*fields))
     assert run_import(service(int, float), "rows", "key;row\n1;1.200\n2;1.5\n").code == 2
+
+
+class Sparse(TypedDict):
+    name: str | None
+    count: NotRequired[int | None]
+
+
+def test_an_empty_cell_for_a_missing_key_does_not_show_how_none_is_written(run_import: Import) -> None:
+    done = run_import(target := service(int, Sparse), "rows", "key,name,count\n1,NULL,\n")
+    assert (done.code, state_of(target), "--null NULL" in done.err) == (2, {}, True), done.err

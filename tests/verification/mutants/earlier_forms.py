@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from .mutation import Change, Mutant
 
+BOTH = ("tests/unit/recipes/test_clients_of_both_versions.py",)
 FORMS = ("tests/unit/service/test_earlier_forms.py",)
 
 
@@ -43,5 +44,19 @@ MUTANTS = (
         " or frame.state.versions.cluster < LOST_FIELD_CHECKS",
         "",
         ("tests/unit/service/test_lost_fields.py",),
+    ),
+    _mutant(
+        "an old watch converts only its first batch",
+        "client/watch.py",
+        "self._is_converted = False\n        self._state.on_taken",
+        "self._state.on_taken",
+        BOTH,
+    ),
+    _mutant(
+        "an old client repeats a call with another value",
+        "service/idempotency.py",
+        "if not _is_same_call(known, call, newest, has_zone_names=True):",
+        "if known.method != call.method:",
+        BOTH,
     ),
 )

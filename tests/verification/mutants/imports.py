@@ -43,4 +43,10 @@ MUTANTS = (
         (Change("cli/support/import_csv.py", 'self._separator in ";\\t"', 'self._separator == ";"'),),
         tests=TESTS,
     ),
+    Mutant(
+        "an import forgets a decimal comma of an earlier query",
+        0,
+        (Change("client/data/table_import.py", "_has_comma |= marks", "_has_comma = marks"),),
+        tests=("tests/unit/cli/data/test_import_evidence.py",),
+    ),
 )

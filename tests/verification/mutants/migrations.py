@@ -21,6 +21,7 @@ DEPLOYED = ("tests/unit/node/deploys/test_deploys_during_preparation.py",)
 READ_ONLY = ("tests/unit/service/test_trial.py",)
 WRITTEN = ("tests/unit/service/test_down_check.py",)
 OPERATED = ("tests/unit/node/deploys/test_trials.py",)
+COMPARED = ("tests/unit/node/deploys/test_conversion_comparison.py",)
 UPGRADES = "node/deploys/upgrade_requests.py"
 
 
@@ -227,5 +228,26 @@ MUTANTS = (
     ),
     _mutant(
         "an abort is done before it is flushed", GATE, "durable_aborts=aborts)", "durable_aborts=aborts + 1)", LEADER
+    ),
+    _mutant(
+        "a member hashes its rows before it has caught up",
+        "node/deploys/conversion_comparison.py",
+        "applier.applied_through < self._trial.slot",
+        "False",
+        COMPARED,
+    ),
+    _mutant(
+        "a member that comes back with other code is not compared again",
+        "node/deploys/conversion_comparison.py",
+        "self._finished.discard(name)",
+        "pass",
+        COMPARED,
+    ),
+    _mutant(
+        "the backlog that outlasts a hold is forgotten",
+        "node/deploys/step_pacer.py",
+        "self._backlogs.setdefault(_UNKNOWN, _Backlog()).rows += ",
+        "",
+        ("tests/unit/node/deploys/test_step_pacer.py",),
     ),
 )

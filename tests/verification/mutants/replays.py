@@ -44,4 +44,11 @@ MUTANTS = (
         "if False:",
         REHEARSAL,
     ),
+    _mutant(
+        "a restore saves no progress if a command follows the last digest",
+        "apply/offline_replay.py",
+        "self._first_run_slot or slot, slot",
+        "slot, slot",
+        ("tests/unit/backup/test_unfinished_restore.py",),
+    ),
 )

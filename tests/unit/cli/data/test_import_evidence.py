@@ -50,6 +50,7 @@ def test_a_file_of_the_csv_module_arrives_wherever_its_evidence_is(run_import: I
         (["1\ta\t1.200\t1", "2\ta\t950\t28.801"], "--decimal-mark"),
         (["1\t1.5\t1.200\t1"], "--decimal-mark"),
         (["1\ta\t1.5\t1.200", "2\t1.019,90\t1\t1"], "--decimal-mark"),
+        (["1\t19,90\t1\t1", "2\ta\t1.5\t1.200"], "--decimal-mark"),
         (['1\t"a"\t1\t1'], "--format"),
         (['1\t"a""b"\t1\t1', '2\t5" nail\t1\t1'], "--format"),
         (['1\t"\t1\t1', '2\t""\t1\t1', '3\t"\t1\t1'], "--format"),

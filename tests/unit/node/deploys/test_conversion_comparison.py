@@ -1,6 +1,7 @@
 """The members compare their conversions of every row, wherever the inputs are equal."""
 
 import sys
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -8,11 +9,11 @@ from msgspec.structs import replace
 import replog
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.submission_format import BeginActivation
-from replog.node.deploys.conversion_comparison import ConversionComparison
+from replog.node.deploys.conversion_comparison import ConversionComparison, ConversionHasher
 from replog.node.interface.events import PeerProfileChanged
 from replog.service.versions import trial
 from replog.wire.upgrade_messages import UpgradeRequest, UpgradeState
-from replog.wire.version_negotiation import TrialId
+from replog.wire.version_negotiation import Profile, TrialId
 from tests.unit.node.drivers import Drivers
 from tests.verification.changes.cluster import Cluster
 
@@ -106,3 +107,47 @@ def test_a_preparation_that_had_no_trial_waits_until_the_members_agree() -> None
     cluster.start(member.number, second()(), cluster.codes[member.number])
     finish_migration(cluster)
     assert leader.driver.applier.versions.machine == 2
+
+
+class Pair:
+    """A leader that has converted its rows, and a member that has yet to apply the slot that writes them."""
+
+    def __init__(self) -> None:
+        leader, self.member = Cluster(First), Cluster(First)
+        leader.restart(second()())
+        leader.call(First.fill)
+        leader._applier._reads.clock = float  # one slice does the whole trial
+        self.own = leader._applier.resume_trial(0, 2)
+        self.comparison = ConversionComparison(TrialId(1, 0, leader._applier.applied_through), 2)
+        for page in self.own.pages:
+            self.comparison.add(page)
+
+    def start_member(self, code) -> None:
+        self.member.restart(code())
+        self.hasher = ConversionHasher(SimpleNamespace(applier=self.member._applier))
+
+    def exchange(self) -> None:
+        """Exchange profiles for as long as the leader waits."""
+        comparison = self.comparison
+        for _ in range(30):
+            comparison.collect(self.own, {"n2": Profile(cluster_max=NEWEST_CLUSTER_VERSION, page=self.hasher.page)})
+            if comparison.awaited:
+                pages = tuple(comparison.compared_pages.values())
+                self.hasher.step([Profile(wanted_sample=2, wanted_trial=comparison.trial, compared_pages=pages)])
+
+
+def test_the_trial_waits_for_a_member_that_lacks_the_rows() -> None:
+    (pair := Pair()).start_member(second())
+    pair.exchange()
+    assert pair.comparison.awaited == ["n2"]
+
+
+def test_a_member_that_restarts_with_other_code_is_compared_again() -> None:
+    (pair := Pair()).start_member(second())
+    pair.member.call(First.fill)
+    pair.exchange()
+    assert (pair.comparison.awaited, pair.comparison.problem) == ([], "")
+    pair.comparison.forget("n2")
+    pair.start_member(second(lambda row: row % 49))
+    pair.exchange()
+    assert "n2" in pair.comparison.problem

@@ -7,9 +7,12 @@ import json
 import sys
 from contextlib import suppress
 
+from replog.node.deploys import upgrades
+
 
 def main(root: str, seeds: str) -> None:
     sys.path.insert(0, f"{root}/tests/verification")
+    sys.modules["replog.node.deploys.upgrade_requests"] = upgrades  # the release has both in one module
     from changes.cluster import Cluster
     from changes.deployment import Deployment, Violation, pair_of, small_steps
     from changes.pairs import IMPURITIES

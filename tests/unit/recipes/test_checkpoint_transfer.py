@@ -1,35 +1,41 @@
 """How the download of a checkpoint uses its temporary file."""
 
-import io
-from types import SimpleNamespace
+import tempfile
 
 from crc32c import crc32c
 
-from replog.recipes.clients.checkpoint_transfer import download
+from .log_fixtures import FastSandbox, Journal, ListStore, Note
+
+NOTES = Journal.notes
 
 
-class ScriptedClient:
-    def __init__(self, *replies):
-        self._replies = iter(replies)
-
-    def with_options(self, **_options):
-        return self
-
-    async def call(self, *_arguments):
-        return next(self._replies)
+class RawStore(ListStore):
+    def restore(self, file):
+        self.data = file.read()
 
 
-class NeverEmptiedFile(io.BytesIO):
-    def truncate(self, size=None):
-        assert super().truncate(size) > 0, "ext4 would write the whole file to the disk when it is closed"
+def upload(sandbox, *chunks):
+    number, data = sandbox.call(NOTES._begin_upload, 1), b"".join(chunks)
+    for chunk in chunks:
+        sandbox.call(NOTES._checkpoints.add_chunk, number, chunk)
+    sandbox.call(NOTES._finish_upload, number, len(data), crc32c(data), 0)
 
 
-def checkpoint(cursor, data, chunks):
-    return SimpleNamespace(id=cursor, cursor=cursor, chunks=chunks, size=len(data), checksum=crc32c(data))
+async def test_a_shorter_checkpoint_replaces_a_partial_download_without_emptying_the_file(monkeypatch):
+    (sandbox := FastSandbox(Journal())).call(NOTES.append, Note("a"))
+    upload(sandbox, b"a" * 10, b"a" * 10)
+    query, temporary_file = sandbox.query, tempfile.TemporaryFile
 
+    def replacing_query(request):
+        if b"a" * 10 in (reply := query(request)):
+            upload(sandbox, b"bb")
+        return reply
 
-async def test_a_shorter_checkpoint_replaces_a_partial_download_without_emptying_the_file():
-    client = ScriptedClient(checkpoint("old", b"a" * 20, 2), b"a" * 10, None, checkpoint("new", b"bb", 1), b"bb")
-    log, file = SimpleNamespace(name="events", checkpoint=None, chunk=None), NeverEmptiedFile()
-    assert await download(log, client, file) == "new"
-    assert file.read() == b"bb"
+    def never_emptied_file():
+        (file := temporary_file()).truncate = None  # ext4 would write an emptied file to the disk when it is closed
+        return file
+
+    monkeypatch.setattr(sandbox, "query", replacing_query)
+    monkeypatch.setattr(tempfile, "TemporaryFile", never_emptied_file)
+    async with NOTES.replicate(sandbox.async_client(), store := RawStore()):
+        assert store.data == b"bb"

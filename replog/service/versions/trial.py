@@ -46,7 +46,7 @@ REPEATED_VALUES_MAX: Final = 10_000
 COMPARED_ROWS_MAX: Final = 128
 SAMPLED_TABLE_ROWS_MAX: Final = 32
 """The size of the sample, in all and of one table."""
-COMPARED_ROWS_MAX: Final = 160
+TRIAL_PAGE_ROWS_MAX: Final = 160
 """A page of hashes must fit in a handshake."""
 _SUBJECT_BYTES_MAX: Final = 200
 KEYS_PER_CLOCK_CHECK: Final = 256
@@ -236,7 +236,7 @@ class Trial:
         if self._compared:
             given = pack((self._state.versions.cluster, self._old, key, data, sorted(self._observed.values)))
             self._hashes.append(_hash(given, INPUT_HASH_BYTES) + _hash(pack(result), RESULT_HASH_BYTES))
-        if len(self._hashes) >= COMPARED_ROWS_MAX:
+        if len(self._hashes) >= TRIAL_PAGE_ROWS_MAX:
             self._end_page()
 
     def _end_page(self) -> None:

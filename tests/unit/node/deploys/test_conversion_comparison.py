@@ -64,7 +64,7 @@ def with_odd_member(usual, odd):
     ],
 )
 def test_one_late_row_that_differs_on_one_member_refuses_the_version(place, usual, odd, monkeypatch) -> None:
-    monkeypatch.setattr(trial, "COMPARED_ROWS_MAX", 16)
+    monkeypatch.setattr(trial, "TRIAL_PAGE_ROWS_MAX", 16)
     cluster, leader, member = with_odd_member(second(**{place: usual}), second(**{place: odd}))
     answer = ask(cluster, leader, 2, aborts=0)
     assert (answer.state, f"n{member.number} " in answer.reason) == (UpgradeState.REFUSED, True)

@@ -42,6 +42,7 @@ class Heartbeat(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
             its own heartbeats are delayed behind values. A leader names its own ballot while a quorum follows it, and a
             candidate while a quorum's promises are arriving. Zero if there is none, or from an older release.
         is_watched: Whether the sender serves watches, so that the receiver should keep a history of changes.
+        awaits_commits: Whether readers on the sender wait for new slots, so that a leader should announce each commit.
     """
 
     round: Count
@@ -49,6 +50,7 @@ class Heartbeat(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
     chosen_through: Slot
     follows: Ballot = BALLOT_ZERO
     is_watched: bool = False
+    awaits_commits: bool = False
 
 
 class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
@@ -70,6 +72,8 @@ class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
         priority: The node's leader priority, or 0 while it does not reach a quorum.
         serves_read_index: Whether the node's release understands ``ReadIndexRequest``.
         is_out_of_space: Whether the node's log has no space left, so that it cannot accept values.
+        reaches: The voters that answer the node's heartbeats, and the node itself if it is a voter. None from a release
+            that does not send it.
     """
 
     round: Count
@@ -91,6 +95,7 @@ class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     priority: Count = 0
     serves_read_index: bool = False
     is_out_of_space: bool = False
+    reaches: tuple[NodeId, ...] | None = None
 
 
 class Prepare(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
@@ -228,7 +233,10 @@ class ReadIndexRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, t
 
 
 class ReadIndexReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=18):
-    """The read index for ``request``: the leader's commit position at ``ballot``, which a quorum has confirmed."""
+    """The read index for ``request``: the leader's commit position at ``ballot``, which a quorum has confirmed.
+
+    With ``request`` 0, it answers no read and only announces the commit position (see ``Heartbeat.awaits_commits``).
+    """
 
     request: Count
     ballot: Ballot

@@ -239,6 +239,10 @@ class Replica:
 
     def _on_heartbeat(self, peer: Peer, message: Heartbeat) -> None:
         self.has_heard_of_watchers |= message.is_watched
+        if message.awaits_commits and peer.is_voter:
+            self._peers.awaiting_commits[peer.node] = peer
+        else:
+            self._peers.awaiting_commits.pop(peer.node, None)
         if message.ballot > BALLOT_ZERO:
             self._on_leader_message(peer, message.ballot, message.chosen_through)
         self._leadership.on_heartbeat(peer, message, self._time_ms)
@@ -350,6 +354,7 @@ class Replica:
 
     def _close(self, peer: Peer) -> None:
         peer.close_link()
+        self._peers.awaiting_commits.pop(peer.node, None)
         self._catch_up.on_link_closed(peer, self._now_s)
         self._election.on_node_lost(peer.node, self._now_s)
 
@@ -366,6 +371,8 @@ class Replica:
         if self._outbox.local:
             self._handle_local()
         self._advance()
+        if self._peers.awaiting_commits and self._proposer.is_leading and not self._waiting.queue:
+            self._proposer.inflight.announce_commit()  # so that ``has_more_to_do`` sees it
 
     def _on_repairs_stored(self, records: Sequence[AcceptedSlot]) -> None:
         for slot in self._local_state.on_stored(records):
@@ -483,6 +490,8 @@ class Replica:
                 read_index = max(proposer.inflight.chosen_through, proposer.barrier_slot)
                 self._reads.begin_round(read_index, now_s, is_chosen=proposer.is_settled)
         self._settle()
+        if self._peers.awaiting_commits and proposer.is_leading:
+            proposer.inflight.announce_commit()
         if self._follower_reads.is_busy:
             self._follower_reads.step(self.leader, now_s)
         is_behind = self._catch_up.is_behind()
@@ -612,6 +621,16 @@ class Replica:
         """Record whether clients watch this node, so that the peers keep a history of changes for a failover."""
         self._local_state.is_watched = is_watched
 
+    def await_commits(self, *, is_awaited: bool) -> None:
+        """Set whether readers on this node wait for new slots. If so, the leader tells it of each commit at once.
+
+        Otherwise a follower hears of a commit with the next Accept or heartbeat. The value may change in every turn:
+        setting it costs at most one message per heartbeat round, and clearing it takes effect with the next round.
+        """
+        self._local_state.awaits_commits = is_awaited
+        if is_awaited and self._local_state.is_voting:
+            self._election.ask_for_commits()
+
     def transfer_leadership(self, target: NodeId | None) -> NoHandOver | None:
         """Transfer leadership to ``target`` (None: the most up-to-date voter), or return why that is refused."""
         return self._leadership.hand_over(target)
@@ -728,6 +747,11 @@ class Replica:
         return self._leadership.leader()
 
     @property
+    def unreached_leader(self) -> NodeId | None:
+        """The live leader that a peer follows, if the link between it and this node is cut in either direction."""
+        return None if self.is_leading else self._election.unreached_leader
+
+    @property
     def peers_connected(self) -> frozenset[NodeId]:
         """The peers that have answered a heartbeat since their connection opened."""
         return frozenset(peer.node for peer in self._peers.values() if peer.reply is not None)
@@ -811,6 +835,7 @@ class Replica:
         return ReplicaStatus(
             role=self.role,
             leader=self.leader,
+            unreached_leader=self.unreached_leader,
             promise=self.promise,
             is_quorum_heard=self._election.is_happy,
             membership=local_state.membership,

@@ -30,7 +30,15 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
     is_abstaining: bool
     """Whether the peer distrusts its disk and has stopped voting. To vote, it must rejoin under a new id."""
     round_trip_s: float
-    """The round-trip time of the last heartbeat that the peer answered."""
+    """The round-trip time of the last heartbeat that the peer answered, however late; 0 before the first."""
+    distance_s: float
+    """The shortest round trip of the last few seconds, which excludes brief queueing and pauses."""
+    is_reached: bool
+    """Whether messages recently passed in both directions, however slowly."""
+    reaches: tuple[NodeId, ...] | None
+    """The voters that the peer reaches, including itself. None if it is not reached, or its release does not say."""
+    is_link_too_slow: bool
+    """Whether the peer keeps falling further behind this node, while messages queue on the link between them."""
     applied_through: Slot | None
     """The applied position in the peer's last reply, or None before the first. It may have disconnected since."""
     watermark: Watermark
@@ -45,7 +53,11 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
             is_heard=peer.is_heard(since=heard_since),
             is_connected=peer.reply is not None,
             is_abstaining=peer.reply is not None and peer.reply.is_abstaining,
-            round_trip_s=peer.answered_in_s,
+            round_trip_s=peer.link.round_trips_s[-1] if peer.link.round_trips_s else 0.0,
+            distance_s=peer.link.distance_s,
+            is_reached=peer.is_reached,
+            reaches=peer.link.reaches if peer.is_reached else None,
+            is_link_too_slow=peer.is_reached and peer.link.is_too_slow,
             applied_through=peer.applied_through,
             watermark=peer.remembered(b""),
             heard_before=peer.heard_before,
@@ -60,6 +72,8 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     role: Role
     leader: NodeId | None
     """The current leader (this node while it leads), or None if no live leader is known."""
+    unreached_leader: NodeId | None
+    """The live leader that a peer follows, if the link between it and this node is cut in either direction."""
     promise: Ballot
     is_quorum_heard: bool
     """Whether this node is, or follows, a leader that reaches a quorum. Updated in each heartbeat round."""

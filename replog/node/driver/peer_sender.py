@@ -248,7 +248,9 @@ class PeerSender:
         """Return the voters that are not needed for this write's quorum, so that their messages can be delayed."""
         membership = self._replica.local_state.membership
         reachable = self.connected.intersection(membership.voters)
-        return self.thrifty.spare(write.slots[0].slot, reachable, membership.quorum_count - 1, now_s)
+        spared = self.thrifty.spare(write.slots[0].slot, reachable, membership.quorum_count - 1, now_s)
+        awaiting = self._replica.peers.awaiting_commits  # a delay would hold up their readers
+        return [peer for peer in spared if peer not in awaiting] if awaiting else spared
 
 
 def _is_lone(write: LogWrite) -> bool:

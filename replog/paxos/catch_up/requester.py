@@ -187,15 +187,18 @@ class CatchUpRequester:
     def listen(self) -> None:
         """Long-poll a voter for the next chosen slot. Prefer a follower, to keep load off the leader (M14).
 
-        The request has no timeout: if the reply is lost, the next heartbeat reveals the gap.
+        While local readers wait, prefer the leader, which knows of a commit first. The request has no timeout: if the
+        reply is lost, the next heartbeat reveals the gap.
         """
-        wanted = self.next_wanted
-        if self._is_awaited() or self._goal >= wanted or self._transfer is not None or not self._has_capacity:
+        wanted, is_urgent = self.next_wanted, self._local_state.awaits_commits
+        if self._goal >= wanted or self._transfer is not None or not self._has_capacity:
             return
         heard = [peer for peer in self._peers.voters if peer.reply is not None]
-        followers = [peer for peer in heard if peer.reply is not None and not peer.reply.is_leading]
+        best = [peer for peer in heard if peer.reply and peer.reply.is_leading == is_urgent]
+        if self._awaited and self._is_awaited() and not (is_urgent and best and self._awaited.peer not in best):
+            return
         if heard:
-            self._awaited = _PendingRequest(self._random.choice(followers or heard), wanted)
+            self._awaited = _PendingRequest(self._random.choice(best or heard), wanted)
             through = Slot(wanted + self._options.piece_slots_max - 1)
             self._outbox.send(self._awaited.peer.node, LearnRequest(wanted, through))
 

@@ -27,6 +27,9 @@ from __future__ import annotations
 
 import random as random_module
 from collections import deque
+from typing import Final
+
+from msgspec import structs
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.messages import Heartbeat, HeartbeatReply
@@ -36,6 +39,9 @@ from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 
 from .failure_detector import PROMISE_BACKOFF_MAX, QUARTERS, FailureDetector
+
+_TIMED_ROUNDS: Final = 256
+"""The round trip of an older heartbeat counts as this many rounds."""
 
 
 class Election:
@@ -70,6 +76,10 @@ class Election:
         """The nodes whose clocks are far from the quorum clock. They lead only if no other node can (P11)."""
         self._asked_at_s: deque[float] = deque(maxlen=QUARTERS * options.election_rounds)
         """The start times of the recent rounds whose replies still count."""
+        self._began_at_s: deque[float] = deque(maxlen=_TIMED_ROUNDS)
+        self._heartbeat = Heartbeat(0, BALLOT_ZERO, BEFORE_LOG)
+        self.reaches: tuple[NodeId, ...] = ()
+        """The voters that this node reached when the round began, including itself."""
         self._suspicious_from = 0
         """The first round after the leader was lost. Replies to earlier rounds are ignored."""
         self.is_round_extended = False
@@ -91,15 +101,30 @@ class Election:
         self.round += 1
         self.round_at_s = now_s + (interval_s / QUARTERS if self._is_suspicious else interval_s)
         self._asked_at_s.append(now_s)
+        self._began_at_s.append(now_s)
         while self._asked_at_s[0] < now_s - self._options.election_timeout_s:
             self._asked_at_s.popleft()
         if self.failure_detector.is_arriving_from(self._promise):
             self._heard_round = self.round
         follows = self._promise if (self.is_led or self._is_backed) and self._local_state.is_voting else BALLOT_ZERO
-        heartbeat = Heartbeat(self.round, leading, chosen_through, follows, self._local_state.is_watched)
-        for peer in self._peers.values():
+        state, peers = self._local_state, self._peers
+        self._heartbeat = Heartbeat(
+            self.round, leading, chosen_through, follows, state.is_watched, state.awaits_commits
+        )
+        since = self.round - self._options.election_rounds * (QUARTERS if self._is_suspicious else 1)
+        for peer in peers.values():
+            # On a busy link, replies wait behind values. A peer that follows this node evidently hears it.
+            is_follower = peer.follows.node == state.node and peer.follows_round >= since
+            peer.is_reached = peer.link.heard_round >= since or peer.arriving_rounds > 0 or is_follower
             peer.begin_round(self.round)
-            self._outbox.send(peer.node, heartbeat)
+            self._outbox.send(peer.node, self._heartbeat)
+        self.reaches = tuple(node for node in state.membership.voters if node == state.node or peers[node].is_reached)
+
+    def ask_for_commits(self) -> None:
+        """Repeat this round's heartbeat to the leader with ``awaits_commits`` set, unless it was set already."""
+        if self.leader is not None and not self._heartbeat.awaits_commits:
+            self._heartbeat = structs.replace(self._heartbeat, awaits_commits=True)
+            self._outbox.send(self.leader, self._heartbeat)
 
     def extend_round_if_paused(self, now_s: float) -> bool:
         """Return whether this process was paused past the end of the round, and if so extend the round once.
@@ -141,6 +166,22 @@ class Election:
             local_state.compacted_through, local_state.chosen_through - self._options.accept_ahead_slots_max
         )
         return True
+
+    def measure_link(self, peer: Peer, message: HeartbeatReply, now_s: float) -> None:
+        """Measure the link to ``peer`` with a heartbeat reply, even one that is too late to count."""
+        if peer.link.answered_round < message.round <= self.round and not peer.is_link_closed:
+            age_rounds = min(self.round - message.round + 1, len(self._began_at_s))
+            peer.link.on_reply(message, self.round, now_s - self._began_at_s[-age_rounds])
+            peer.link.track_lag(message, self._local_state.chosen_through, now_s)
+
+    @property
+    def unreached_leader(self) -> NodeId | None:
+        """The leader that a peer follows and reaches, although this node does not reach it."""
+        for reply in self._fresh_replies().values():
+            leader = self._peers.get(reply.promise.node)
+            if leader is not None and not leader.is_reached and reply.is_led and self._is_happy(reply):
+                return leader.node
+        return None
 
     def count_silence(self) -> None:
         """Update how long each peer has been silent. Call at the end of a round."""

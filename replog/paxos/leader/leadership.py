@@ -164,10 +164,12 @@ class Leadership:
                 self._election.reported_priority,
                 serves_read_index=True,
                 is_out_of_space=self._health.is_out_of_space,
+                reaches=self._election.reaches,
             ),
         )
 
     def on_heartbeat_reply(self, peer: Peer, message: HeartbeatReply, now_s: float) -> None:
+        self._election.measure_link(peer, message, now_s)
         if self._election.on_reply(peer, message):
             self._log_time.on_reply(peer, message.time_ms)  # a stale reply would make the clock look slow
         if self._election.can_end_round_early:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
-from replog.paxos.messages import Accept
+from replog.paxos.messages import Accept, ReadIndexReply
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
@@ -125,6 +125,13 @@ class Inflight:
             self.proposals_bytes -= len(proposal.accept.value)
             del self.proposals[self.chosen_through]
 
+    def announce_commit(self) -> None:
+        """Send the commit position to the voters whose readers wait for it, unless an Accept has carried it."""
+        for peer in self._peers.awaiting_commits.values():
+            if peer.announced_through < self.chosen_through:
+                peer.announced_through = self.chosen_through
+                self._outbox.send(peer.node, ReadIndexReply(0, self._ballot, self.chosen_through))
+
     def send_unvoted(self, peer: Peer) -> None:
         """Send a reconnected peer every proposal that it has not voted for."""
         for proposal in self.proposals.values():
@@ -175,4 +182,5 @@ class Inflight:
         if accept.slot not in in_flight:
             in_flight[accept.slot] = len(accept.value), peer.asked_round
             peer.in_flight_bytes = size
+        peer.announced_through = accept.chosen_through
         self._outbox.send(peer.node, accept)

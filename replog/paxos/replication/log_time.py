@@ -87,8 +87,7 @@ class LogTime:
 
     def on_reply(self, peer: Peer, time_ms: int) -> None:
         """Record the clock in a heartbeat reply, unless the reply is stale, for example after a process pause."""
-        peer.answered_in_s = self._now_s - peer.asked_at_s
-        if peer.answered_in_s <= self._answer_max_s:
+        if self._now_s - peer.asked_at_s <= self._answer_max_s:
             self.on_clock(peer, time_ms)
 
     def on_promise(self, peer: Peer, time_ms: int, asked_at_s: float) -> None:

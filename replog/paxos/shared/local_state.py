@@ -46,6 +46,8 @@ class LocalState:
         """The last slot that the state machine has applied."""
         self.is_watched = False
         """Whether clients watch this node. Heartbeats and leadership confirmations tell the peers."""
+        self.awaits_commits = False
+        """Whether readers on this node wait for new slots."""
         self.snapshot_needed_through = BEFORE_LOG
         """If not zero, the state is useless until a snapshot that includes this slot replaces it."""
         self.is_fetching = False

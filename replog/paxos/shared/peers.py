@@ -19,6 +19,8 @@ from replog.paxos.disk_rollback import EMPTY_WATERMARK, Watermark
 from replog.paxos.membership import Membership
 from replog.paxos.messages import HeartbeatReply
 
+from .link_quality import LinkQuality
+
 GUESTS_MAX = 16
 """The most non-members that are tracked at a time. The oldest record is evicted first."""
 
@@ -34,6 +36,10 @@ class Peer:
     is_link_closed: bool = False
     """Whether the connection is known to be closed; False before the first connection. Set by Replica."""
 
+    link: LinkQuality = attrs.field(factory=LinkQuality)
+    """The measurements of the current connection. Set by Election."""
+    is_reached: bool = False
+    """Whether messages passed in both directions within the last election timeout. Set by Election."""
     reply: HeartbeatReply | None = None
     """The peer's latest valid heartbeat reply. Set by Election."""
     heard_round: int = -1
@@ -42,8 +48,6 @@ class Peer:
     """Whether the peer needed a snapshot or a long catch-up when ``reply`` arrived. Set by Election."""
     asked_at_s: float = 0.0
     """When the heartbeat that ``reply`` answers was sent. Set by Election."""
-    answered_in_s: float = 0.0
-    """The round-trip time of ``reply``. Set by LogTime."""
     silent_quarters: int = 0
     """The time since the peer's last heartbeat or reply, in quarter rounds. Set by FailureDetector."""
     asked_round: int = 0
@@ -93,6 +97,8 @@ class Peer:
     in_flight_bytes: int = 0
     has_withheld_accepts: bool = False
     """Whether flow control held back an Accept, which is sent after the peer's next vote. Set by Inflight."""
+    announced_through: Slot = BEFORE_LOG
+    """The commit position that the peer was last sent in an Accept or an announcement. Set by Inflight."""
 
     clock_lead_ms: float = 0.0
     """The peer's wall clock minus this node's monotonic clock. Set by LogTime."""
@@ -173,6 +179,7 @@ class Peer:
         self.in_flight.clear()
         self.in_flight_bytes = 0
         self.has_withheld_accepts = False
+        self.announced_through = BEFORE_LOG
 
     def close_link(self) -> None:
         """Record a disconnection. The peer may be dead, so forget its last status and everything in flight."""
@@ -180,7 +187,7 @@ class Peer:
         self.silent_quarters = self.arriving_rounds = 0
         self.is_inside_message = False
         self.follows, self.follows_round = BALLOT_ZERO, -1
-        self.reply = None
+        self.reply, self.link, self.is_reached = None, LinkQuality(), False
         self.has_pending_read = False
         self.awaits = BEFORE_LOG
         self.clear_in_flight()
@@ -194,6 +201,8 @@ class Peers(dict[NodeId, Peer]):
         self._node = node
         self.voters: tuple[Peer, ...] = ()
         self.guests: dict[NodeId, Peer] = {}
+        self.awaiting_commits: dict[NodeId, Peer] = {}
+        """The connected voters whose last heartbeat asked to be told of each commit at once. Set by Replica."""
         self.decisive = node
         """The voter that last completed a quorum for this node's proposals. Paxos never reads it. Set by Inflight."""
         self._checked_for: Membership | None = None
@@ -211,6 +220,7 @@ class Peers(dict[NodeId, Peer]):
             if node != self._node
         ]
         self.clear()
+        self.awaiting_commits.clear()
         self.update((peer.node, peer) for peer in known)
         witnesses = membership.witnesses
         for peer in known:

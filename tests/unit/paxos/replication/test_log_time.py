@@ -224,7 +224,6 @@ def test_the_clock_reading_of_a_slow_but_valid_reply_is_used() -> None:
     peer = harness.peers[N2]
     peer.asked_at_s = harness.now_s - took_s
     harness.role.on_reply(peer, harness.true_ms())
-    assert peer.answered_in_s == pytest.approx(took_s)
     assert harness.role.is_known(peer)
 
 

@@ -1,0 +1,76 @@
+"""``Window``: runs the requests of a bulk transfer several at a time, under trio or asyncio."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import Future
+from typing import TypeVar
+
+import anyio
+
+from replog.errors import leaves
+from replog.wire.flow_control import FlowControl
+
+_Item = TypeVar("_Item")
+_Result = TypeVar("_Result")
+
+
+class Window(FlowControl):
+    """The ``FlowControl`` of one transfer, with the event loop's clock and tasks."""
+
+    async def measure(self, request: Awaitable[_Result]) -> _Result:
+        """Await a small request that goes the same way as the pieces, and take its time as the round trip."""
+        began_s = anyio.current_time()
+        result = await request
+        self.round_trip_s = anyio.current_time() - began_s
+        return result
+
+    async def timed(self, pieces: int, request: Awaitable[_Result]) -> _Result:
+        """Await a request, such as a ``submit_many`` of several pieces, and pass its time to ``on_answered``."""
+        began_s = anyio.current_time()
+        result = await request
+        self.on_answered(pieces, anyio.current_time() - began_s)
+        return result
+
+    async def run(
+        self, call: Callable[[_Item], Awaitable[_Result]], items: Iterable[_Item], take: Callable[[_Result], object]
+    ) -> None:
+        """Do ``take(await call(item))`` for each item in order, but start the calls of later items early.
+
+        The calls may reach the node in any order. A call's exception is raised in its turn, and cancels the later
+        calls. No task outlives this method.
+        """
+        calls: deque[tuple[anyio.Event, Future[_Result]]] = deque()
+        unstarted: deque[tuple[_Item, int, anyio.Event, Future[_Result]]] = deque()
+
+        async def ask() -> None:
+            item, pieces, ended, result = unstarted.popleft()  # trio starts tasks in any order
+            try:
+                result.set_result(await self.timed(pieces, call(item)))
+            except Exception as error:
+                result.set_exception(error)
+            ended.set()
+
+        async def take_oldest() -> None:
+            ended, result = calls.popleft()
+            await ended.wait()
+            take(result.result())
+
+        try:
+            async with anyio.create_task_group() as tasks:
+                for item in items:
+                    if self.width == 1 and not calls:
+                        take(await self.timed(1, call(item)))
+                        continue
+                    calls.append((anyio.Event(), Future()))
+                    unstarted.append((item, sum(not ended.is_set() for ended, _ in calls), *calls[-1]))
+                    tasks.start_soon(ask)
+                    while len(calls) >= self.width:
+                        await take_oldest()
+                while calls:
+                    await take_oldest()
+            return
+        except BaseExceptionGroup as group:
+            failure = next(leaves(group))
+        raise failure

@@ -161,6 +161,20 @@ class ChangeFeed:
         """Return the writes with ``prefix``. The driver must not read keys itself, because a recording hides them."""
         return [write for write in writes if write[0].startswith(prefix)]
 
+    def appended(self, writes: list[Write], prefix: Prefixes, tail: bytes, above: bytes) -> list[Write]:
+        """Return the rows that extend the table ``tail`` beyond the key ``above``, and the last write with ``prefix``.
+
+        Without such a write, nothing was appended. So a trim or a migration of the table yields nothing.
+        """
+        rows, last = [], None
+        for write in writes:
+            if (key := write[0]).startswith(prefix):
+                last = write
+            elif key > above and write[1] is not None and key.startswith(tail):
+                rows.append(write)
+                above = key
+        return [] if last is None else [*rows, last]
+
     # --- snapshots ---
 
     def only_page(self, prefix: Prefixes, applied_through: Slot, page_bytes: int) -> FeedPage | None:

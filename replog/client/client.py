@@ -55,6 +55,7 @@ from .core.reads import AdminRequest, Answer, Read
 from .core.retry import Backoff
 from .dialer import Dialer
 from .io_loop import IoLoop
+from .local_row import LocalRow
 from .log_subscription import FollowedLog, LogSubscription
 from .members import ChangeRequest, Members, advice_for, lost_to_another, members_of, wanted
 from .options import ClientOptions
@@ -533,6 +534,10 @@ class Client(AsyncCalls):
     def _hosts_leader(self) -> bool:
         """Return whether this client's own replica is the leader."""
         return False
+
+    def _watch_locally(self, key: bytes) -> LocalRow | None:
+        """Return what tracks a row on this process's replica, if there is one."""
+        return None
 
     def _on_store_failed(self, error: BaseException, *, is_raised: bool) -> None:
         """Note that a running store has stopped. With ``is_raised``, the program gets the error and may handle it."""

@@ -368,5 +368,5 @@ def _bytes_of(message: ClientMessage) -> int:
         case Query():
             return sum(map(len, message.requests))
         case WatchStart():
-            return sum(len(prefix) + _WATCH_BYTES for prefix in (message.prefix, *message.parts))
+            return sum(len(prefix) + _WATCH_BYTES for prefix in (message.prefix, *message.parts)) + len(message.tail)
     return 0

@@ -124,6 +124,14 @@ class Watchable(Protocol[K_co, V_co]):
 WatchSource = bytes | Watchable[Any, Any] | Sequence[bytes | Watchable[Any, Any]]
 
 
+@attrs.frozen
+class TableTail:
+    """What the reader of a log watches. See ``WatchStart.tail``."""
+
+    watch_prefix: bytes
+    tail: bytes
+
+
 class NewerRow(TypeError):
     """``decode_change`` needs a row in the earlier ``row_version``. A watch then asks the cluster to convert it."""
 
@@ -241,6 +249,7 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
         self._name = b" and ".join(prefixes)
         """What the watch's cursors belong to."""
         self._state = WatchState.of(prefixes, *decode_cursor(self._name, after))
+        self._state.tail = source.tail if isinstance(source, TableTail) else b""
         self._taker: object = None
         """The thread, or the task's coroutine, that may still be applying the last batch. An id could be reused."""
         self._slot_before_batch = 0

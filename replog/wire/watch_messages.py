@@ -35,6 +35,9 @@ class WatchStart(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=35)
         is_export: Whether the snapshot may stay open for as long as the client keeps reading it.
         parts: If there are any, only the keys with one of these prefixes are wanted. They are sorted, do not overlap,
             and start with ``prefix``. A node of release 0.4 or earlier ignores them, so the client filters too.
+        tail: The key prefix of an append-only table, whose last position is the one row under ``prefix``. A batch then
+            has the appended rows, and ends with that row. A snapshot has only that row. So does each change from a
+            node of release 0.5 or earlier, and the client must fetch the other rows itself.
     """
 
     watch: Count
@@ -43,6 +46,7 @@ class WatchStart(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=35)
     digest: Digest = b""
     is_export: bool = False
     parts: Annotated[tuple[Prefix, ...], Meta(max_length=PREFIXES_MAX)] = ()
+    tail: Prefix = b""
 
 
 class WatchNext(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=36):

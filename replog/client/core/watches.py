@@ -64,6 +64,7 @@ class WatchState(Parked):
         "parts",
         "prefix",
         "slot",
+        "tail",
     )
 
     def __init__(self, prefix: bytes, slot: int = 0, digest: bytes = b"") -> None:
@@ -73,6 +74,8 @@ class WatchState(Parked):
         self.is_export = False
         """See ``WatchStart``."""
         self.parts: tuple[bytes, ...] = ()
+        """See ``WatchStart``."""
+        self.tail = b""
         """See ``WatchStart``."""
         self.current_slot = 0
         """The slot up to which the caller has taken every change, or 0 while it has no complete copy."""
@@ -227,7 +230,9 @@ class Watches:
                 watch.number = self._take_id()
                 self._started[watch.number] = watch
                 messages.append(
-                    WatchStart(watch.number, watch.prefix, watch.slot, watch.digest, watch.is_export, watch.parts)
+                    WatchStart(
+                        watch.number, watch.prefix, watch.slot, watch.digest, watch.is_export, watch.parts, watch.tail
+                    )
                 )
                 self._queue_await(watch)
             else:

@@ -19,6 +19,7 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Callable, Iterable
+from os.path import commonprefix
 from typing import Final
 
 import attrs
@@ -84,7 +85,8 @@ class _Watcher:
     Attributes:
         number: An id that is unique on this node.
         watch: The client's id of the watch.
-        prefix, parts: See ``WatchStart``.
+        prefix, parts, tail: See ``WatchStart``.
+        tail_end: The highest key under ``tail`` that was sent.
         position: The state whose changes have all been sent, or that the snapshot shows. While the watcher wants
             changes, its group has the current position.
         reported_slot: The slot of the last position that was sent to the client.
@@ -101,6 +103,8 @@ class _Watcher:
     phase: _Phase = _Phase.ANSWERED
     reported_slot: Slot = BEFORE_LOG
     is_large: bool = False
+    tail: bytes = b""
+    tail_end: bytes = b""
     held: WatchChanges | None = None
 
 
@@ -202,6 +206,9 @@ class Watchers:
             watcher = _Watcher(
                 self._last_number, link, message.watch, message.prefix, message.parts, position, message.is_export
             )
+            if message.tail:
+                watcher.tail, watcher.parts = message.tail, (message.prefix,)
+                watcher.prefix = commonprefix([message.prefix, message.tail])  # noqa: RUF071 - keys, not paths
             if message.is_export:
                 self._exports.add(watcher)
             self._by_link.setdefault(link, {})[message.watch] = watcher
@@ -402,15 +409,23 @@ class Watchers:
             for at, writes in found.by_prefix.items()
             for watcher in group.by_prefix[group.prefixes[at]]
         ]
+        tails: dict[object, list[Write]] = {}
         for watcher, shared in changed:
-            writes = self._feed.select(shared, watcher.parts) if watcher.parts else shared
-            count += len(shared) - len(writes)
+            if not watcher.tail:
+                writes = self._feed.select(shared, watcher.parts) if watcher.parts else shared
+                count += len(shared) - len(writes)
+            elif (log := (watcher.parts, watcher.tail)) in tails:
+                writes = tails[log]
+            else:
+                writes = tails[log] = self._feed.appended(shared, *log, watcher.tail_end)
             if not writes:
                 continue
             if watcher.link.unsent_bytes or self._turn_bytes >= bytes_end:
                 self._move(watcher, _Phase.DEFERRED)
                 continue
             count += len(writes)
+            if watcher.tail and len(writes) > 1:
+                watcher.tail_end = writes[-2][0]
             self._answer(watcher, WatchChanges(watcher.watch, writes, position.slot, position.digest), position)
             self._round_batches += 1
             if self._round_batches <= EARLY_BATCHES_MAX:

@@ -250,6 +250,7 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
         redaction(ApplierPort.scrub_indexes, index_problem),
         redaction(ChangeFeedPort.changes, changes),
         redaction(ChangeFeedPort.select, redactor.writes),
+        redaction(ChangeFeedPort.appended, redactor.writes),
         redaction(ChangeFeedPort.only_page, only_page),
         redaction(ChangeFeedPort.next_page, page),
     ]

@@ -199,7 +199,7 @@ class Redactor:
                 return replace(message, requests=[bytes(len(request)) for request in message.requests])
             case WatchStart():
                 parts = tuple(bytes(len(part)) for part in message.parts)
-                return replace(message, prefix=bytes(len(message.prefix)), parts=parts)
+                return replace(message, prefix=bytes(len(message.prefix)), parts=parts, tail=bytes(len(message.tail)))
         return message
 
     def _submit(self, message: Submit, name: str) -> Submit:

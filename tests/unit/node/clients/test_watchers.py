@@ -426,3 +426,20 @@ def test_progress_that_a_full_connection_delays_is_sent_later(monkeypatch: pytes
         harness.wait(1)
     harness.wait(1)
     assert harness.take(1).slot > slot
+
+
+def test_a_tail_has_no_snapshot_and_gets_only_the_appended_rows() -> None:
+    harness = WatchHarness(1)
+    harness.write(script(("a.rows/1", "x"), ("a.last/", "1")))
+    for watch, tail in enumerate([b"a.rows/", b"a.rows/", b"a.zzzz/"], 1):
+        assert harness.ask(WatchStart(watch, b"a.last/", tail=tail)).changes == [(b"a.last/", b"1")]
+        harness.ask(WatchNext(watch))
+    harness.write(script(("a.rows/1", "migrated")))
+    assert not isinstance(harness.take(1), WatchChanges)
+    appends = [script((f"a.rows/{at}", "x"), ("a.last/", at)) for at in "23"]
+    harness.write(script(("a.rows/1", None), ("a.zzzz/1", "z")), *appends, script(("a.rows/2", "migrated")))
+    expected = [(b"a.rows/2", b"x"), (b"a.rows/3", b"x"), (b"a.last/", b"3")]
+    assert harness.take(1).changes == harness.take(2).changes == expected
+    assert harness.take(3).changes == [(b"a.zzzz/1", b"z"), (b"a.last/", b"3")]
+    harness.write(script(("a.rows/3", "migrated")), script(("a.rows/4", "x"), ("a.last/", "4")))
+    assert harness.ask(WatchNext(2)).changes == [(b"a.rows/4", b"x"), (b"a.last/", b"4")]

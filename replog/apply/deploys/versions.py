@@ -176,6 +176,8 @@ CONVERTED_REPEATS: Final = CLUSTER_VERSION_14
 """An older client can repeat a newer client's call of a recipe with its idempotency key."""
 CHECKPOINT_KINDS: Final = CLUSTER_VERSION_14
 """A log records which store has written a checkpoint, and lets its stores schedule checkpoints and trims."""
+TRIMS_BY_TIME: Final = CLUSTER_VERSION_14
+"""A log's ``trim`` takes a time instead of a position."""
 CLEAR_LOG_REFUSALS: Final = CLUSTER_VERSION_14
 """A log refuses too many values before encoding them, and rejects a negative trim. ``PositionMismatch`` has a text."""
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Awaitable, Iterable, Sized
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, ClassVar, Final, Generic, overload
 
 import attrs
 
 from replog import blocking
-from replog.apply.deploys.versions import CHECKPOINT_KINDS, CLEAR_LOG_REFUSALS
+from replog.apply.deploys.versions import CHECKPOINT_KINDS, CLEAR_LOG_REFUSALS, TRIMS_BY_TIME
 from replog.client import Client
 from replog.errors import Rejected
 from replog.recipes.checkpoint import Retention, Writer
@@ -196,15 +196,25 @@ class Log(ValuePart, Generic[ValueT]):
     # --- trimming ---
 
     @command
-    def trim(self, through: int) -> None:
-        """Delete the records up to and including a position. Timers delete the rows of a large trim in steps.
+    @added_in(TRIMS_BY_TIME, "before")
+    def trim(self, through: int | None = None, *, before: datetime | None = None) -> None:
+        """Delete the oldest records, up to a position or a time. Timers delete the rows of a large trim in steps.
 
         Args:
             through: The last position to delete.
+            before: Instead of ``through``, a datetime with a time zone. The records that were appended before it are
+                deleted, except those after the checkpoint. It needs cluster version 14.
 
         Raises:
             Rejected: The position is beyond the log's end, or beyond its checkpoint, which needs the later records.
+                Or the call has both arguments or neither, or a time without a time zone.
         """
+        if through is None and before is not None:
+            allow_on_full_disk()  # a timer that finds nothing to delete yet must still set its next run
+            through = self._last_trimmable_before(before)
+        elif through is None or before is not None:
+            error = Rejected if has_cluster_version(TRIMS_BY_TIME) else TypeError  # the type that release 0.5 raises
+            raise error("trim takes either a position as through, or a time as before")
         if through < 0 and not has_cluster_version(CLEAR_LOG_REFUSALS):
             raise UnboundLocalError("through must not be negative")  # the type that release 0.5 raises
         last = self.last_position()
@@ -221,6 +231,12 @@ class Log(ValuePart, Generic[ValueT]):
                 spans = self._with_next_span(spans, through)
             self._trim_point[None] = TrimPoint(through, self._records.cursor_at(through), trimmed.deleted, spans)
             self._sweep()
+
+    def _last_trimmable_before(self, time: datetime) -> int:
+        if time.utcoffset() is None:
+            raise Rejected(f"before must have a time zone, as in {time.isoformat()}+00:00")
+        last, checkpoint = self._last_older_than(self.now - time + timedelta.resolution), self._checkpoints.current()
+        return last if checkpoint is None else min(last, checkpoint.position)
 
     def _with_next_span(self, spans: tuple[TrimmedSpan, ...], through: int) -> tuple[TrimmedSpan, ...]:
         """Add the next records that have one history, up to the position ``through`` at most."""

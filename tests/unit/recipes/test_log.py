@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -23,7 +24,7 @@ from replog.recipes import HistoryReplaced, Log, LogRecord, PositionMismatch, Re
 from replog.testing import Sandbox
 from tests.polling import wait_until
 
-from .log_fixtures import Journal, Journal2, ListStore, Message, Note
+from .log_fixtures import FastSandbox, Journal, Journal2, ListStore, Message, Note
 
 NOTES = Journal.notes
 on_both_loops = pytest.mark.parametrize("backend", ["trio", "asyncio"])
@@ -89,6 +90,37 @@ def test_a_trim_keeps_what_the_checkpoint_needs() -> None:
     with pytest.raises(Trimmed) as caught, NOTES.replicate(sandbox, ListStore()):
         pytest.fail("the block must not begin")
     assert caught.value.first_position == 5
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_trim_by_time_deletes_the_earlier_records_up_to_the_checkpoint(seed: int) -> None:
+    chance, sandbox = random.Random(seed), FastSandbox(Journal())
+    times: list[datetime] = []
+    trimmed, covered = 0, 10**9
+    for step in range(30):
+        sandbox.advance(timedelta(milliseconds=chance.choice([0, 1, 2, 10**8])))
+        sandbox.call(NOTES.extend, [Note("a")] * (count := chance.randrange(3)))
+        times += [sandbox.now] * count
+        if step == 15 and seed % 2:
+            sandbox.call(NOTES._finish_upload, sandbox.call(NOTES._begin_upload, covered := len(times)) or 0, 0, 0, 0)
+        before = chance.choice([*times[-6:], sandbox.now]) + timedelta(microseconds=chance.choice([-1, 0, 1, 1000]))
+        before = {9: datetime.min, 29: datetime.max}.get(step, before).replace(tzinfo=UTC)
+        sandbox.call(NOTES.trim, before=before)
+        trimmed = max(trimmed, min(covered, sum(time < before for time in times)))
+        assert list(sandbox.rows(NOTES._records)) == list(range(trimmed + 1, len(times) + 1))
+
+
+@pytest.mark.parametrize("given", [{}, {"before": datetime.max}, {"through": 1, "before": datetime.now(UTC)}])
+def test_an_unclear_trim_is_rejected(given: dict[str, Any]) -> None:
+    with pytest.raises(replog.Rejected):
+        filled().call(NOTES.trim, **given)
+
+
+@pytest.mark.parametrize("given", [{}, {"before": datetime.now(UTC)}, {"through": 1, "before": None}])
+def test_a_trim_needs_a_position_below_version_14(given: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replog.testing.NEWEST_CLUSTER_VERSION", 13)
+    with pytest.raises(replog.CommandFailed, match="TypeError"):
+        filled().call(NOTES.trim, **given)
 
 
 @pytest.mark.parametrize("fault", ["short", "checksum", "expired", "trimmed"])

@@ -18,7 +18,7 @@ from .child_process import Child, python_command, started
 from .errors import BenchError, ChildFailed
 from .load.burst_runner import GeneratorCommand, open_slice_runner
 from .load.generator_events import During
-from .load.plan import LoadPlan
+from .load.plan import STORE_WORKS, LoadPlan
 from .load.window_results import Measurement
 from .load.workloads import state_machine_for
 from .replog_system import Replog, generator_words
@@ -109,8 +109,15 @@ class CheckoutCluster(Cluster):
         return started(command, log_path=self._folder / "load.log", has_pipes=True, environment=self._environment)
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
+        """Return the command of a load generator. One that embeds a node replaces n3, which then stays stopped."""
+        endpoints = self._description["endpoints"]
+        if plan.work in STORE_WORKS:
+            endpoints = [str(self._folder / "data" / "n3.toml")]
+            if self._description["pids"].pop("n3", None):
+                self._host.say("stop n3")
+                await self._host.read_line(_START_S_MAX)
         return GeneratorCommand(
-            words=generator_words(plan, self._description["endpoints"]),
+            words=generator_words(plan, endpoints),
             log_path=self._folder / "load.log",
             environment=self._environment,
             is_single_threaded=True,

@@ -15,7 +15,7 @@ from .child_process import free_ports, python_command, run_replog, started
 from .errors import ChildFailed
 from .load.burst_runner import GeneratorCommand
 from .load.generator_events import During, follow_window
-from .load.plan import APP_WORKS, WORKS, LoadPlan
+from .load.plan import APP_WORKS, LOG_WORKS, STORE_WORKS, WORKS, LoadPlan
 from .load.window_results import Measurement
 from .report.system_info import git_commit
 from .systems import LOOPBACK, Cluster, Host, System
@@ -24,7 +24,12 @@ NO_TLS = replog.TlsOptions()
 _START_S_MAX = 60.0
 _CLUSTER_ID = "be" * 16
 _CLIENT = "admin"
-_APP_GENERATORS = dict.fromkeys(APP_WORKS, "bench.apps.replog_load") | {"shop_order": "bench.apps.shop_load"}
+_APP_GENERATORS = (
+    dict.fromkeys(APP_WORKS, "bench.apps.replog_load")
+    | {"shop_order": "bench.apps.shop_load"}
+    | dict.fromkeys(LOG_WORKS, "bench.apps.replog_log_load")
+    | dict.fromkeys(STORE_WORKS, "bench.apps.store_load")
+)
 
 
 class ReplogCluster(Cluster):
@@ -101,7 +106,7 @@ def generator_words(plan: LoadPlan, endpoints: Sequence[str]) -> list[str]:
 def generator_args(plan: LoadPlan, endpoints: Sequence[str]) -> list[str]:
     """Return the arguments of ``bench.load.generator``."""
     own = ["--work", plan.work, "--batch", str(plan.batch), "--rate-per-s", str(plan.rate_per_s)]
-    return [*plan.words(endpoints), *own]
+    return [*plan.words(endpoints), *own, "--readers", str(plan.readers)]
 
 
 async def _is_leading(endpoint: str, tls: replog.TlsOptions) -> bool:

@@ -6,7 +6,7 @@ import inspect
 import math
 import os
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any, TypeVar, get_type_hints
@@ -33,6 +33,12 @@ def read_names(text: str) -> tuple[str, ...]:
     if not names:
         raise ValueError(f"{text!r} must contain at least one value.")
     return names
+
+
+def check_names(kind: str, names: Sequence[str], known: Collection[str]) -> None:
+    """Raise ``BenchError`` unless all ``names`` are known. ``kind`` says what they name, such as ``row``."""
+    if unknown := [name for name in names if name not in known]:
+        raise BenchError(f"{', '.join(unknown)}: no such {kind}; choose from {', '.join(known)}.")
 
 
 def read_numbers(text: str) -> tuple[int, ...]:

@@ -48,10 +48,16 @@ def run_generator(connect: Connect, connect_blocking: ConnectBlocking | None = N
         workload: Workload[Any] = BlockingTransfers(plan, endpoints, connect_blocking)
     else:
         workload = _WORKLOADS[plan.work](plan)
-    asyncio.run(_serve(workload, plan, endpoints, connect))
+    asyncio.run(serve_workload(workload, plan, endpoints, connect))
 
 
-async def _serve(workload: Workload[Any], plan: LoadPlan, endpoints: Sequence[str], connect: Connect) -> None:
+async def serve_workload(
+    workload: Workload[Any],
+    plan: LoadPlan,
+    endpoints: Sequence[str],
+    connect: Callable[[Sequence[str]], AbstractAsyncContextManager[Any]],
+) -> None:
+    """Start the workload, and run its slices on request."""
     async with AsyncExitStack() as stack:
         try:
             await workload.start(lambda: stack.enter_async_context(connect(endpoints)))

@@ -20,7 +20,8 @@ from bench.load.put_machine import encode_put
 from bench.partial_results import exit_code
 from bench.report.result_file import result_file
 from bench.report.tables import print_facts
-from bench.run_options import CountOrZero, RunOptions, with_own_defaults
+from bench.run_options import Count, CountOrZero, Names, RunOptions, check_names, with_own_defaults
+from bench.scenarios.log_comparison import LOG_ROWS, compare_logs
 from replog.cli_kit import note
 from replog.local_cluster import LocalCluster, local_cluster
 from replog.recipes import LogRecord
@@ -39,6 +40,10 @@ def log(
     *,
     clients: CountOrZero = 256,
     checkpoint_mb: CountOrZero = 500,
+    rows: Names = (),
+    against: Path | None = None,
+    peers: Names = (),
+    instances: Count = 5,
     options: RunOptions = RunOptions(rounds=5, seconds=3.0),  # noqa: B008 - frozen
 ) -> int:
     """Compare appends of 175 bytes with raw puts and with a reader, and take a checkpoint beside 100 appends a second.
@@ -47,12 +52,25 @@ def log(
     taken and restored at a tenth of its size and at its full size. An election or a failed call beside it fails the
     benchmark. The memory is the peak without mapped files, which needs Linux.
 
+    With --rows, --against or --peers, it instead compares logs, which take turns in --rounds slices of --seconds.
+
     Example: `python -m bench log --checkpoint-mb 50`
 
     Args:
         clients: Number of concurrent callers, each with one call in flight. 0 skips the rates.
         checkpoint_mb: Size of the checkpoint in megabytes. 0 skips it.
+        rows: The rows to compare; defaults to all. append-1, append-64 and append-256 have that many callers, and
+            readers-100 is append-64 beside 100 readers. delivery-1 and delivery-100 time a record's way to that many
+            readers. leader-submit-1, leader-submit-64, follower-submit-1 and follower-submit-64 submit to a store in
+            the host of an embedded node. The others are extend, catch-up and catch-up-large.
+        against: Directory with another checkout to compare with, of release 0.5 or newer.
+        peers: nats compares with NATS JetStream, which the first run installs into build/.
+        instances: Number of times the compared clusters are recreated. The rounds are divided among the instances.
     """
+    check_names("row", rows, LOG_ROWS)
+    check_names("peer", peers, ("nats", "none"))
+    if rows or against or peers:
+        return compare_logs(rows or tuple(LOG_ROWS), against, "nats" in peers, instances, options)
     with options.data_folder() as folder:
         scratch = Path(tempfile.mkdtemp(dir=folder))
         rates = [trio.run(_measure_rates, scratch, clients, options)] if clients else []

@@ -6,7 +6,7 @@ measures for ``SECONDS``, printing the events of ``generator_events``. It then p
 the operations in flight, and prints ``{"event": "ready", "operations": N}``. N counts every operation of the slice,
 including the unmeasured ones.
 
-A generator of ``APP_WORKS`` also accepts the line ``verify``. It prints ``{"event": "ready"}`` if the system holds the
+A generator in ``bench.apps`` also accepts the line ``verify``. It prints ``{"event": "ready"}`` if the system holds the
 result of all slices so far, and otherwise exits with an error.
 """
 
@@ -26,7 +26,7 @@ from bench.errors import ChildFailed
 
 from .generator_events import STARTING_S_MAX
 from .latencies import Latencies
-from .plan import APP_WORKS, LoadPlan
+from .plan import APP_WORKS, LOG_WORKS, LoadPlan
 from .window_results import Measurement
 
 _QUIET_CHECK_S = 0.025
@@ -131,7 +131,7 @@ class SliceRunner:
 
     async def verify(self) -> None:
         """Let the generator check the result of its load, if it can. Raise ``ChildFailed`` if the result is wrong."""
-        if self._plan.work in APP_WORKS:
+        if self._plan.work in APP_WORKS + LOG_WORKS:
             with suppress(BrokenPipeError):
                 self._child.say("verify")
             await self.read_until_ready(self._plan.deadline_s)

@@ -3,6 +3,7 @@
     python -m PACKAGE.cluster_host DATA_DIR REPLICAS MODULE:CLASS
 
 It prints one JSON line that describes the cluster, and then one with the nodes' counters for each line on stdin.
+The line ``stop NODE`` first stops that node.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ async def host(folder: Path, replicas: int, machine: str) -> None:
             "pids": dict(cluster.pids),
         }
         print(json.dumps(description), flush=True)
-        while await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
+        while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
+            if line.startswith("stop "):
+                await cluster.stop(line.split()[1])
             counters = {name: (await ask_status(cluster.endpoint(name))).counters for name in cluster.pids}
             print(json.dumps(counters), flush=True)
 

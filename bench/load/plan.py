@@ -26,6 +26,10 @@ APP_WORKS = (
     "lock",
 )
 """The operation types of the load generators in ``bench.apps``, which verify their results."""
+STORE_WORKS = ("leader_submit", "follower_submit")
+"""The operation types whose load generator embeds a node."""
+LOG_WORKS = ("append", "delivery", "catch_up", *STORE_WORKS)
+"""The operation types of ``bench log``. Their load generators verify their results too."""
 
 
 @attrs.frozen(kw_only=True)
@@ -42,8 +46,9 @@ class LoadPlan:
         deadline_s: The timeout after which an operation counts as an error.
         rate_per_s: The arrival rate of an open loop, or 0 for a closed loop. An open loop measures latency from each
             operation's scheduled time, which avoids coordinated omission.
-        work: The operation type, one of ``WORKS`` or ``APP_WORKS``.
-        batch: The number of commands per ``submit_many`` call.
+        work: The operation type, one of ``WORKS``, ``APP_WORKS`` or ``LOG_WORKS``.
+        batch: The number of commands per ``submit_many`` call, or of records per append.
+        readers: The number of clients that follow the log.
         has_timeline: Whether to also report the number of replies in each 10 ms.
     """
 
@@ -55,8 +60,9 @@ class LoadPlan:
     keys: int = attrs.field(default=1000, validator=ge(1))
     deadline_s: float = attrs.field(default=5.0, validator=gt(0))
     rate_per_s: float = attrs.field(default=0.0, validator=ge(0))
-    work: str = attrs.field(default="put", validator=in_(WORKS + APP_WORKS))
+    work: str = attrs.field(default="put", validator=in_(WORKS + APP_WORKS + LOG_WORKS))
     batch: int = attrs.field(default=1, validator=ge(1))
+    readers: int = attrs.field(default=0, validator=ge(0))
     has_timeline: bool = False
 
     def words(self, endpoints: Sequence[str]) -> list[str]:

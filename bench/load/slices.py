@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import anyio
 import attrs
 
-from .plan import APP_WORKS, WORKS, LoadPlan
+from .plan import APP_WORKS, LOG_WORKS, WORKS, LoadPlan
 from .reply_log import ReplyLog, emit
 
 Call = Callable[[], Awaitable[object]]
@@ -31,7 +31,8 @@ def read_command_line(description: str | None) -> tuple[list[str], LoadPlan, boo
         parser.add_argument(f"--{name}", type=int, default=1)
     for name in ("seconds", "warmup-s", "deadline-s", "rate-per-s"):
         parser.add_argument(f"--{name}", type=float, default=0.0)
-    parser.add_argument("--work", choices=WORKS + APP_WORKS, default="put")
+    parser.add_argument("--readers", type=int, default=0)
+    parser.add_argument("--work", choices=WORKS + APP_WORKS + LOG_WORKS, default="put")
     parser.add_argument("--timeline", dest="has_timeline", action="store_true")
     parser.add_argument("--slices", action="store_true")
     words = vars(parser.parse_args())
@@ -60,7 +61,7 @@ class Slice:
     def __init__(self, plan: LoadPlan, failure: type[Exception] | tuple[()]) -> None:
         self._plan = plan
         self._failure = failure
-        self._operations_per_answer = plan.batch if plan.work == "submit_many" else 1
+        self._operations_per_answer = plan.batch if plan.work in ("submit_many", "append") else 1
         self._log = ReplyLog(plan, operations_per_answer=self._operations_per_answer)
         self._is_running = True
         self._answers = 0

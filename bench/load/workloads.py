@@ -14,7 +14,7 @@ import replog
 from shop_sm.commands import AdjustStock, PlaceOrder, PutProduct, RegisterCustomer, Wanted, encode_command
 from shop_sm.limits import PAY_WITHIN_MS_DEFAULT
 
-from .plan import APP_WORKS, LoadPlan
+from .plan import APP_WORKS, LOG_WORKS, LoadPlan
 from .put_machine import encode_put
 from .slices import Call
 
@@ -38,6 +38,8 @@ def state_machine_for(work: str) -> str:
         return "bench.load.typed_machine:TypedMachine"
     if work in ("order", "shop_order"):
         return "shop_sm:Shop"
+    if work in LOG_WORKS:
+        return "bench.load.log_service:Events"
     return "bench.apps.service:App" if work in APP_WORKS else "bench.load.put_machine:PutMachine"
 
 

@@ -16,12 +16,13 @@ from pathlib import Path
 import attrs
 import trio
 
-from bench.child_process import Child, free_ports, started
+from bench.child_process import Child, free_ports, python_command, started
 from bench.errors import ChildFailed
 from bench.load.burst_runner import GeneratorCommand
 from bench.load.generator_events import During
 from bench.load.plan import LoadPlan
 from bench.load.window_results import Measurement
+from bench.replog_system import generator_args
 from bench.systems import Cluster, Host, System
 
 from .generators import (
@@ -33,8 +34,10 @@ from .generators import (
     prepare_with,
     program_version,
 )
+from .local_install import DRIVERS_ADVICE, drivers_environment, is_installed, unpacked
 
 _GENERATOR = "nats_load"
+_LOG_GENERATOR = "bench.apps.nats_log_load"
 _START_S_MAX = 30.0
 
 
@@ -59,7 +62,7 @@ class _Server:
 class NatsCluster(Cluster):
     """A running NATS JetStream cluster."""
 
-    def __init__(self, members: list[_Server], folder: Path, system: str) -> None:
+    def __init__(self, members: list[_Server], folder: Path, system: Nats) -> None:
         self._members = members
         self._folder = folder
         self._system = system
@@ -83,13 +86,13 @@ class NatsCluster(Cluster):
         leader = await self.leader()
         endpoints = [each.address for each in self._members if (each.name == leader) != bool(during)]
         return await measure_with(
-            _GENERATOR, plan, endpoints, self.servers, system=self._system, folder=self._folder, during=during
+            _GENERATOR, plan, endpoints, self.servers, system=self._system.name, folder=self._folder, during=during
         )
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
         leader = await self.leader()
         endpoints = [member.address for member in self._members if member.name == leader]
-        return generator_command(_GENERATOR, plan, endpoints, self._folder)
+        return self._system.generator(plan, endpoints, self._folder)
 
 
 class Nats(System):
@@ -98,16 +101,24 @@ class Nats(System):
     name = "nats"
     durability = "in memory of a quorum, fsync every 2 minutes"
     asked = "the stream's leader only"
-    works = PUTS_AND_READS
+    program = built_path("nats-server")
+    works: Sequence[str] = PUTS_AND_READS
     stop_gap_s_max = 20.0  # NATS takes four to nine seconds to detect an unresponsive leader
     jetstream: Mapping[str, str] = {}
     """Non-default settings for the ``jetstream`` section of the server configuration."""
 
     def missing(self) -> str | None:
-        return missing_parts(built_path("nats-server"), _GENERATOR)
+        return missing_parts(self.program, _GENERATOR)
 
     def version(self) -> str:
-        return program_version(built_path("nats-server"))
+        return program_version(self.program)
+
+    def generator(self, plan: LoadPlan, endpoints: Sequence[str], folder: Path) -> GeneratorCommand:
+        """Return the command line of the load generator."""
+        return generator_command(_GENERATOR, plan, endpoints, folder)
+
+    async def _create_stream(self, endpoints: Sequence[str], folder: Path) -> None:
+        await prepare_with(_GENERATOR, endpoints, folder, replicas=len(endpoints), keys=1)
 
     @asynccontextmanager
     async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[NatsCluster]:
@@ -119,11 +130,11 @@ class Nats(System):
                 text = self._configuration(name, clients[number], monitors[number], routes[number], routes, folder)
                 path = folder / f"{name}.conf"
                 path.write_text(text)
-                command = [*host.enter, str(built_path("nats-server")), "--config", str(path)]
+                command = [*host.enter, str(self.program), "--config", str(path)]
                 child = stack.enter_context(started(command, log_path=folder / f"{name}.log"))
                 members.append(_Server(name, clients[number], monitors[number], child))
-            await prepare_with(_GENERATOR, clients, folder, replicas=len(hosts), keys=1)
-            cluster = NatsCluster(members, folder, self.name)
+            await self._create_stream(clients, folder)
+            cluster = NatsCluster(members, folder, self)
             await cluster.leader()
             yield cluster
 
@@ -144,6 +155,30 @@ class NatsAlways(Nats):
     name = "nats-always"
     durability = "fsync on a quorum before the answer"
     jetstream: Mapping[str, str] = {"sync_interval": "always"}
+
+
+class NatsLog(NatsAlways):
+    """NATS JetStream as ``bench log`` installs it, with its Python client and a stream that keeps every message."""
+
+    program = unpacked("nats") / "bin" / "nats-server"
+    works = ("append", "delivery", "catch_up")
+
+    def missing(self) -> str | None:
+        return None if is_installed("nats") else "it is not installed; `python -m bench log --peers nats` installs it"
+
+    def generator(self, plan: LoadPlan, endpoints: Sequence[str], folder: Path) -> GeneratorCommand:
+        return GeneratorCommand(
+            words=python_command(_LOG_GENERATOR, *generator_args(plan, endpoints)),
+            log_path=folder / "load.log",
+            environment=drivers_environment(),
+            is_single_threaded=True,
+            advice=DRIVERS_ADVICE,
+        )
+
+    async def _create_stream(self, endpoints: Sequence[str], folder: Path) -> None:
+        command = python_command(_LOG_GENERATOR, "--prepare", *endpoints)
+        with started(command, log_path=folder / "load.log", has_pipes=True, environment=drivers_environment()) as child:
+            await child.read_line(_START_S_MAX)
 
 
 def _addresses(hosts: Sequence[Host]) -> list[str]:

@@ -40,8 +40,10 @@ from .core.retry import Backoff
 from .io_loop import DIAL_ERRORS
 from .options import ClientOptions
 
-CREDIT_SLOTS = 256
-"""Flow control window: the number of slots that a node may send before the reader grants more credit."""
+CREDIT_SLOTS = 1024
+"""The number of slots that a node may send before the reader grants more credit. It is all that a node allows by
+default. The connection carries nothing else, and TCP's backpressure limits its bytes.
+"""
 
 _OUTAGE_REPORT_INTERVAL_S = 60.0
 

@@ -31,8 +31,8 @@ class FlowControl:
         width: The number of pieces that may be in flight.
     """
 
-    def __init__(self, piece_bytes: int, round_trip_s: float = math.inf) -> None:
-        self.piece_bytes, self.round_trip_s = piece_bytes, round_trip_s
+    def __init__(self, piece_bytes: int, round_trip_s: float = math.inf, width_max: int = BULK_PIECES_MAX) -> None:
+        self.piece_bytes, self.round_trip_s, self._width_max = piece_bytes, round_trip_s, width_max
         self.width = 1
 
     def on_answered(self, pieces: float, took_s: float) -> None:
@@ -44,4 +44,4 @@ class FlowControl:
         target_s = self.round_trip_s + _DELAY_ROUND_TRIPS * (self.round_trip_s - NEARBY_S)
         factor = min(target_s, _FLIGHT_S_MAX) / took_s
         width = (max if factor >= 1 else min)(self.width, round(pieces * factor))
-        self.width = max(1, min(width, BULK_PIECES_MAX, BULK_BYTES_MAX // max(1, self.piece_bytes)))
+        self.width = max(1, min(width, self._width_max, BULK_BYTES_MAX // max(1, self.piece_bytes)))

@@ -242,4 +242,5 @@ def _position_text(report: ImportReport) -> str:
         return f"all rows are in the table ({report.written:,} written)."
     if through is None:
         return f"{before}, and none was written from that line on."
-    return f"{before}. Those of lines {line} to {through} may have been written, all or none. No later one was."
+    unknown = f"Those of lines {line} to {through} may have been written, all or none of each batch"
+    return f"{before}. {unknown}. No later one was."

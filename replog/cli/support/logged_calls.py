@@ -16,7 +16,7 @@ import attrs
 import msgspec
 import trio
 
-from replog.apply.repairs import RowImport, RowRepair, decode_repair
+from replog.apply.repairs import GUARD_ETAG, RowImport, RowRepair, decode_repair
 from replog.apply.submission_format import Commands, MalformedSubmission, Repairs, decode_submission
 from replog.client.data.data_reader import DataReader
 from replog.errors import CommandFailed, ReplogError
@@ -99,7 +99,7 @@ def _repair_of(payload: bytes) -> LoggedCall | None:
             key = keys.decode(repair.key.removeprefix(f"{repair.table}/".encode()))
             arguments = {"table": repair.table, "key": untyped_to_json(key)}
         elif isinstance(repair, RowImport):
-            arguments = {"table": repair.table, "rows": len(repair.rows)}
+            arguments = {"table": repair.table, "rows": sum(etag != GUARD_ETAG for _, _, etag in repair.rows)}
         else:
             arguments = {"id": repair.etag}
     except (ValueError, RecursionError, ArithmeticError):

@@ -1,14 +1,17 @@
 """Imports rows into a service's table in two passes, for ``replog table import``.
 
 ``check`` has the leader convert each record to a stored row (``import_check``), and keeps the rows in a spool.
-``write`` submits them as repairs, in the order of the file. A batch is atomic, and the next one is sent only after it,
-so at any moment the table has the rows up to some line of the file.
+``write`` submits them as repairs, in the order of the file and in atomic batches, so at any moment the table has the
+rows up to some line of the file.
+
+A distant client has several batches in flight. A batch whose predecessor is unanswered repeats that one's rows as
+*guards* (``GUARD_ETAG``), so the cluster refuses it unless they are in the table.
 """
 
 from __future__ import annotations
 
 import bisect
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, Literal
 
@@ -17,9 +20,20 @@ import attrs
 import msgspec
 
 from replog.apply.deploys.versions import ROW_IMPORTS
-from replog.apply.repairs import ABSENT_ETAG, NO_TABLES, RowImport, refused_row
+from replog.apply.repairs import ABSENT_ETAG, GUARD_ETAG, NO_TABLES, RowImport, refused_row
 from replog.client.client import Client
-from replog.errors import CommandFailed, CommandTooLarge, NotAllowed, Overloaded, Refused, StorageFull, Unavailable
+from replog.client.pending_submits import Receipt
+from replog.client.window import Window
+from replog.errors import (
+    CommandFailed,
+    CommandTooLarge,
+    NotAllowed,
+    Overloaded,
+    Refused,
+    ReplogError,
+    StorageFull,
+    Unavailable,
+)
 from replog.service.tools.queries.import_check import AskImport, CheckedRecords, Columns, Content, DecimalMarks
 
 from .data_reader import DataReader, TableInfo
@@ -35,6 +49,8 @@ _BATCH_ROWS_MAX: Final = 500
 _BATCH_COST_S: Final = 0.025
 """A node does nothing else while it applies a batch. So a batch ends when checking its rows took this long."""
 _REQUEST_BYTES: Final = 256 * 1024
+_IN_FLIGHT_MAX: Final = 8
+"""The most queries or batches in flight. The commands of other clients may have to wait for all of these batches."""
 _FRAMING_BYTES: Final = 32
 """More than the encoding adds to a row of a batch, with its etag, or to a whole request."""
 _NOT_APPLIED: Final = (CommandFailed, CommandTooLarge, NotAllowed, Overloaded, StorageFull, Unavailable)
@@ -135,7 +151,7 @@ class ImportReport:
         has_old_check: Whether a node of release 0.4 has checked cells that may be ambiguous. It takes them as written.
         slot: The slot of the last batch that was written.
         next_line: The first line that was not written, or None if there is none. All rows before it are in the table.
-        unknown_through: If a batch has an unknown outcome, its last line. It starts at ``next_line``.
+        unknown_through: If batches have an unknown outcome, their last line. They start at ``next_line``.
     """
 
     new: int = 0
@@ -175,6 +191,7 @@ class TableImport:
     command_bytes_max: int
     timeout_s: float
     report: ImportReport = attrs.Factory(ImportReport)
+    _window: Window = attrs.field(init=False, factory=lambda: Window(_REQUEST_BYTES, width_max=_IN_FLIGHT_MAX))
 
     # --- checking ---
 
@@ -194,16 +211,25 @@ class TableImport:
             defers_marks=True,
         )
         marks = _DecimalMarkCheck()
-        await self._ask(reader, empty)  # the columns and the prefix must fit even if there is no record
-        for chunk in self._chunks(records, self._bytes_left(empty)):
+
+        async def ask(chunk: list[tuple[int, Content]]) -> list[tuple[list[int], CheckedRecords]]:
+            answers = []
             while chunk:
                 question = msgspec.structs.replace(empty, records=[content for _, content in chunk])
                 answer = await self._ask(reader, question)
-                lines = [line for line, _ in chunk]
+                answers.append(([line for line, _ in chunk[: answer.count]], answer))
+                del chunk[: answer.count]
+            return answers
+
+        def keep(answers: list[tuple[list[int], CheckedRecords]]) -> None:
+            nonlocal count
+            for lines, answer in answers:
                 self._keep(lines, answer)
                 marks.see(lines, answer.marks)
-                del chunk[: answer.count]
                 progress(count := count + answer.count)
+
+        await self._window.measure(self._ask(reader, empty))  # the columns and the prefix must fit without a record too
+        await self._window.run(ask, self._chunks(records, self._bytes_left(empty)), keep)
         marks.finish(self.report.invalid)
         await anyio.to_thread.run_sync(self._compare_lines, columns)  # sorting must not hold up the heartbeats
 
@@ -285,23 +311,60 @@ class TableImport:
         """
         report = self.report
         assert report.invalid.count == report.conflicts.count == 0
-        for rows in self._batches():
-            report.next_line, report.unknown_through = rows[0].line, rows[-1].line
-            try:
-                receipt = await self.client.submit(msgspec.msgpack.encode(self._batch(rows)), timeout=self.timeout_s)
-            except _NOT_APPLIED:
-                report.unknown_through = None
-                raise
-            if receipt.reply:
-                report.unknown_through, (at, reason) = None, refused_row(receipt.reply)
-                raise Refused(f"{reason}." if at is None else f"line {rows[at].line}: {reason}.")
-            report.written, report.slot = report.written + len(rows), receipt.slot
-            report.next_line, report.unknown_through = rows[-1].line + 1, None
-            progress(report.written)
+        batches, unwritten = self._batches(), deque[list["PendingRow"]]()
+        while again := await self._write_run(_drained(unwritten, batches), progress):
+            unwritten.extendleft(reversed(again))
         report.next_line = None
 
-    def _batch(self, rows: Sequence[PendingRow]) -> RowImport:
-        triples = [(one.key, one.row, one.etag) for one in rows]
+    async def _write_run(
+        self, batches: Iterator[list[PendingRow]], progress: Callable[[int], None]
+    ) -> deque[list[PendingRow]]:
+        """Write batches until one fails. If only its guards were the cause, return the batches to send again."""
+        report, unwritten, bytes_max = self.report, deque[list["PendingRow"]](), self._bytes_left(self._batch([]))
+        failed: list[tuple[int, Receipt | ReplogError]] = []  # the first failure, and all outcomes after it
+
+        def requests() -> Iterator[tuple[int, bytes]]:
+            while not failed and (rows := next(batches, None)):
+                guards = unwritten[-1] if unwritten else []
+                unwritten.append(rows)
+                if guards and sum(_size(one.key, one.row) for one in guards + rows) > bytes_max:
+                    return
+                report.next_line, report.unknown_through = unwritten[0][0].line, rows[-1].line
+                yield len(guards), msgspec.msgpack.encode(self._batch(rows, guards))
+
+        async def submit(request: tuple[int, bytes]) -> tuple[int, Receipt | ReplogError]:
+            try:
+                return request[0], await self.client.submit(request[1], timeout=self.timeout_s)
+            except ReplogError as error:
+                return request[0], error
+
+        def count(answer: tuple[int, Receipt | ReplogError]) -> None:
+            if failed or isinstance(receipt := answer[1], ReplogError) or receipt.reply:
+                failed.append(answer)
+                return
+            rows = unwritten.popleft()
+            report.written, report.slot = report.written + len(rows), receipt.slot
+            report.next_line = unwritten[0][0].line if unwritten else rows[-1].line + 1
+            if not unwritten:
+                report.unknown_through = None
+            progress(report.written)
+
+        await self._window.run(submit, requests(), count)
+        unknown = (rows[-1].line for rows, (_, one) in zip(unwritten, failed, strict=False) if _may_be_written(one))
+        report.unknown_through = max(unknown, default=None)
+        if failed:
+            guard_count, outcome = failed[0]
+            if isinstance(outcome, ReplogError):
+                raise outcome
+            at, reason = refused_row(outcome.reply)
+            if at is not None and at >= guard_count:
+                raise Refused(f"line {unwritten[0][at - guard_count].line}: {reason}.")
+            if at is None or report.unknown_through is not None:
+                raise Refused(f"{reason}.")
+        return unwritten
+
+    def _batch(self, rows: Sequence[PendingRow], guards: Sequence[PendingRow] = ()) -> RowImport:
+        triples = [(one.key, one.row, GUARD_ETAG) for one in guards] + [(one.key, one.row, one.etag) for one in rows]
         return RowImport(self.table.name, triples, self.table.version, self.options.reason)
 
     def _batches(self) -> Iterator[list[PendingRow]]:
@@ -317,6 +380,15 @@ class TableImport:
             total, cost_s = total + size, cost_s + one.cost_s
         if rows:
             yield rows
+
+
+def _drained(first: deque[list[PendingRow]], then: Iterator[list[PendingRow]]) -> Iterator[list[PendingRow]]:
+    while rows := first.popleft() if first else next(then, None):
+        yield rows
+
+
+def _may_be_written(outcome: Receipt | ReplogError) -> bool:
+    return not (outcome.reply if isinstance(outcome, Receipt) else isinstance(outcome, _NOT_APPLIED))
 
 
 def _size(key: bytes, row: bytes) -> int:

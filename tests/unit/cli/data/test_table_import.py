@@ -4,6 +4,7 @@ import csv
 import enum
 import io
 import json
+import re
 import sqlite3
 import tracemalloc
 from collections.abc import AsyncIterator, Callable
@@ -26,7 +27,7 @@ import trio
 import replog
 from replog import testing
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
-from replog.apply.repairs import ABSENT_ETAG, RowImport, decode_repair
+from replog.apply.repairs import ABSENT_ETAG, RowImport, decode_repair, etag_of
 from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.cli.app import build_app
 from replog.cli.support.export_formats import header_lines, row_lines
@@ -36,6 +37,7 @@ from replog.service.tools.queries import import_check
 from replog.service.values.value_codecs import Mismatch, pack
 from replog.service.versions import migration
 from replog.testing import Sandbox
+from replog.wire import flow_control
 from tests.unit.cli.conftest import CommandResult
 from tests.unit.service.billing import Billing, Invoice, SandboxClient, billed, operator
 from tests.unit.service.random_records import Generator
@@ -70,6 +72,7 @@ Import = Callable[..., CommandResult]
 @pytest.fixture
 def run_import(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Import:
     monkeypatch.setattr(import_check, "perf_counter", float)  # real time would decide the size of answers and batches
+    monkeypatch.setattr(flow_control, "NEARBY_S", float("inf"))  # and how many are in flight
 
     def run_on(target: Sandbox | Client, table: str, content: str | bytes, *options: str) -> CommandResult:
         @asynccontextmanager
@@ -613,6 +616,64 @@ def test_a_failure_midway_says_which_rows_are_in_and_a_repeat_adds_the_rest(
     target.call(Billing.bill, 99, Invoice("x", Decimal(1)))
     again = run_import(target, "invoices", INVOICES, "--overwrite", "--json").fields
     assert (again["unchanged"], again["written"], len(target.rows(Billing.invoices))) == (3, 4, 8)
+
+
+@pytest.mark.parametrize("seed", range(24))
+def test_batches_in_flight_leave_the_rows_up_to_a_line_and_count_them(
+    run_import: Import, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    rng, target, foreign, running, most = Random(seed), service(int, str, command_bytes_max=700), set(), [], [0]
+    monkeypatch.setattr(table_import, "_BATCH_ROWS_MAX", 3)
+    monkeypatch.setattr(table_import, "_QUERY_RECORDS_MAX", 4)
+    monkeypatch.setattr(flow_control.FlowControl, "on_answered", lambda window, *_: setattr(window, "width", 5))
+    trouble, trouble_at = ("none", "conflict", "changed", "full", "lost", "unanswered")[seed % 6], rng.randrange(6, 30)
+
+    def imported() -> list[int]:
+        keys = [key for key in target.rows(target.table) if key not in foreign]
+        assert keys == list(range(len(keys)))
+        return keys
+
+    class Distant(Client):
+        async def put(self, key: int) -> None:
+            row = (stored := target.table._stored_key(key)), pack((1, "other")), etag_of(state_of(target).get(stored))
+            assert not (await super().submit(msgspec.msgpack.encode(RowImport("rows", [row], 1)))).reply
+
+        async def submit(self, payload: bytes, **_options: object) -> replog.Receipt:
+            running.append(payload)
+            most.append(len(running))
+            for _ in range(rng.randint(2, 5)):  # batches overtake each other
+                await trio.lowlevel.checkpoint()
+            running.remove(payload)
+            keys = [target.table._key_of(key) for key, _, etag in decode_repair(payload).rows if etag]
+            now = trouble if trouble_at in keys else "none"
+            if now == "conflict":
+                foreign.add(trouble_at)
+                await self.put(trouble_at)
+            if now in ("full", "lost"):
+                raise replog.StorageFull("full") if now == "full" else replog.OutcomeUnknown("lost")
+            receipt = await super().submit(payload)
+            if now == "changed" and not receipt.reply:
+                await self.put(trouble_at)
+            imported()
+            if now == "unanswered":
+                raise replog.OutcomeUnknown("no reply")
+            return receipt
+
+    text = "key,row\n" + "".join(f"{n},{'x' * (380 if n % 17 == 16 else 1)}\n" for n in range(40))
+    done = run_import(Distant(target), "rows", text, "--json")
+    assert max(most) > 1, done.err
+    if trouble in ("none", "changed"):
+        assert (done.fields["written"], len(imported())) == (40, 40)
+        return
+    said = " ".join((done.err + done.out).split())
+    written = int(re.findall(r"(\d+) written", said)[0])
+    if unknown := re.search(r"lines (\d+) to (\d+) may", said):
+        assert int(unknown[1]) - 2 == written <= len(imported()) <= int(unknown[2]) - 1
+    else:
+        assert written == len(imported())
+    assert f"before line {written + 2} are" in said
+    assert (f"line {trouble_at + 2}:" in said) == (trouble == "conflict")
+    assert bool(unknown) == (trouble in ("lost", "unanswered"))
 
 
 def test_a_batch_of_an_interrupted_import_may_arrive_after_the_check(run_import: Import) -> None:

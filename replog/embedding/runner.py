@@ -34,6 +34,7 @@ from replog.process.fork import close_descriptor, own
 from replog.process.green_threads import green_library
 from replog.process.logger import Logger
 from replog.process.resource_limits import lacking, small_limits
+from replog.process.switch_interval import SWITCH_INTERVAL
 from replog.state_machine import StateMachine
 from replog.storage.datadir.bootstrap_marker import is_blank, open_candidate, remove_candidate_file
 from replog.storage.datadir.cluster_fingerprint_file import copy_genesis_to_state
@@ -102,7 +103,7 @@ async def _run_node(
 ) -> None:
     if config.bootstrap.is_enabled:
         await _format_if_blank(config)
-    with _opened_node(config, machine, recorder) as node:
+    with SWITCH_INTERVAL.at_most(config.node.switch_interval_s), _opened_node(config, machine, recorder) as node:
         listeners = await _listen(node)
         sockets = _ListeningSockets(listeners)
         try:

@@ -55,6 +55,7 @@ def test_importing_and_using_the_library_changes_no_module_and_no_setting(tmp_pa
 
     resource.setrlimit(resource.RLIMIT_NOFILE, (512, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
     sys.setrecursionlimit(2_345)
+    sys.setswitchinterval(0.002)
     sys.set_int_max_str_digits(5_000)
     warnings.filterwarnings("error", category=UserWarning)
 
@@ -95,6 +96,34 @@ def test_importing_and_using_the_library_changes_no_module_and_no_setting(tmp_pa
     check()
     """
     run_host(tmp_path, program)
+
+
+@pytest.mark.slow
+def test_each_way_of_embedding_shortens_the_switch_interval_and_restores_it(tmp_path: Path) -> None:
+    program = """
+    import pathlib, sys, trio, replog, replog.blocking
+    from tests.unit.node.machines import Ledger
+
+    config = replog.ReplicaConfig(data_dir=pathlib.Path(sys.argv[1]), members={1: f"127.0.0.1:{sys.argv[2]}"})
+
+    def show():
+        print(round(sys.getswitchinterval() * 1e6))
+
+    async def in_own_loop():
+        async with trio.open_nursery() as nursery:
+            await nursery.start(replog.run_replica, config, Ledger())
+            show()
+            nursery.cancel_scope.cancel()
+
+    use_replica(show)
+    show()
+    with replog.blocking.open_replica(config, Ledger()):
+        show()
+    show()
+    trio.run(in_own_loop)
+    show()
+    """
+    assert run_host(tmp_path, program).stdout.split() == ["500", "5000"] * 3
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ from replog.storage.log.writer import LogWriter, WriterStatistics
 from .threads import in_thread
 
 SCRUB_SLOTS = 64
-"""The number of slots verified per scrub step. A step holds the GIL for well under a millisecond."""
+"""The most slots verified per scrub step. The store also limits a step's bytes, so it holds the GIL only briefly."""
 
 
 class LogWorker:

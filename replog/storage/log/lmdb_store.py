@@ -55,7 +55,7 @@ from .records import (
     seal_slots,
     slot_checksum,
 )
-from .scan import LogScan, VerifiedSlots, damaged_slots, read_slots
+from .scan import LogScan, VerifiedSlots, read_slots, verify_slots
 from .space import MIB, LogLimits, LogSpace
 from .write_batch import LogTransaction, MergedWrites, join_writes
 
@@ -109,6 +109,11 @@ class UnchosenSum:
 
 
 _DROP_SLOTS_MAX: Final = 1024
+_EXCESS_SLOTS_MAX: Final = 256
+"""The log may exceed ``retained_slots`` by 1 %, up to this many slots. A compaction step delays writes by up to four
+fsyncs however little it deletes, so it must not follow every flush.
+"""
+_SCRUB_STEP_BYTES: Final = MIB // 2
 _FREE_BYTES_ENOUGH: Final = 16 * MIB
 """With this much reusable space in the file, slots beyond ``retained_slots`` are kept: deleting gains nothing."""
 _RECORD_OVERHEAD_BYTES: Final = 4096 + 64
@@ -237,7 +242,7 @@ class LmdbLogStore:
             last = Slot(min(first + slots_max - 1, position.chosen_through))
             if first > last:
                 return Slot(1), []
-            return Slot(last + 1), damaged_slots(transaction.cursor(self._slots), first, last)
+            return verify_slots(transaction.cursor(self._slots), first, last, _SCRUB_STEP_BYTES)
 
     # --- writing ---
 
@@ -301,7 +306,8 @@ class LmdbLogStore:
         beyond = Slot(through - retained_slots)
         if self._space.is_short():
             return max(before, beyond, Slot(through - (through - before) // 2))
-        return max(before, beyond) if free_bytes < _FREE_BYTES_ENOUGH else before
+        is_worth_a_step = beyond - before >= min(_EXCESS_SLOTS_MAX, retained_slots // 100)
+        return beyond if is_worth_a_step and free_bytes < _FREE_BYTES_ENOUGH else before
 
     def compact(self, through: Slot, *, slots_max: int) -> Slot:
         """Delete old slots up to ``through``, and return the new ``compacted_through``.

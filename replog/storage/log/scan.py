@@ -135,10 +135,10 @@ def read_slots(cursor: Any, first: Slot, last: Slot, bytes_max: int) -> list[Acc
     return found
 
 
-def damaged_slots(cursor: Any, first: Slot, last: Slot) -> list[Slot]:
-    """Return the chosen slots in ``first..last`` that are corrupt or missing."""
+def verify_slots(cursor: Any, first: Slot, last: Slot, bytes_max: int) -> tuple[Slot, list[Slot]]:
+    """Verify ``first..last``, up to the slot that reaches ``bytes_max``. Return the next one, and the damaged ones."""
     damaged: list[Slot] = []
-    expected = first
+    expected, size = first, 0
     for slot, data in slots_from(cursor, first):
         if slot > last:
             break
@@ -148,13 +148,15 @@ def damaged_slots(cursor: Any, first: Slot, last: Slot) -> list[Slot]:
             check_slot(slot, data)
         except Damaged:
             damaged.append(slot)
+        if (size := size + len(data)) >= bytes_max:
+            return expected, damaged
     damaged.extend(Slot(number) for number in range(expected, last + 1))
-    return damaged
+    return Slot(last + 1), damaged
 
 
 def _is_damaged(cursor: Any, slot: Slot) -> bool:
     """Return whether a slot is missing or corrupt. Tests the key first, to avoid reading the next record for a gap."""
-    return not cursor.set_key(slot_key(slot)) or bool(damaged_slots(cursor, slot, slot))
+    return not cursor.set_key(slot_key(slot)) or bool(verify_slots(cursor, slot, slot, 0)[1])
 
 
 # --- joining chunks into records ---

@@ -221,6 +221,22 @@ def keep_retained(store: JournaledLogStore, through: int, *, retained_bytes: int
         store.compact(target, slots_max=256)
 
 
+def test_a_log_at_its_retention_limit_is_compacted_in_few_steps(quick_path: Path) -> None:
+    """Each flush allows a few more slots to go, and each step costs several fsyncs."""
+    with opened(quick_path / "node", LogLimits(journal=False)) as store:
+        store.write([LogWrite(None, tuple(record(slot, 10) for slot in range(1, 2101)), Slot(2100))])
+        floors = {
+            keep_retained(store, slot, retained_slots=2000, retained_bytes=2**63) for slot in range(2000, 2101, 4)
+        }
+        assert floors == set(range(0, 101, 20))
+
+
+def test_a_scrub_step_is_limited_in_bytes(quick_path: Path) -> None:
+    with opened(quick_path / "node", LogLimits(journal=False)) as store:
+        store.write([LogWrite(None, (record(1, MIB), *(record(slot, MIB // 3) for slot in (2, 3, 4))), Slot(4))])
+        assert [store.scrub(Slot(slot), slots_max=64) for slot in (1, 2, 4, 5)] == [(2, []), (4, []), (5, []), (1, [])]
+
+
 def test_extra_slots_are_compacted_only_when_free_pages_are_scarce(quick_path: Path) -> None:
     """Deleting slots does not shrink the file, so the log keeps extra slots while it has enough free pages."""
     with opened(quick_path / "node", LogLimits(journal=False)) as store:

@@ -9,6 +9,7 @@ fail-stop: after a failure it sends, applies and writes nothing.
 
 from __future__ import annotations
 
+import math
 import mmap
 import random
 import threading
@@ -132,7 +133,8 @@ class Node:
         self._cancel_scope = trio.CancelScope(shield=True)
         self._began_s = trio.current_time()
         self._clock = trio.lowlevel.current_clock().current_time  # ``trio.current_time`` at a quarter of its cost
-        self.loop_stalls = EventLoopStalls(self.log)
+        self.loop_stalls = EventLoopStalls(self.log, config.paxos.election_timeout_s)
+        self._turn_due_s = math.inf
         self.admin_address = ""  # address of the admin HTTP listener; empty if there is none
         self.log_port = LogWorker(
             log_store,
@@ -384,9 +386,11 @@ class Node:
 
     def _turn(self) -> None:
         driver, now_s = self.driver, self._clock()
+        self.loop_stalls.before_turn(self._turn_due_s, now_s)
         self._driver_input.turn(now_s, time.time_ns() // 1_000_000)
         took_s = self._clock() - now_s
         self.loop_stalls.total_s += took_s
+        self._turn_due_s = max(driver.deadline_s, now_s + took_s)
         if took_s >= LONG_TURN_S:
             driver.times.on_long_turn(took_s)
             self.loop_stalls.on_turn(took_s, now_s, driver.applied_through)

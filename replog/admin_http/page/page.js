@@ -330,6 +330,7 @@ const SENTENCES = {
   state_transfer_began: ({ peer }) => `is fetching a snapshot from n${peer}`,
   state_installed: () => "installed a snapshot",
   membership_changed: ({ version }) => `adopted membership version ${version}`,
+  process_paused: ({ seconds }) => `was paused for ${seconds} s`,
   turn_took_long: ({ seconds }) => `blocked its event loop for ${seconds} s`,
   slot_damaged: () => "found a corrupt record and is fetching it from its peers",
   damage_repaired: () => "repaired a corrupt record",

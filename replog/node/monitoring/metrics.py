@@ -33,7 +33,14 @@ from .queue_gauges import QueueGauges, read_queues
 from .sampler import Sampler
 from .status import answer_times, slots_behind
 
-WATCHED_EVENTS: Final = ("slot_damaged", "damage_repaired", "stepped_down", "disk_stalled", "turn_took_long")
+WATCHED_EVENTS: Final = (
+    "slot_damaged",
+    "damage_repaired",
+    "stepped_down",
+    "disk_stalled",
+    "turn_took_long",
+    "process_paused",
+)
 """Events whose counters are exported from 0, because Prometheus misses the first increase of a new series."""
 UNITS: Final = ("seconds", "bytes", "slot", "slots")
 _Value = TypeVar("_Value", bound=float)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import attrs
+import trio
 
 from replog.apply.deploys.verified_results import CodeState
 from replog.apply.deploys.versions import missing_commands, waiting_commands
@@ -275,6 +276,8 @@ def _warnings(node: NodeView, replica: ReplicaStatus) -> Iterator[str]:
     if warning := attribute_warning(node):
         yield warning
     if warning := second_founding_warning(node.config, replica.membership):
+        yield warning
+    if replica.peers and (warning := node.loop_stalls.warning(trio.current_time())):
         yield warning
     if replica.role is Role.LEADING:
         yield from dead_job_warnings(node)

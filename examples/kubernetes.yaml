@@ -111,8 +111,9 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
           resources:
-            requests: {cpu: "1", memory: 512Mi}
-            limits: {memory: 2Gi}
+            # The limit covers the sum under "Memory" in docs/operate/deploy.md. A CPU limit would pause the node.
+            requests: {cpu: "1", memory: 1Gi}
+            limits: {memory: 3Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -26,6 +26,7 @@ from replog.paxos.values import Batch, MalformedValue, NoOp, SlotValue, decode_v
 from replog.process.logger import Logger
 from replog.state_machine import Command, StateMachine
 from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
+from replog.storage.state.write_buffer import buffer_bytes_max
 
 from . import erasure_mark, inspection
 from .change_feed import ChangeFeed
@@ -169,6 +170,9 @@ class Applier:
         self._trials = TrialRunner(self._hooks, self._reads)
         self.submissions_malformed = self.slots_malformed = 0
         self._is_flushing = False
+        self.is_buffer_full = False
+        """Whether the changes since the last flush began have reached their limit in bytes."""
+        self._measure_at_bytes = buffer_bytes_max(0)
         self._failure: BaseException | None = None
         self._current_steps: Iterator[bool] | None = None
         self.is_inside_slot = False
@@ -434,6 +438,9 @@ class Applier:
             self.note_safe(Safe(lossy_down_at_ms=self.log_time_ms))
         if digest.retained is not None:
             self.feed.end_slot(slot, run.written_bytes)
+        self._loop.unflushed_bytes += digest.closed_bytes
+        if self._loop.unflushed_bytes >= self._measure_at_bytes and not self.is_buffer_full:
+            self._measure_buffer()
         self.applied_through = slot
         self._outcomes = run.outcomes
         if run.method_seconds:
@@ -783,6 +790,12 @@ class Applier:
             return 0  # the records written at start wait for the next slot's flush, so they must not hold that slot up
         return self._store.unflushed_keys + self._loop.unflushed_bytes // BYTES_A_KEY
 
+    def _measure_buffer(self) -> None:
+        """Replace the count of written bytes with the buffer's size, so that rewriting a key causes no early flush."""
+        size = self._loop.unflushed_bytes = self._store.measure_unflushed()
+        limit = self._measure_at_bytes = buffer_bytes_max(self._store.unflushed_keys)
+        self.is_buffer_full = size >= limit - limit // 8  # the margin keeps two measurements far apart
+
     def begin_flush(self) -> bool:
         """Freeze the changes so far for ``flush``. Return False if an earlier flush or a slot is still in progress.
 
@@ -804,6 +817,7 @@ class Applier:
         )
         if self._is_flushing:
             self._loop.unflushed_bytes = 0
+            self.is_buffer_full, self._measure_at_bytes = False, buffer_bytes_max(0)
             self._gate.on_flush_begun()
         return self._is_flushing
 

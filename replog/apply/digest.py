@@ -68,6 +68,8 @@ class RunningDigest:
         self.large_bytes = 0
         """The total size of the large values in ``writes``."""
         self._outcomes: list[tuple[Any, ...]] = []
+        self.closed_bytes = 0
+        """An upper bound for the size of the last finished slot's writes, without those that were folded."""
         self.was_effective = False
         """Whether the last finished slot had any write or outcome."""
 
@@ -115,6 +117,7 @@ class RunningDigest:
         self.was_effective = bool(self._outcomes or self.writes) or self._folded is not self.value
         hashed = bytearray(self._folded)
         _encode_into((DIGEST_VERSION, slot, self.writes, self._outcomes), hashed, _APPEND)
+        self.closed_bytes = len(hashed) if self.writes else 0
         self.value = self._folded = xxhash.xxh3_128_digest(hashed)
         if self.retained is not None:
             self.retained += self.writes

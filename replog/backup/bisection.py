@@ -25,6 +25,7 @@ from replog.service.tools.json.cli_values import closest
 from replog.service.tools.replay.stored_values import layouts_of
 from replog.state_machine import StateMachine
 from replog.storage.state.interface import StateStore
+from replog.storage.state.write_buffer import buffer_bytes_max, size_of
 
 from .write_journal import Step, WriteJournal
 
@@ -74,6 +75,7 @@ class Bisection:
     def __init__(self, machine: StateMachine, store: StateStore, journal: WriteJournal) -> None:
         self._machine, self._store, self._journal = machine, store, journal
         self._position = len(journal)
+        self._unflushed_bytes = 0
         """The number of steps that the state includes."""
 
     def check_end(self, names: list[str], bad: Slot) -> dict[str, list[str]]:
@@ -144,9 +146,12 @@ class Bisection:
         while self._position != position:
             is_forward = self._position < position
             step = self._journal[self._position if is_forward else self._position - 1]
-            store.write({key: after if is_forward else before for key, before, after in step.changes})
+            changes = {key: after if is_forward else before for key, before, after in step.changes}
+            store.write(changes)
+            self._unflushed_bytes += size_of(changes)
             if step.versions is not None:
                 store.put_record(VERSIONS_KEY, msgspec.msgpack.encode(step.versions[is_forward]))
             self._position += 1 if is_forward else -1
-            if store.unflushed_keys >= UNFLUSHED_KEYS_MAX:
+            if (keys := store.unflushed_keys) >= UNFLUSHED_KEYS_MAX or self._unflushed_bytes >= buffer_bytes_max(keys):
                 flush(store, store.durable_through)
+                self._unflushed_bytes = 0

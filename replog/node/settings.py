@@ -89,7 +89,9 @@ class NodeOptions:
     at most eight times this, but not beyond 2 seconds. Replies never wait for this flush.
     """
     unflushed_keys_max: int = attrs.field(default=250_000, validator=ge(1))
-    """With this many changed keys in memory, a flush starts immediately and applying pauses until it has started."""
+    """With this many changed keys in memory, a flush starts immediately and applying pauses until it has started.
+    The same happens when the changed keys and values reach 32 MiB, or as little as 12 MiB if the values are large.
+    """
     log_tail_slots: int = attrs.field(default=100_000, validator=ge(0))
     """The number of slots retained behind the durable state, so that a lagging peer can catch up without a snapshot.
     More are retained while the log file has enough free pages, because the file keeps its size until
@@ -153,7 +155,9 @@ class NodeOptions:
     gather_s: float = attrs.field(default=0.02, validator=ge(0.0))
     """A follower without clients applies committed slots in batches, at this interval. With 0 it does not batch."""
     switch_interval_s: float = attrs.field(default=0.0005, validator=gt(0.0))
-    """How long a thread may hold the GIL while another thread waits for it (``sys.setswitchinterval``)."""
+    """How long a thread may hold the GIL while another thread waits for it (``sys.setswitchinterval``). An embedded
+    replica sets it while it runs, unless the program has set another value than Python's default.
+    """
     scrub_interval_s: float = attrs.field(default=1.0, validator=gt(0.0))
     """How often a small part of the stored data is read back and checked for corruption."""
     stop_timeout_s: float = attrs.field(default=4.0, validator=gt(0.0))

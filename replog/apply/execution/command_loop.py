@@ -227,7 +227,7 @@ class CommandLoop:
         self._sessions = sessions
         self._tracebacks = tracebacks
         self.unflushed_bytes = 0
-        """The bytes written since the last flush began, counting only writes that the digest has folded."""
+        """An upper bound for the size of the write buffer. The Applier completes it at the end of each slot."""
         self.commands_applied = 0
         self.commands_failed = 0
         self.failures_reported = 0

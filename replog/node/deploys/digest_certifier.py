@@ -238,6 +238,7 @@ class DigestCertifier:
         self.is_paused = (
             (is_refused and is_urgent)
             or applier.applied_through - applier.verified_through >= UNCERTIFIED_SLOTS_MAX
+            or (is_waiting and applier.is_buffer_full)  # no node can flush before a certificate
             or (self.is_stopping and state.is_guarded)
             or self.is_outnumbered
             or self.halt is not None

@@ -122,6 +122,7 @@ class ApplierPort(Protocol):
     # --- flushing ---
 
     safe: Safe
+    is_buffer_full: bool
 
     @property
     def durable_through(self) -> Slot: ...

@@ -233,11 +233,14 @@ class StateJobs:
     def is_behind(self) -> bool:
         """Return whether applying must wait for a flush (backpressure), and if so schedule one immediately.
 
-        This limits memory use and the replay after a restart to twice ``unflushed_keys_max`` keys, including those that
-        an earlier flush is writing. On a nearly full disk the limit is lower, so that each flush fits.
+        This limits memory use and the replay after a restart to two write buffers, one of which a flush is writing.
+        Each is limited in keys and in bytes. On a nearly full disk the limit is lower, so that each flush fits. On a
+        full disk only ``unflushed_keys_max`` applies, so that the node can reach the commands that delete data.
         """
-        keys = self._position.applier.unflushed_keys
-        if keys < self._options.unflushed_keys_max and (keys < self.space.flush_keys_max or self.is_full):
+        applier = self._position.applier
+        keys = applier.unflushed_keys
+        has_room = keys < self.space.flush_keys_max and not applier.is_buffer_full
+        if keys < self._options.unflushed_keys_max and (has_room or self.is_full):
             return False
         if self.is_flush_withheld:
             return False  # the flush waits for a certificate, which is in a later slot

@@ -11,7 +11,7 @@ from replog.paxos.ballot import Slot
 
 from .environment import StateEnvironment, put_position
 from .row_checksums import DATA, SUM_BYTES, seal_all
-from .write_buffer import Changes, Row
+from .write_buffer import Changes, Row, size_of
 
 _SORT_RUN: Final = 4096
 """The number of keys sorted and stored at a time. Sorting holds the GIL, which would block the event loop."""
@@ -49,7 +49,7 @@ def write_changes(
 
 def _need_bytes(environment: StateEnvironment, changes: tuple[Changes, Changes]) -> int:
     """Return an upper bound for a flush's disk space: the rewritten pages, plus twice the size of the new data."""
-    new_bytes = sum(sum(map(len, pairs)) + sum(map(len, filter(None, pairs.values()))) for pairs in changes)
+    new_bytes = sum(map(size_of, changes))
     count = sum(map(len, changes))
     return 2 * (new_bytes + count * _ROW_OVERHEAD_BYTES) + environment.leaf_bytes_at_most(count)
 

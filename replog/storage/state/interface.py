@@ -133,6 +133,9 @@ class StateStore(Protocol):
     def unflushed_keys(self) -> int:
         """The number of changed keys in memory that are not yet part of a flush."""
 
+    def measure_unflushed(self) -> int:
+        """Return the bytes of the changed keys and values that are not yet part of a flush. This visits each key."""
+
     def begin_flush(self, applied_through: Slot, late: Iterable[tuple[bytes, bytes | None]] = ()) -> bool:
         """Freeze all changes so far for the next ``flush``. Return False if a flush is still in progress.
 

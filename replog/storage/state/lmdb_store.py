@@ -40,7 +40,7 @@ from .range_snapshot import LmdbRangeSnapshot
 from .row_checksums import DATA, RECORDS
 from .snapshot_receiver import ReceivedSnapshot
 from .snapshot_stream import LmdbStateSnapshot, bare_stream
-from .write_buffer import NO_CHANGES, Changes, Generation, Row, Window, merge_buffered, scan_by_windows
+from .write_buffer import NO_CHANGES, Changes, Generation, Row, Window, merge_buffered, scan_by_windows, size_of
 
 _MIB: Final = 2**20
 _SNAPSHOT_HEADROOM_BYTES: Final = 4 * 1024 * _MIB
@@ -182,6 +182,10 @@ class LmdbStateStore:
     def unflushed_keys(self) -> int:
         """The number of changed keys that are not yet part of a flush."""
         return len(self._data.pairs) + len(self._records.pairs)
+
+    def measure_unflushed(self) -> int:
+        """Return the bytes of the changed keys and values that are not yet part of a flush. This visits each key."""
+        return size_of(self._data.pairs) + size_of(self._records.pairs)
 
     def begin_flush(self, applied_through: Slot, late: Iterable[tuple[bytes, bytes | None]] = ()) -> bool:
         """Freeze all changes so far for the next ``flush``. Return False if a flush is still in progress."""

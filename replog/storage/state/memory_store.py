@@ -15,7 +15,7 @@ from replog.errors import Damaged
 from replog.paxos.ballot import BEFORE_LOG, Slot
 
 from .interface import UNLIMITED_BYTES, CompactionProgress
-from .write_buffer import NO_CHANGES, Changes, Window
+from .write_buffer import NO_CHANGES, Changes, Window, size_of
 
 Pairs = dict[bytes, bytes]
 
@@ -212,6 +212,10 @@ class MemoryStateStore:
     def unflushed_keys(self) -> int:
         """The number of changed keys that are not yet part of a flush."""
         return len(self._dirty_data) + len(self._dirty_records)
+
+    def measure_unflushed(self) -> int:
+        """Return the bytes of the changed keys and values that are not yet part of a flush. This visits each key."""
+        return size_of(self._dirty_data) + size_of(self._dirty_records)
 
     def begin_flush(self, applied_through: Slot, late: Iterable[tuple[bytes, bytes | None]] = ()) -> bool:
         """Freeze all changes so far for the next ``flush``. Return False if a flush is still in progress."""

@@ -18,6 +18,10 @@ Row = tuple[bytes, bytes]
 Changes = dict[bytes, bytes | None]
 NO_CHANGES: Final[Changes] = {}
 
+_BUFFER_BYTES_MIN: Final = 12 * 2**20
+_BUFFER_BYTES_MAX: Final = 32 * 2**20
+_BUFFER_BYTES_PER_KEY: Final = 1024
+
 _INSERT_MIN: Final = 8
 _INSERT_SHIFT: Final = 7
 """Insert new keys one by one if there is at most one per 2**7 sorted keys; otherwise sort the whole list."""
@@ -38,6 +42,19 @@ Read = Callable[[bytes, bytes | None, int, bool, Changes], Window]
 
 Keys in ``covered`` may have any value, because a buffered change overrides them.
 """
+
+
+def size_of(changes: Changes) -> int:
+    """Return the total length of the keys and values."""
+    return sum(map(len, changes)) + sum(map(len, filter(None, changes.values())))
+
+
+def buffer_bytes_max(keys: int) -> int:
+    """Return the size at which a buffer with ``keys`` changed keys must be flushed.
+
+    Small rows get more room, because the more of them share a flush, the more of them share a written page.
+    """
+    return min(_BUFFER_BYTES_MAX, _BUFFER_BYTES_MIN + _BUFFER_BYTES_PER_KEY * keys)
 
 
 class EmptyRanges:

@@ -47,6 +47,8 @@ class Attachable:
     """The methods that each migration of such values makes incompatible, even one that keeps their type."""
     _replog_values_checked_since: ClassVar[int] = MIGRATED_VALUE_CHECKS
     """The cluster version from which a node enforces that."""
+    _replog_is_kv: ClassVar[bool] = False
+    """Whether None means a missing key in the result of ``get``, and in ``expected`` of ``compare_and_set``."""
     _replog_result_table: ClassVar[str] = ""
     """The attribute of the table that keeps the argument ``result`` of the part's command ``complete``, if any."""
     _replog_result_methods: ClassVar[Sequence[str]] = ()

@@ -174,6 +174,8 @@ RESULTS_OF_OLDER_WORKERS: Final = CLUSTER_VERSION_14
 """An older worker still gets jobs after an activation, if a migration's ``up`` converts its results."""
 CONVERTED_REPEATS: Final = CLUSTER_VERSION_14
 """An older client can repeat a newer client's call of a recipe with its idempotency key."""
+STORED_VALUE_COMPARISONS: Final = CLUSTER_VERSION_14
+"""A converted None in a ``KV`` is no missing key, and a time in a repeated hour equals its stored form."""
 CHECKPOINT_KINDS: Final = CLUSTER_VERSION_14
 """A log records which store has written a checkpoint, and lets its stores schedule checkpoints and trims."""
 TRIMS_BY_TIME: Final = CLUSTER_VERSION_14

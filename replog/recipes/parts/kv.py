@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import datetime, timedelta
 from itertools import islice
-from typing import Any, ClassVar, Final, Generic
+from typing import Any, ClassVar, Final, Generic, cast
 
 import attrs
 from typing_extensions import TypeVar
 
+from replog.apply.deploys.versions import STORED_VALUE_COMPARISONS
 from replog.client.watch import NewerRow
 from replog.errors import Rejected
 from replog.recipes.leases import duration_checked
 from replog.service.calls.methods import command, query
-from replog.service.context import next_id
+from replog.service.context import has_cluster_version, next_id
 from replog.service.tables.table import Selection, Table, row_version_checked
-from replog.service.values.value_codecs import unpack
+from replog.service.values.record_codecs import Record
+from replog.service.values.value_codecs import ANY, Mismatch, pack, unpack
+from replog.service.versions.converted_methods import STORED_NONE
 from replog.state_machine import VERSION_MAX
 
 from .isolation import retried
@@ -58,6 +62,7 @@ class KV(ValuePart, Generic[ValueT]):
     _replog_value_variable: ClassVar = ValueT  # type: ignore[misc]
     _replog_value_tables = ("_entries",)
     _replog_value_methods = ("get", "entry", "scan", "put", "compare_and_set")
+    _replog_is_kv = True
     _replog_repair_with = ("put", "delete")
 
     _entries = Table[str, Entry[ValueT]](name="entries")
@@ -120,11 +125,24 @@ class KV(ValuePart, Generic[ValueT]):
 
         A stored None matches nothing. To replace one conditionally, use ``put`` with ``expect``.
         """
-        is_match = key not in self._entries if expected is None else self.get(key) == expected
-        if not is_match:
+        if not self._replog_matches(key, expected):
             return False
         self.put(key, value, ttl)
         return True
+
+    def _replog_matches(self, key: str, expected: object) -> bool:
+        if expected is None:
+            return key not in self._entries
+        found = self.get(key)
+        if expected is STORED_NONE:
+            return found is None and key in self._entries
+        shape = next(field.shape for field in cast(Record, self._entries._codec.row).fields if field.name == "value")
+        has_times = any(part is ANY or datetime in part.classes for part in shape.walk())
+        if has_times and has_cluster_version(STORED_VALUE_COMPARISONS):
+            # In a repeated hour, ``==`` is wrong for a time with a ``ZoneInfo``. The stored form has a fixed offset.
+            with suppress(Mismatch):
+                found, expected = (shape.structure(unpack(pack(shape.unstructure(one)))) for one in (found, expected))
+        return found == expected
 
     @command
     def delete(self, key: str, expect: int | None = None) -> bool:

@@ -13,16 +13,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
-from replog.apply.deploys.versions import UNCONVERTED_JOB_RESULTS, VALUES_FOR_PREVIOUS_CLIENTS
-from replog.service.calls.methods import Marker, Method, encode_result
+from replog.apply.deploys.versions import STORED_VALUE_COMPARISONS, UNCONVERTED_JOB_RESULTS, VALUES_FOR_PREVIOUS_CLIENTS
+from replog.service.calls.methods import NO_RESULT, Marker, Method, encode_result
 from replog.service.class_members import Attachable, Layout, has_migrated_values
 from replog.service.context import current_frame, has_cluster_version, note_failed_conversion
 from replog.service.tables.table import RowMigration, Table
 from replog.service.values.annotations import Replacement
-from replog.service.values.record_codecs import Record
-from replog.service.values.value_codecs import Choice, Shape, Union
+from replog.service.values.record_codecs import LOCAL_ERRORS, Record
+from replog.service.values.value_codecs import Choice, Nullable, Shape, Union
+
+STORED_NONE: Final = object()
+"""What ``KV.compare_and_set`` gets for an expected value that ``up`` turns into None."""
 
 
 class _Conversion(NamedTuple):
@@ -85,6 +88,40 @@ class _Migrated(Shape):
         return value
 
 
+class _Expected(Nullable):
+    """The converting codec for ``expected`` of ``KV.compare_and_set``. It never turns a value into a missing key."""
+
+    def __init__(self, converting: Shape, is_overridden: bool) -> None:
+        super().__init__(converting)
+        self._is_overridden = is_overridden
+
+    def unstructure(self, value: Any) -> Any:
+        return self.parts[0].unstructure(None) if value is STORED_NONE else super().unstructure(value)
+
+    def structure(self, plain: Any) -> Any:
+        value = super().structure(plain)
+        if value is not None or plain is None or not has_cluster_version(STORED_VALUE_COMPARISONS):
+            return value
+        if self._is_overridden:
+            raise TypeError("up= turns the expected value into None, which means a missing key; use put with expect=")
+        return STORED_NONE
+
+
+def kv_method_name(method: Method) -> str:
+    """Return the name that a method has within a ``KV``, or "" for any other method."""
+    return method.name.rpartition(".")[2] if isinstance(method.part, Attachable) and method.part._replog_is_kv else ""
+
+
+def converted_none(convert: Callable[[None], Any]) -> Any:
+    """Return what a converting codec makes of a stored None. It stays None if the type or the migration refuses it."""
+    try:
+        return convert(None)
+    except LOCAL_ERRORS:
+        raise
+    except Exception:
+        return None
+
+
 class UnconvertedResult(NamedTuple):
     """A worker's result for which ``up`` has raised. ``plain`` has the type of the service version ``version``."""
 
@@ -125,7 +162,10 @@ class ConvertedMethod(Method):
         self.compile()
         self.is_needed = any(migration.to == until for one in used for migration in one.migrations)
         self.converting = Method(*arguments(lambda one: Replacement(partial(_Migrated, one))))
-        has_whole_values = _is_recipes_own(newest) and has_migrated_values(newest, until - 1, until)
+        expected = self.converting.parameters.get("expected")
+        if kv_method_name(self) == "compare_and_set" and isinstance(expected, Nullable):
+            self.converting.parameters["expected"] = _Expected(expected.parts[0], not is_recipes_own(self))
+        has_whole_values = is_recipes_own(newest) and has_migrated_values(newest, until - 1, until)
         if self.is_needed and not has_whole_values and _union_members(self) != _union_members(newest):
             raise TypeError(
                 f"{self._title} has a migrated type in a union, whose members are sent with their class names. replog "
@@ -136,6 +176,8 @@ class ConvertedMethod(Method):
         return self.converting.default_of(parameter)
 
     def run(self, service: object, given: dict[str, Any]) -> bytes:
+        if kv_method_name(self) == "get" and is_recipes_own(self) and has_cluster_version(STORED_VALUE_COMPARISONS):
+            return self._run_get(service, given)
         if "result" not in given or not self._is_unconvertible_result(given["result"]):
             return self.converting.run(service, given)
         # A failure of the command would make the finished job run again.
@@ -143,6 +185,14 @@ class ConvertedMethod(Method):
         current_frame("a queue").find_lossy_argument = None
         self.converting.structure(given)
         return encode_result(self.converting.result.unstructure(self.function(self.part, result=result, **given)))
+
+    def _run_get(self, service: object, given: dict[str, Any]) -> bytes:
+        """Run ``KV.get``, and also pass a stored None through ``down``."""
+        reply = self.converting.run(service, given)
+        entry = cast(Any, self.part)._entries.get(given["key"]) if reply == NO_RESULT else None
+        if entry is not None and entry.value is None:
+            return encode_result(converted_none(self.converting.result.parts[0].unstructure))
+        return reply
 
     def _is_unconvertible_result(self, plain: Any) -> bool:
         """Return whether this call delivers a job's result that fits its old type, and for which ``up`` raises."""
@@ -208,12 +258,12 @@ def _find_value_form(layout: Layout, newest: Method, version: int) -> ConvertedM
     later = [one for one in values.migrations if one.to > version and one.down]
     # The table also has the migrations that only a previous class declares.
     is_complete = len(later) == sum(one.to > version for one in values.tables[0]._migrations)
-    if not (is_complete and all(map(_is_recipes_own, (earlier, *newest.forms())))):
+    if not (is_complete and all(map(is_recipes_own, (earlier, *newest.forms())))):
         return None
     return ConvertedMethod(newest, later[0].to, [values._replace(migrations=later)])
 
 
-def _is_recipes_own(method: Method) -> bool:
+def is_recipes_own(method: Method) -> bool:
     return str(method.function.__module__).startswith("replog.recipes.")
 
 

@@ -17,13 +17,13 @@ from functools import partial
 from typing import Any, Final
 
 from replog.errors import CommandFailed, IdempotencyConflict, Rejected
-from replog.service.calls.methods import OUTDATED_REPLY, Method, decode_request, is_rejection
+from replog.service.calls.methods import NO_RESULT, OUTDATED_REPLY, Method, decode_request, is_rejection
 from replog.service.class_members import Layout, has_migrated_values
 from replog.service.tables.down_check import reads_back
 from replog.service.values.value_codecs import Shape, pack, unpack
 
 from .caller_version_check import compatible_since
-from .converted_methods import value_form
+from .converted_methods import converted_none, is_recipes_own, kv_method_name, value_form
 
 _UNBOUND: Final = 0
 """Stands for the request without ``only_in``, which a cluster serves if it is newer than the client."""
@@ -74,7 +74,18 @@ class ConvertingCaller:
             if answer.reply != OUTDATED_REPLY:
                 break
         last_seen[own] = version
+        if answer.reply == NO_RESULT and (lookup := self._entry_lookup(codec)):
+            entry, answer = yield from lookup.call(last_seen, args, kwargs)
+            return None if entry is None else entry.value, answer
         return self._result(codec, answer.reply), answer
+
+    def _entry_lookup(self, codec: Method) -> ConvertingCaller | None:
+        """Return the caller of ``KV.entry``, if a None from ``KV.get`` may be a stored value that ``up`` changes."""
+        if codec is self._method or kv_method_name(codec) != "get" or not is_recipes_own(codec):
+            return None
+        entry = self._layout.methods[codec.name.removesuffix("get") + "entry"]
+        is_needed = is_recipes_own(entry) and converted_none(codec.result.parts[0].structure) is not None
+        return ConvertingCaller(self._layout, entry) if is_needed else None
 
     def _repeat_in_earlier_form(
         self, active: int, newest: bytes, conflict: IdempotencyConflict

@@ -16,10 +16,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from replog.apply.deploys.versions import LOST_FIELD_CHECKS
+from replog.apply.deploys.versions import LOST_FIELD_CHECKS, STORED_VALUE_COMPARISONS
 from replog.service.calls.methods import Method, Request
 from replog.service.calls.optional_fields import fields_not_in
-from replog.service.context import Frame
+from replog.service.context import Frame, has_cluster_version
+from replog.service.tables.down_check import reads_back
 from replog.service.tables.table import Table
 from replog.service.values.value_codecs import unpack
 
@@ -72,7 +73,10 @@ def _needs_version(table: Table[Any, Any], data: bytes, version: int) -> bool:
         return False
     try:
         row = table._decode_row(data)
-        return bool(table._decode_row(table._encode_row(row, version - 1)) != row)
+        restored = table._decode_row(table._encode_row(row, version - 1))
+        if has_cluster_version(STORED_VALUE_COMPARISONS) and reads_back(table._codec.row, row, lambda: restored):
+            return False  # ``!=`` is true for a NaN, and for a time in a repeated hour
+        return bool(restored != row)
     except (MemoryError, OSError, RecursionError):
         raise
     except Exception:  # ``down`` refuses the row

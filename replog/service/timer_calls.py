@@ -10,7 +10,12 @@ from __future__ import annotations
 import hashlib
 from typing import Any, Final
 
-from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, VERSIONED_TIMERS, WIDENED_TIMERS
+from replog.apply.deploys.versions import (
+    CHECKED_DOWN_WRITES,
+    STORED_VALUE_COMPARISONS,
+    VERSIONED_TIMERS,
+    WIDENED_TIMERS,
+)
 
 from .calls.method_lookup import method_of
 from .calls.methods import Method, decode_request, with_version
@@ -108,6 +113,8 @@ def _cancel_earlier(
         earlier_name, payload = earlier.encode_timer(args, kwargs)
         earlier.structure(arguments := decode_request(payload).arguments)
         given = method.unstructure(method._bind(args, kwargs))
+        if frame.state.versions.cluster >= STORED_VALUE_COMPARISONS:  # ``==`` is wrong for a time in a repeated hour
+            method.structure(arguments := method.unstructure(arguments))
         is_same_call = all(
             method.parameters[key].structure(given[key]) == value for key, value in arguments.items()
         )  # ``down`` may give several calls one name

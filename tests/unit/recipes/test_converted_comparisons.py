@@ -1,6 +1,6 @@
 """A migration does not change what ``KV.get`` finds, or what ``compare_and_set`` matches."""
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import product
 from zoneinfo import ZoneInfo
 
@@ -75,3 +75,27 @@ def test_an_override_is_not_told_to_expect_a_missing_key():
     old, new = services("to None", recipe=Own)
     with pytest.raises(replog.CommandFailed, match="missing key"):
         Sandbox(new()).call(old.kv.compare_and_set, "a", 0, 1)
+
+
+def test_cancel_finds_an_old_timer_whose_value_is_in_a_repeated_hour():
+    class Timed(KV[ValueT]):
+        @replog.command
+        def put_later(self, value: ValueT) -> None:
+            self.after(timedelta(hours=1), self.put, "a", value)
+
+        @replog.command
+        def cancel_put(self, value: ValueT) -> None:
+            self.cancel(self.put, "a", value)
+
+    class App(replog.Service, version=2):
+        kv = Timed[datetime]()
+        kv.migrate(to=2, old=float, up=lambda old: datetime.fromtimestamp(old, BERLIN), down=datetime.timestamp)
+
+    class Old(replog.Service):
+        kv = Timed[float]()
+
+    (sandbox := Sandbox(Old())).call(Old.kv.put_later, REPEATED[0].timestamp())
+    sandbox.upgrade(App())
+    sandbox.call(App.kv.cancel_put, REPEATED[0])
+    sandbox.advance(timedelta(hours=2))
+    assert sandbox.rows(App.kv) == {}

@@ -146,7 +146,8 @@ class Comparison:
             own = [(action, code) for cls, action, code in edits if cls is owner]
             own.sort(key=lambda edit: edit[0] != "add keywords")
             above = self._writers[owner].definitions if owner in self._writers else []
-            imports = imports_for([*above, *(code for action, code in own if action in ("add", "replace"))], names)
+            added = [code for action, code in own if action in ("add", "replace") or "down=" in code]
+            imports = imports_for([*above, *added], names)
             if owner is service and "previous" in self.keywords:
                 imports.insert(0, f"import {self.keywords['previous'].rpartition('.')[0]}")
             own = [(action, qualified(code, names)) for action, code in own]

@@ -117,8 +117,13 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
     if version > active:
         if state is not None and state.versions.cluster < NEWEST_CLUSTER_VERSION:
             yield "Run `replog upgrade finalize`."
-        served = tuple(one._replog_path for one in layout.parts if any(m.down for m in one._replog_migrations[-1:]))
-        tables = [table for name, table in layout.tables.items() if not name.startswith(served)]
+        served = {
+            getattr(part, attribute).name
+            for part in layout.parts
+            if part._replog_migrations and all(one.down for one in part._replog_migrations if one.to > active)
+            for attribute in part._replog_value_tables
+        }
+        tables = [table for name, table in layout.tables.items() if name not in served]
         migrated = [table for table in tables if layout.is_converted(table, active, version)]
         has_migration = bool(migrated) or any(".migrate(" in edit.code for edit in edits)
         watchers = " A client that watches a migrated table needs the new class by then." * has_migration

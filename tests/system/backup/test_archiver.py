@@ -53,7 +53,11 @@ async def archived(cluster: LocalCluster, folder: Path, **options: object) -> As
         yield found
         last = (await ask_status(cluster.endpoints[0])).applied_through
         with trio.fail_after(30):
-            while (await ask_status(cluster.endpoints[0])).archived_through < last:  # noqa: ASYNC110 - another process
+            while True:
+                reported = (await ask_status(cluster.endpoints[0])).archived_through
+                # A certificate can add a segment after ``last``. Cancelling must not interrupt its report.
+                if reported >= max([last, *(segment.facts.last_slot for segment in found)]):
+                    break
                 await trio.sleep(0.02)
         nursery.cancel_scope.cancel()
     assert not troubles

@@ -16,6 +16,7 @@ from replog.wire.status import NodeStatus
 from .bridge import Bridge, current_call_soon
 from .leadership_events import Term, TermIterator, Terms
 from .local_reads import LocalReads
+from .local_rows import LocalRows, TrackedRow
 from .process_exit import mark_store_failure
 
 
@@ -37,6 +38,7 @@ class EmbeddedReplica(Client):
         self._node = node
         self._exits_on_failure = False
         self._local_reads = LocalReads(bridge, self._loop)
+        self._local_rows = LocalRows(bridge, self._loop, client)
         self._terms = Terms(bridge, self._loop.check)
 
     def leadership(self) -> AsyncIterator[Term]:
@@ -97,6 +99,10 @@ class EmbeddedReplica(Client):
     def _hosts_leader(self) -> bool:
         return bool(self._terms.fence)
 
+    def _watch_locally(self, key: bytes) -> TrackedRow:
+        self._check_usable()
+        return self._local_rows.track(key)
+
     def _on_store_failed(self, error: BaseException, *, is_raised: bool) -> None:
         if isinstance(error, Exception) and self._exits_on_failure and not self._terms.is_closed:
             mark_store_failure(error)
@@ -108,3 +114,4 @@ class EmbeddedReplica(Client):
         if not isinstance(self._refusal, RuntimeError):  # In a forked child, the waiting tasks belong to the parent.
             self._terms.close()
             self._local_reads.close()
+            self._local_rows.close()

@@ -126,6 +126,8 @@ class Node:
         self._is_inside = self._has_ended = False
         self._turn_lock = threading.Lock()
         """Held during a turn, and while the embedding program or monitoring reads the state."""
+        self.after_turn: Callable[[], None] | None = None
+        """Called after each turn, without the node's lock."""
         self.on_changed: Callable[[], None] | None = None
         """Called after each turn, and when the node fails. The embedding program sets it."""
         self.is_forked_off = False
@@ -383,6 +385,8 @@ class Node:
     def turn(self) -> None:
         """Run one driver iteration, which processes the queued events and sends the replies."""
         self.guarded(self._context.run, self._turn)
+        if self.after_turn is not None:
+            self.after_turn()
 
     def _turn(self) -> None:
         driver, now_s = self.driver, self._clock()

@@ -797,6 +797,11 @@ class Replica:
         return self._local_state.chosen_through
 
     @property
+    def goal(self) -> Slot:
+        """The highest slot that this node or any peer has reported as chosen."""
+        return self._catch_up.goal
+
+    @property
     def announced_position(self) -> tuple[Ballot, Slot]:
         """This node's own ballot, and a commit position that may be sent with it (P6).
 

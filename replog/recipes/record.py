@@ -17,6 +17,8 @@ from replog.service.context import has_cluster_version, running
 ValueT = TypeVar("ValueT", default=Any)
 ResultT = TypeVar("ResultT", default=Any)
 
+RECORD_PAGE_BYTES: Final = 2**18
+"""A page ends with the record that brings it to this size."""
 LOSSY_SUFFIX: Final = "-lossy"
 """Ends the cursors that a store gets after it has lost a field. A store on disk thus keeps that fact over a restart."""
 _CURSOR: Final = re.compile(r"([0-9]{1,18})-[0-9a-f]{1,16}-[0-9a-f]{1,16}-([0-9a-f]{8})")

@@ -208,7 +208,7 @@ class Watchers:
             )
             if message.tail:
                 watcher.tail, watcher.parts = message.tail, (message.prefix,)
-                watcher.prefix = commonprefix([message.prefix, message.tail])  # noqa: RUF071 - keys, not paths
+                watcher.prefix = commonprefix([message.prefix, message.tail]) or b""  # noqa: RUF071 - keys, not paths
             if message.is_export:
                 self._exports.add(watcher)
             self._by_link.setdefault(link, {})[message.watch] = watcher

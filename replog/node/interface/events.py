@@ -221,6 +221,12 @@ class ChangeMembers(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     described: tuple[Member, ...] = ()
 
 
+class CommitsAwaited(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
+    """The embedding program has got its first reader that waits for this node's slots, or has closed its last."""
+
+    is_awaited: bool
+
+
 class PrepareToStop(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
     """The node is about to shut down: the driver should get the digest of its applied slots confirmed, and flush."""
 
@@ -257,6 +263,7 @@ Event = (
     | StateJobDone
     | HandOver
     | ChangeMembers
+    | CommitsAwaited
     | PrepareToStop
     | StopAccepting
     | StopApplying

@@ -28,6 +28,7 @@ from replog.node.interface.events import (
     ClientClosed,
     ClientMessages,
     ClientOpened,
+    CommitsAwaited,
     FloorInstalled,
     HandOver,
     IdentityAnswered,
@@ -95,6 +96,7 @@ RecordedEvent = (
     | PrepareToStop
     | StopAccepting
     | StopApplying
+    | CommitsAwaited
 )
 
 

@@ -1,4 +1,4 @@
-"""Copies a checkpoint between a local file and a ``Log``, one chunk at a time, so that memory use is constant."""
+"""Copies a checkpoint between a local file and a ``Log``, within a ``Window``, so that memory use is bounded."""
 
 from __future__ import annotations
 
@@ -13,13 +13,15 @@ import anyio.lowlevel
 from crc32c import crc32c
 
 from replog.client import Client
-from replog.errors import CommandFailed, CommandTooLarge, Damaged, ReplogError, StorageFull
+from replog.client.window import Window
+from replog.errors import CommandFailed, CommandTooLarge, Damaged, OutcomeUnknown, ReplogError, StorageFull
 from replog.recipes.checkpoint import Checkpoint, Retention, Writer
+from replog.service.calls.method_lookup import method_of
 
 from .log_requests import LogRequests
 
 CHECKPOINT_CHUNK_BYTES: Final = 2**18 - 2**8
-"""With its row's header, a chunk fills whole pages of the state. Other commands wait for one chunk at most."""
+"""With its row's header, a chunk fills whole pages of the state. Near the nodes, one is in flight at a time."""
 ABANDON_S: Final = 1.0
 """How long a failed upload tries to delete its chunks. Otherwise a timer deletes them later."""
 HOLD_S_MIN: Final = 10.0
@@ -27,6 +29,10 @@ FULL_DISK_PAUSES_S: Final = (0.01, 0.1, 0.5)
 """The pauses before the repeats of a command that the leader has refused for lack of space."""
 
 _T = TypeVar("_T")
+
+
+class _Replaced(Exception):
+    """A newer checkpoint has replaced the one that is being downloaded."""
 
 
 class CheckpointTransfer:
@@ -71,10 +77,13 @@ class CheckpointTransfer:
     async def upload(self, file: IO[bytes], after: int | str, trim_through: int) -> None:
         """Store ``file`` as the checkpoint at ``after``, unless the log has a newer one, and trim the log."""
         size, checksum = await _measure(file)
-        if (number := await self._begin_upload(after)) is None:
+        window = Window(CHECKPOINT_CHUNK_BYTES)
+        if (number := await self._begin_upload(after, window)) is None:
             return
         try:
             chunk_bytes = CHECKPOINT_CHUNK_BYTES
+            if size > chunk_bytes:
+                await self._add_in_groups(number, file, window)
             while data := file.read(chunk_bytes):
                 try:
                     await self.call(self._log.add_chunk, number, data)
@@ -87,8 +96,25 @@ class CheckpointTransfer:
             await self.abandon(number)
             raise
 
-    async def _begin_upload(self, after: int | str) -> int | None:
-        if await self.retention() is not None:
+    async def _add_in_groups(self, upload: int, file: IO[bytes], window: Window) -> None:
+        """Add chunks with ``submit_many``, which keeps their order. Leave the file at the first one that is refused."""
+        codec = method_of(self._log.add_chunk)
+        while chunks := [data for _ in range(window.width) if (data := file.read(CHECKPOINT_CHUNK_BYTES))]:
+            commands = [codec.encode_call((upload, data), {}) for data in chunks]
+            try:
+                receipts = await window.timed(len(chunks), self._client.submit_many(commands))
+            except (StorageFull, CommandTooLarge, OutcomeUnknown) as error:
+                added = sum(result is not None for result in error.results)
+                if isinstance(error, OutcomeUnknown) and not added:
+                    raise
+                # If a chunk was added without a receipt, the checksum of ``finish_upload`` refuses the upload.
+                file.seek(file.tell() - sum(map(len, chunks[added:])))
+                return
+            for receipt in receipts:
+                codec.decode_reply(receipt.reply)
+
+    async def _begin_upload(self, after: int | str, window: Window) -> int | None:
+        if await window.measure(self.retention()) is not None:
             try:
                 return await self.call(self._log.begin_upload, after, writer=self.writer)
             except CommandTooLarge:  # the nodes have a low ``command_bytes_max``, which release 0.5 allowed
@@ -104,11 +130,25 @@ class CheckpointTransfer:
     async def download(self, checkpoint: Checkpoint, file: IO[bytes], hold: Hold) -> bool:
         """Write a checkpoint to an empty file, and rewind that. Return False if a newer one has replaced it."""
         calls = self._client.with_options(timeout=math.inf)
-        for index in range(checkpoint.chunks):
-            if (data := await calls.call(self._log.chunk, checkpoint.id, index)) is None:
-                return False
-            file.write(data)
+        nearest, window = calls.with_options(consistency="stale"), Window(CHECKPOINT_CHUNK_BYTES)
+
+        async def chunk(index: int) -> bytes:
+            """Fetch a chunk. It never changes, so a quorum is needed only if the nearest replica lacks it."""
             await hold.renew()
+            with suppress(ReplogError):
+                if (data := await nearest.call(self._log.chunk, checkpoint.id, index)) is not None:
+                    return data
+            if (data := await calls.call(self._log.chunk, checkpoint.id, index)) is None:
+                raise _Replaced
+            return data
+
+        if checkpoint.chunks > 1:
+            with suppress(ReplogError):  # an embedded witness refuses stale reads
+                await window.measure(nearest.call(self._log.last_position))
+        try:
+            await window.run(chunk, range(checkpoint.chunks), file.write)
+        except _Replaced:
+            return False
         if await _measure(file) != (checkpoint.size, checkpoint.checksum):
             raise Damaged(
                 f"the downloaded checkpoint of the log {self._log.name} has a wrong checksum, and was not given to the "

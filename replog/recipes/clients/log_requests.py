@@ -21,21 +21,25 @@ class LogRequests:
     """The commands and queries of one log, for ``Client.call``, and the decoding of its rows.
 
     Attributes:
-        last_prefix: The key prefix of the row that holds the last position.
-        decode_last: Decodes a change of that row. It returns None if a new version has dropped the log.
+        last_key: The stored key of the row that holds the last position.
+        decode_last: Decodes that row. It returns None if a new version has dropped the log.
+        records_prefix, key_of: The prefix of the records' stored keys, and the key for a position.
         decode_page: Decodes the rows of ``page``, given the position before them.
         first_loss, writer: See ``RecordTable``.
     """
 
     name: str
-    last_prefix: bytes
-    decode_last: Callable[[bytes, bytes | None], int | None]
+    last_key: bytes
+    decode_last: Callable[[bytes | None], int | None]
+    records_prefix: bytes
+    key_of: Callable[[int], bytes]
     decode_page: Callable[[int, Sequence[bytes]], Iterator[LogRecord[Any]]]
     first_loss: Callable[[Sequence[bytes]], tuple[int, str]]
     writer: Callable[[str, object], Writer]
     append: Callable[..., int]
     last_position: Callable[[], int]
     page: Callable[[int | str], tuple[int, list[bytes]]]
+    page_ends: Callable[[int | str, int], list[str]]
     begin_upload: Callable[..., int | None]
     add_chunk: Callable[[int, bytes], None]
     finish_upload: Callable[[int, int, int, int], None]

@@ -34,8 +34,8 @@ from replog.recipes.record_store import CallStore, has_snapshots, read_snapshot,
 
 from .checkpoint_scheduler import CheckpointScheduler
 from .checkpoint_transfer import CheckpointTransfer, Hold
-from .log_reader import FieldLoss, RecordFetcher, UndecodableRecord
 from .log_requests import LogRequests
+from .record_fetcher import FieldLoss, RecordFetcher, UndecodableRecord
 
 STORE_SLICE_S: Final = 0.005
 """After the store has applied records for this long, their callers and other tasks get a turn."""
@@ -184,13 +184,13 @@ class StoreApplier:
         is_exact = bool(self._kind) or not self._loss
         fetcher = RecordFetcher[Any](self._log, self._client, self._after, math.inf, is_exact=is_exact)
         async with aclosing(fetcher):
-            await fetcher.read_page()
+            await fetcher.read_confirmed_page()
             self._is_confirmed, self._obstacle = True, ""
             self._wake(self.position)
             while True:
                 if self._restoring_since_s is not None and fetcher.is_at_end:
                     await self._end_restoring()
-                await fetcher.fill()
+                await fetcher.fill_alone()
                 async with self._store_lock:
                     applied: list[tuple[LogRecord[Any], Any]] = []
                     try:

@@ -33,6 +33,7 @@ from replog.recipes.record_store import AppliesRecords
 from replog.service.calls.methods import command, query
 from replog.service.context import allow_on_full_disk, current_frame, has_cluster_version
 from replog.service.tables.table import Table, row_version_checked
+from replog.service.values.value_codecs import unpack
 from replog.state_machine import WRITES_MAX
 
 from .checkpoints import SWEEP_PAUSE, Checkpoints
@@ -165,6 +166,15 @@ class Log(ValuePart, Generic[ValueT]):
         (position, _), last = self._find(after), self.last_position()
         rows = self._records.page_after(position, min(READ_RECORDS_MAX, last - position))
         return last, self._records.for_caller(rows)
+
+    @query
+    @added_in(CHECKPOINT_KINDS)
+    def _page_ends(self, after: int | str, count: int) -> list[str]:
+        """Return the cursors between the next pages, so that a distant reader can ask for several at once."""
+        (position, _), last, ends = self._find(after), self.last_position(), list[str]()
+        while len(ends) < count and (position := position + self._weigh_page(position)[0]) < last:
+            ends.append(self._records.cursor_at(position))
+        return ends
 
     def _find(self, after: int | str) -> tuple[int, str]:
         """Return the position and the cursor that ``after`` stands for, if a reader can continue there."""
@@ -407,15 +417,18 @@ class Log(ValuePart, Generic[ValueT]):
 
     def _requests(self) -> LogRequests:
         return LogRequests(
-            last_prefix=self._last.watch_prefix,
+            last_key=self._last.only(None).watch_prefix,
             name=self._records.log_name,
-            decode_last=lambda key, value: self._last.decode_change(key, value)[1],
+            decode_last=lambda row: None if row is None else unpack(row)[1],
+            records_prefix=self._records.watch_prefix,
+            key_of=self._records._stored_key,
             decode_page=lambda position, rows: self._records.records(position, rows, is_reader=True),
             first_loss=self._records.first_loss,
             writer=self._records.writer,
             append=self.append,
             last_position=self.last_position,
             page=self._page,
+            page_ends=self._page_ends,
             begin_upload=self._begin_upload,
             add_chunk=self._checkpoints.add_chunk,
             finish_upload=self._finish_upload,

@@ -15,7 +15,7 @@ import msgspec
 
 from replog.errors import Rejected
 from replog.recipes.checkpoint import Writer
-from replog.recipes.record import LogRecord, ValueT, cursor_suffix
+from replog.recipes.record import RECORD_PAGE_BYTES, LogRecord, ValueT, cursor_suffix
 from replog.service.context import Frame, current_frame, running
 from replog.service.schema.facts import facts_of
 from replog.service.tables.down_check import check_write, checks_writes, reads_back
@@ -29,8 +29,6 @@ from replog.state_machine import VERSION_MAX
 
 LOG_RECORD_BYTES_MAX: Final = 4 * 2**20
 """The largest encoded record. A page that ends with one must still fit in a reply."""
-RECORD_PAGE_BYTES: Final = 2**18
-"""A page ends with the record that brings it to this size."""
 LAST_TABLE: Final = "last"
 """The name of the log's table whose one row is the last position."""
 _LOST_KEY: Final = "lost"

@@ -8,6 +8,7 @@ fixed order, so a seed always gives the same history.
 from __future__ import annotations
 
 import asyncio
+import functools
 import math
 import os
 import random
@@ -20,6 +21,7 @@ from typing import Any
 import pytest
 
 import replog
+from replog.client.window import Window
 from replog.recipes import PositionMismatch, Replicated, ResultLost, Trimmed
 from replog.recipes.clients import checkpoint_transfer, store_applier
 from replog.recipes.parts import checkpoints, log
@@ -30,6 +32,11 @@ from .log_fixtures import FastSandbox, Journal, Journal2, ListStore, Note
 
 SEEDS = int(os.environ.get("LOG_SEEDS", "100"))
 NOTES = Journal.notes
+
+
+@functools.cache
+def empty_sandbox() -> FastSandbox:
+    return FastSandbox(Journal())
 
 
 class FaultyClient(AsyncSandboxClient):
@@ -47,9 +54,21 @@ class FaultyClient(AsyncSandboxClient):
             raise replog.OutcomeUnknown("the reply was lost")
         return receipt
 
-    async def read(self, request: bytes, **_: Any) -> replog.Answer:
+    async def submit_many(self, payloads: Any, **_: Any) -> list[replog.Receipt]:
+        receipts: list[replog.Receipt] = []
+        for payload in payloads:
+            if self.history.random.random() < 0.05:  # the disk is full for a moment
+                error = (replog.OutcomeUnknown if receipts else replog.StorageFull)("refused")
+                error.results = [*receipts, *[None] * (len(payloads) - len(receipts))]
+                raise error
+            receipts.append(await self.submit(payload))
+        return receipts
+
+    async def read(self, request: bytes, consistency: str = "", **_: Any) -> replog.Answer:
         await self.history.pause()
-        answer = self.history.sandbox.read(request)
+        if consistency == "stale" and self.history.random.random() < 0.2:  # the node is behind
+            return self.history.answers.get(request) or empty_sandbox().read(request)
+        answer = self.history.answers[request] = self.history.sandbox.read(request)
         self.history.seen["download restarted"] += b".chunk" in request and answer.reply == NO_RESULT
         await self.history.pause()
         return answer
@@ -59,6 +78,7 @@ class History:
     def __init__(self, seed: int, seen: Counter[str]) -> None:
         self.random, self.seen, self.sandbox = random.Random(seed), seen, FastSandbox(Journal())
         self.model: list[str] = []
+        self.answers: dict[bytes, replog.Answer] = {}
         self.trimmed = self.count = 0
 
     async def pause(self, scale: int = 1) -> None:
@@ -220,6 +240,7 @@ def test_histories_agree_with_a_list(first: int, monkeypatch: pytest.MonkeyPatch
     seen: Counter[str] = Counter()
     for seed in range(first, first + 100):
         monkeypatch.setattr(store_applier, "STORE_SLICE_S", math.inf if seed % 2 else 0)
+        monkeypatch.setattr(Window, "on_answered", lambda one, *_, width=1 + seed % 3: setattr(one, "width", width))
         try:
             asyncio.run(asyncio.wait_for(History(seed, seen).run(), 60))
         except Exception as error:

@@ -1,0 +1,118 @@
+"""Wake an embedding program's log readers when a row changes on its own replica, or when that replica falls behind.
+
+The node compares each tracked row after a turn in which it has applied commands. A change is only a hint. The reader
+then makes a stale read, which follows the usual rules.
+"""
+
+from __future__ import annotations
+
+import math
+import weakref
+from typing import Final
+
+import anyio
+
+from replog.client import Client
+from replog.client.waiters import Loop, Parked
+from replog.node.clients.reads import WAIT_S_MAX
+from replog.node.interface.events import CommitsAwaited
+
+from .bridge import Bridge
+
+SILENT_NODE_S: Final = 2.0
+"""A node that takes no turn for this long is stuck, for example on its disk."""
+
+
+class TrackedRow:
+    """The ``LocalRow`` of an embedded replica. The node's thread updates its public attributes."""
+
+    def __init__(self, key: bytes, bridge: Bridge, loop: Loop, elsewhere: Client, *, is_current: bool) -> None:
+        self.key, self.elsewhere, self.is_current = key, elsewhere, is_current
+        self._driver, self._loop = bridge.node.driver, loop
+        self.value: bytes | None = b""
+        self.changed_slot = 0
+        """The row has had ``value`` since this slot or an earlier one."""
+        self._waiters: set[Parked] = set()
+
+    async def wait(self, slot: int) -> None:
+        self.elsewhere._check_usable()
+        while self.is_current and self.changed_slot <= slot:
+            turns = self._driver.turns
+            self._waiters.add(waiter := Parked())
+            try:
+                with anyio.CancelScope(deadline=self._loop.now_s() + SILENT_NODE_S) as scope:
+                    await self._loop.park(waiter)
+            finally:
+                self._waiters.remove(waiter)
+            if scope.cancel_called and self._driver.turns == turns:
+                self.is_current = False
+
+    def wake(self) -> None:
+        for waiter in self._waiters:
+            self._loop.wake(waiter)
+
+
+class LocalRows:
+    """The rows that one replica tracks. It costs the node nothing while there are none."""
+
+    def __init__(self, bridge: Bridge, loop: Loop, elsewhere: Client) -> None:
+        self._bridge, self._node, self._loop, self._elsewhere = bridge, bridge.node, loop, elsewhere
+        self._by_key = weakref.WeakValueDictionary[bytes, TrackedRow]()
+        self._tracked: list[weakref.ref[TrackedRow]] = []
+        """The same rows, for the node's thread."""
+        self._is_closed = False
+        self._compared_slot = -1
+        self._goal, self._overdue_at_s = 0, math.inf
+        """A committed slot, and the time by which a current replica has applied and verified it."""
+
+    def track(self, key: bytes) -> TrackedRow:
+        """Return the row with this key, which all its readers share."""
+        if (row := self._by_key.get(key)) is None:
+            is_current = self._node.driver.jobs.has_state and not self._is_closed
+            row = self._by_key[key] = TrackedRow(key, self._bridge, self._loop, self._elsewhere, is_current=is_current)
+            self._bridge.to_node(self._add, weakref.ref(row))
+        return row
+
+    def close(self) -> None:
+        """Wake all readers, because the replica is closing."""
+        self._is_closed = True
+        for row in list(self._by_key.values()):
+            row.is_current = False
+            row.wake()
+
+    # --- in the node's thread ---
+
+    def _add(self, row: weakref.ref[TrackedRow]) -> None:
+        self._tracked = [one for one in (*self._tracked, row) if one()]
+        if not self._node.is_stopped:
+            self._compared_slot, self._node.after_turn = -1, self._after_turn
+            self._node.put(CommitsAwaited(is_awaited=True))
+
+    def _after_turn(self) -> None:
+        if rows := [row for tracked in self._tracked if (row := tracked())]:
+            for row in self._node.guarded(self._update, rows) or ():
+                self._bridge.to_program(row.wake)  # after the node's lock is released, which the reader needs
+        else:
+            self._node.after_turn = None
+            self._node.put(CommitsAwaited(is_awaited=False))
+
+    def _update(self, rows: list[TrackedRow]) -> set[TrackedRow]:
+        """Update the rows, and return those that have changed."""
+        is_current, slot = self._is_current(), self._node.driver.applied_through
+        changed = {row for row in rows if row.is_current != is_current}
+        if is_current and (changed or slot != self._compared_slot):
+            self._compared_slot = slot
+            for row in rows:
+                if (value := self._node.state_store.get(row.key)) != row.value:
+                    row.value, row.changed_slot = value, slot + self._node.applier.is_inside_slot
+                    changed.add(row)
+        for row in changed:
+            row.is_current = is_current
+        return changed
+
+    def _is_current(self) -> bool:
+        driver, replica = self._node.driver, self._node.replica
+        if driver.position.verified_through >= self._goal:
+            self._goal, self._overdue_at_s = replica.goal, driver.now_s + WAIT_S_MAX
+        has_leader = replica.leader is not None and replica.unreached_leader is None
+        return has_leader and driver.now_s < self._overdue_at_s and driver.jobs.has_state and not self._is_closed

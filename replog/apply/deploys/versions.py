@@ -180,6 +180,8 @@ CHECKPOINT_KINDS: Final = CLUSTER_VERSION_14
 """A log records which store has written a checkpoint, and lets its stores schedule checkpoints and trims."""
 TRIMS_BY_TIME: Final = CLUSTER_VERSION_14
 """A log's ``trim`` takes a time instead of a position."""
+QUICK_EXTEND: Final = CLUSTER_VERSION_14
+"""A log's ``extend`` encodes its values as ``append`` does. It needs less of the stack, and writes the same bytes."""
 CLEAR_LOG_REFUSALS: Final = CLUSTER_VERSION_14
 """A log refuses too many values before encoding them, and rejects a negative trim. ``PositionMismatch`` has a text."""
 

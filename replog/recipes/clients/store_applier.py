@@ -90,7 +90,7 @@ class StoreApplier:
         self._is_confirmed = False
         """Whether the log has accepted the store's cursor."""
         self._scope = anyio.CancelScope()
-        self._store_lock = anyio.Lock()
+        self._store_lock = anyio.Lock(fast_acquire=True)
         self._store_task = 0
         """The id of the task that is calling the store."""
         self._awaited: defaultdict[int, anyio.Event] = defaultdict(anyio.Event)
@@ -200,6 +200,7 @@ class StoreApplier:
                         raise
                     finally:
                         self._publish(applied)
+                await anyio.lowlevel.checkpoint()
 
     def _apply_slice(self, records: deque[LogRecord[Any]], applied: list[Any]) -> Awaitable[None] | None:
         """Move some records to ``applied``, with their results. For an async store, return what finishes one record."""
@@ -429,12 +430,13 @@ class StoreApplier:
     async def _reach(self, position: int) -> str:
         """Wait until the store has a position, and return "". Otherwise return why the wait has ended."""
         outages = self._outages
+        awaited = min(position, self.position + 1)  # the next slice usually has it, so callers share that event first
         while not self._has(position):
             if self._is_stopped:
                 return "the block of replicate has ended"
             if self._obstacle or self._outages != outages:
                 return self._obstacle or "no leader was reachable within the client's timeout"
-            reached = self._awaited[position]
+            reached, awaited = self._awaited[awaited], position
             if not self._is_probing:
                 self._is_probing = True
                 self._tasks.start_soon(self._probe_leader)

@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Final, Generic, overload
 import attrs
 
 from replog import blocking
-from replog.apply.deploys.versions import CHECKPOINT_KINDS, CLEAR_LOG_REFUSALS, TRIMS_BY_TIME
+from replog.apply.deploys.versions import CHECKPOINT_KINDS, CLEAR_LOG_REFUSALS, QUICK_EXTEND, TRIMS_BY_TIME
 from replog.client import Client
 from replog.errors import Rejected
 from replog.recipes.checkpoint import Retention, Writer
@@ -108,7 +108,7 @@ class Log(ValuePart, Generic[ValueT]):
         Raises:
             PositionMismatch: The log has another last position.
         """
-        return (expect is None and self._records.quick_append(value)) or self._add([value], expect)
+        return (expect is None and self._records.quick_add((value,))) or self._add([value], expect)
 
     @command
     def extend(self, values: Iterable[ValueT], *, expect: int | None = None) -> int:
@@ -129,6 +129,8 @@ class Log(ValuePart, Generic[ValueT]):
             raise PositionMismatch(last)
         if isinstance(values, Sized) and len(values) >= WRITES_MAX and has_cluster_version(CLEAR_LOG_REFUSALS):
             raise ValueError(f"one command appends at most {WRITES_MAX - 1:,} values, not {len(values):,}")
+        if type(values) is list and has_cluster_version(QUICK_EXTEND) and (added := self._records.quick_add(values)):
+            return added
         for data in [self._records.encoded(frame, value) for value in values]:
             last += 1
             self._records.store(frame, last, data)

@@ -71,13 +71,13 @@ class RecordTable(Table[K, V]):
         return data
 
     @cached_property
-    def quick_append(self) -> Callable[[object], int]:
-        """A function that appends one value in the usual case, with fewer calls than the tables need.
+    def quick_add(self) -> Callable[[Sequence[object]], int]:
+        """A function that appends values in the usual case, with fewer calls than the tables need.
 
-        It writes the same bytes, and returns the position. In any other case it writes nothing, and returns 0.
+        It writes the same bytes, and returns the last position. In any other case it writes nothing, and returns 0.
         """
         if self._migrations:
-            return lambda _value: 0
+            return lambda _values: 0
         name, prefix, row_version = self.name, self._prefix, self._row_version
         shape = self._value_shape
         plain_class, last_key = (
@@ -85,7 +85,7 @@ class RecordTable(Table[K, V]):
             keys.stored_prefix(f"{self.log_name}.{LAST_TABLE}/") + keys.encode(None),
         )
 
-        def append(value: object) -> int:
+        def add(values: Sequence[object]) -> int:
             frame: Any = running.get(None)
             if (
                 frame is None
@@ -94,23 +94,27 @@ class RecordTable(Table[K, V]):
                 or name not in frame.layout.unindexed
             ):
                 return 0
-            try:
-                row = {
-                    "time_ms": frame.time_ms,
-                    "value": value if type(value) is plain_class else shape.unstructure(value),
-                }
-            except Mismatch:
+            state, rows = frame.state, []
+            row = {"history": history} if (history := state.id_floor) else {}
+            row["time_ms"], tagged = frame.time_ms, (row_version, row)
+            for value in values:
+                try:
+                    row["value"] = value if type(value) is plain_class else shape.unstructure(value)
+                except Mismatch:
+                    return 0
+                rows.append(data := pack(tagged))
+                if len(data) > LOG_RECORD_BYTES_MAX:
+                    return 0
+            if (last := state.get(last_key)) is None:
                 return 0
-            state = frame.state
-            data = pack((row_version, {"history": history} | row if (history := state.id_floor) else row))
-            if len(data) > LOG_RECORD_BYTES_MAX or (last := state.get(last_key)) is None:
-                return 0
-            position: int = unpack(last)[1] + 1
-            state.put(prefix + keys.encode(position), data)
+            position: int = unpack(last)[1]
+            for data in rows:
+                position += 1
+                state.put(prefix + keys.encode(position), data)
             state.put(last_key, pack((1, position)))
             return position
 
-        return append
+        return add
 
     def store(self, frame: Frame, position: int, data: bytes | None) -> None:
         """Write an encoded row, or delete a row without reading it."""

@@ -57,7 +57,8 @@ def test_append_and_extend_store_the_same_bytes(history: int, monkeypatch: pytes
     sandbox = filled("a")
     for text in "bc":
         sandbox.call(NOTES.append, Note(text))
-    assert sandbox.rows(b"") == filled("abc").rows(b"")
+    sandbox.call(NOTES.extend, [Note("d"), Note("e")])  # only the first append to a log goes through its tables
+    assert sandbox.rows(b"") == filled("abcde").rows(b"")
 
 
 @pytest.mark.parametrize("after", [-1, True, 1.0, "3", "", b"1", 2**64, "1-0-0-00000000"])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Awaitable, Iterable, Sized
+from collections.abc import Awaitable, Iterable, Sequence, Sized
 from datetime import datetime, timedelta
 from typing import Any, ClassVar, Final, Generic, overload
 
@@ -111,7 +111,7 @@ class Log(ValuePart, Generic[ValueT]):
         return (expect is None and self._records.quick_add((value,))) or self._add([value], expect)
 
     @command
-    def extend(self, values: Iterable[ValueT], *, expect: int | None = None) -> int:
+    def extend(self, values: Sequence[ValueT], *, expect: int | None = None) -> int:
         """Append several values at consecutive positions, all or none. Return the log's last position.
 
         Args:

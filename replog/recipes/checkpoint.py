@@ -6,6 +6,8 @@ from typing import ClassVar, Literal
 
 import attrs
 
+from replog.service.values.unknown_fields import FieldGraph, missing_field
+
 
 @attrs.frozen
 class Writer:
@@ -15,13 +17,13 @@ class Writer:
         kind: The argument of ``replicate``, or "".
         class_name: The name of the store's class.
         row_version: The version of the last migration of the log that the store's program has.
-        fields: The path of each field, enum member and union member in the program's type of the values.
+        fields: The fields, enum members and union members in the program's type of the values.
     """
 
     kind: str = ""
     class_name: str = ""
     row_version: int = 0
-    fields: tuple[str, ...] = ()
+    fields: FieldGraph = ()
 
     def is_same_store(self, writer: Writer) -> bool:
         """Return whether ``writer`` is this store. Only a store without a kind trusts a writer that has no name."""
@@ -34,7 +36,7 @@ class Writer:
         if writer.row_version < self.row_version:
             return ""
         otherwise = f"the values of version {writer.row_version}" if writer.row_version > self.row_version else ""
-        return min(set(writer.fields) - set(self.fields), default=otherwise)
+        return missing_field(self.fields, writer.fields) or otherwise
 
 
 @attrs.frozen

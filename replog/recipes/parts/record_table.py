@@ -17,13 +17,12 @@ from replog.errors import Rejected
 from replog.recipes.checkpoint import Writer
 from replog.recipes.record import RECORD_PAGE_BYTES, LogRecord, ValueT, cursor_suffix
 from replog.service.context import Frame, current_frame, running
-from replog.service.schema.facts import facts_of
 from replog.service.tables.down_check import check_write, checks_writes, reads_back
 from replog.service.tables.table import K, Table, V
 from replog.service.values import keys
 from replog.service.values.batch_decoding import Plan, plan_of, tagged_decoder
 from replog.service.values.record_codecs import LOCAL_ERRORS, Record
-from replog.service.values.unknown_fields import unknown_field
+from replog.service.values.unknown_fields import field_graph, unknown_field
 from replog.service.values.value_codecs import Mismatch, Shape, pack, unpack
 from replog.state_machine import VERSION_MAX
 
@@ -213,8 +212,7 @@ class RecordTable(Table[K, V]):
 
     def writer(self, kind: str, store: object) -> Writer:
         """Describe a store that reads the records with this class."""
-        fields = tuple(path for path, _ in facts_of(self._value_shape, "value"))
-        return Writer(kind, type(store).__name__, self._row_version_at(VERSION_MAX), fields)
+        return Writer(kind, type(store).__name__, self._row_version_at(VERSION_MAX), field_graph(self._value_shape))
 
     def example_rows(self, values: Iterable[object]) -> list[bytes]:
         """Return the rows of a log to which one of these values was appended each second."""

@@ -174,7 +174,7 @@ class IoLoop:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._stay_connected)
             tasks.start_soon(self._retry_forever)
-            tasks.start_soon(self._watch_forever)
+            tasks.start_soon(self._watch_forever, tasks)
 
     async def leave(self) -> None:
         """Fail all outstanding calls, request that the session be closed, and disconnect without awaiting a reply."""
@@ -254,7 +254,12 @@ class IoLoop:
         self._protocol.meet(welcome.members, welcome.version)
         self._protocol.limit(welcome.submission_bytes_max or SUBMISSION_BYTES_MAX)
         self._protocol.on_greeted(
-            welcome.node, self._now_s(), welcome.name, is_leading=welcome.is_leading, profile=welcome.profile
+            welcome.node,
+            self._now_s(),
+            welcome.name,
+            is_leading=welcome.is_leading,
+            profile=welcome.profile,
+            round_trip_s=link.round_trip_s,
         )
         self._notify()
 
@@ -318,7 +323,7 @@ class IoLoop:
 
     # --- timeouts and failure detection ---
 
-    async def _watch_forever(self) -> None:
+    async def _watch_forever(self, tasks: anyio.abc.TaskGroup) -> None:
         """Poll the call deadlines and the node's liveness. One poll for all calls is cheaper than a timer per call."""
         while True:
             if self.lender is None and not self._protocol.needs_polling:  # a loan's callers could not wake this task
@@ -341,7 +346,19 @@ class IoLoop:
                 case Verdict.LEAVE:
                     link.close()
                 case Verdict.WAIT:
-                    pass
+                    if address := self._protocol.node_to_ask(now_s):
+                        tasks.start_soon(self._ask_who_leads, address, link)
+
+    async def _ask_who_leads(self, address: str, silent: Link) -> None:
+        """Greet another node, and close the ``silent`` connection if that node leads."""
+        try:
+            link, welcome = await self._dial(address, self.cluster)
+        except DIAL_ERRORS:
+            return
+        link.close()
+        is_news = welcome.is_leading and not silent.is_closed
+        if is_news and self._protocol.on_other_leads(address, welcome.node, silent.flow, self._now_s()):
+            silent.close()
 
 
 def in_frames(messages: Sequence[ClientMessage], frame_bytes_max: float) -> Iterator[list[ClientMessage]]:

@@ -140,7 +140,9 @@ async def _handshake(
         if credentials is not None:
             await secure_dialled(link, credentials)
         link.write(encode_frame(Kind.HELLO, Hello(cluster, 0, b"", name, profile=CLIENT_PROFILE)))
+        sent_s = anyio.current_time()
         frames = await link.receive()
+        link.round_trip_s = anyio.current_time() - sent_s
         welcome = decode_payload(Kind.WELCOME, frames[0][1], Welcome)
         advertised = [address for node, address in welcome.members if node == welcome.node]
         why = identity_mismatch(link.principal, NodeId(welcome.node), welcome.incarnation, advertised)

@@ -124,6 +124,8 @@ class Link:
         """The cluster lineage that the peer last reported."""
         self.profile = BASE_PROFILE
         """The release and the versions that the other end last reported."""
+        self.round_trip_s = 0.0
+        """How long a client has waited for the node's ``Welcome``."""
         self.is_closed = False
         self._is_abandoned = self._has_own_buffers = False
         self._bytes_sent = 0

@@ -1,8 +1,8 @@
 """The messages of a watch. They share the client's connection to the leader with commands and reads.
 
-The client sends ``WatchStart``, and the node answers with at most one ``WatchChanges``. The client asks for each
-further one with ``WatchNext``, so a watcher that stops reading costs the node no buffer space. A node that ends a watch
-sends ``RequestRefused`` with the watch's id.
+The client sends ``WatchStart``, and acknowledges each ``WatchChanges`` with a ``WatchNext`` once its caller has taken
+it. A nearby client has one unacknowledged batch at most, and a distant one a window of them (``flow_control``). So
+nothing piles up for a watcher that stops reading. A node that ends a watch sends ``RequestRefused`` with its id.
 """
 
 from __future__ import annotations
@@ -38,6 +38,8 @@ class WatchStart(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=35)
         tail: The key prefix of an append-only table, whose last position is the one row under ``prefix``. A batch then
             has the appended rows, and ends with that row. A snapshot has only that row. So does each change from a
             node of release 0.5 or earlier, and the client must fetch the other rows itself.
+        round_trip_ms: The client's estimate, from which the node sizes the window. With 0, it sends one batch at a
+            time, as a node of release 0.5 or earlier always does.
     """
 
     watch: Count
@@ -47,10 +49,11 @@ class WatchStart(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=35)
     is_export: bool = False
     parts: Annotated[tuple[Prefix, ...], Meta(max_length=PREFIXES_MAX)] = ()
     tail: Prefix = b""
+    round_trip_ms: Count = 0
 
 
 class WatchNext(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=36):
-    """Asks for the next ``WatchChanges`` of a watch. The node answers once it has any."""
+    """Acknowledges a watch's oldest ``WatchChanges``, which makes room for another one."""
 
     watch: Count
 

@@ -97,7 +97,8 @@ class Connection:
         self._was_useful = False
         self._is_halted = False
         """Whether the latest node to answer has reported that the cluster is halted after a deploy."""
-        self._greeted_at_s = self._leaderless_since_s = 0.0
+        self._greeted_at_s = self._leaderless_since_s = self._round_trip_s = self._ask_at_s = 0.0
+        self._asked_count = 0
         self._awaited = ""
         """The leader's address from the last redirect. If it failed recently, it is retried later: the node may be
         fine.
@@ -129,12 +130,13 @@ class Connection:
         self._endpoints.note_failure(self.address, str(problem), now_s)
         self._was_useful = False
 
-    def on_greeted(self, node: int, now_s: float) -> None:
+    def on_greeted(self, node: int, now_s: float, round_trip_s: float = 0.0) -> None:
         """Record a completed handshake with ``node``."""
         self._move(Event.GREETED)
         self._endpoints.note_answer(self.address)
         self._node = node
         self._greeted_at_s = now_s
+        self._round_trip_s = min(round_trip_s, self._options.dial_timeout_s)  # a pause of the node may be part of it
         self._was_useful = False
         self._patience.on_greeted(self.address, now_s)
         self._silence = IdleDetector(self._options, self._patience)
@@ -218,6 +220,22 @@ class Connection:
             self._patience.on_left(self.address)
             self._endpoints.note_failure(self.address, HANGS, now_s)
         return verdict
+
+    def node_to_ask(self, now_s: float) -> str:
+        """Return each of the other addresses in turn while the client waits for a node that may be hung, or else ""."""
+        is_overdue = self.state is Phase.SERVED and self._silence.is_overdue(now_s - self._round_trip_s)
+        if not is_overdue or now_s < self._ask_at_s:
+            return ""
+        self._ask_at_s, self._asked_count = now_s + self._options.ping_after_s, self._asked_count + 1
+        others = [address for address in self._endpoints.addresses if address != self.address]
+        return others[self._asked_count % len(others)] if others else ""
+
+    def on_other_leads(self, address: str, node: int, flow: ConnectionByteCounters, now_s: float) -> bool:
+        """Return True to reconnect to ``node``, which says that it leads, or False if the own node has answered."""
+        if is_leaving := node != self._node and self._silence.is_silent(flow):
+            self._endpoints.note_failure(self.address, HANGS, now_s)
+            self._endpoints.prefer(address)
+        return is_leaving
 
     def situation(self) -> str:
         """Describe the state of the connection, for a timeout error message."""

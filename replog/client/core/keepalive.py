@@ -36,7 +36,7 @@ class AdaptiveTimeout:
     A node that runs a slow query or command is as silent as a hung one. The client learns the difference when that node
     accepts a new connection. With a fixed timeout, the slow request would never complete. So the timeout is multiplied
     by 4 each time this happens. It returns to normal once the increase has not been needed for 10 seconds, so that hung
-    nodes are detected quickly again.
+    nodes are detected quickly again. During the extra time, the client asks the other nodes whether one of them leads.
     """
 
     def __init__(self, options: ClientOptions) -> None:
@@ -123,6 +123,14 @@ class IdleDetector:
         self._bytes_seen = bytes_received
         self._since_s = now_s
         self._ping = None
+
+    def is_overdue(self, now_s: float) -> bool:
+        """Return whether the node would count as hung if the timeout had not been increased."""
+        return self._ping is not None and now_s - self._ping.since_s >= self._patience.answer_s(self._ping.times)
+
+    def is_silent(self, flow: ConnectionByteCounters) -> bool:
+        """Return whether nothing has arrived since a ping."""
+        return self._ping is not None and flow.received == self._bytes_seen
 
     def judge(self, flow: ConnectionByteCounters, now_s: float) -> Verdict:
         patience, ping = self._patience, self._ping

@@ -42,7 +42,7 @@ from .connection_state import Connection, Phase
 from .endpoints import Endpoints
 from .fast_path import FastPath, Request
 from .keepalive import Verdict
-from .reads import Read, Reads
+from .reads import PendingRequest, Read, Reads
 from .session import ClientSession
 from .watches import Watches
 
@@ -73,6 +73,8 @@ class ClientProtocol:
         self._endpoints = endpoints
         self._can_cancel_reads = False
         self._options = options
+        self._moved_reads: list[PendingRequest] = []
+        """The reads that were unanswered when the client last left a silent node for a new leader."""
         self.trace = ""
         """The W3C ``traceparent`` to send with the next batch of commands; empty if there is none."""
 
@@ -156,16 +158,24 @@ class ClientProtocol:
         self.reads.limit(submission_bytes_max)
 
     def on_greeted(
-        self, node: int, now_s: float, name: str = "", *, is_leading: bool = True, profile: Profile = CLIENT_PROFILE
+        self,
+        node: int,
+        now_s: float,
+        name: str = "",
+        *,
+        is_leading: bool = True,
+        profile: Profile = CLIENT_PROFILE,
+        round_trip_s: float = 0.0,
     ) -> None:
         """Handle a completed handshake with a node.
 
         ``name`` is the identity under which the node knows this client, and ``is_leading`` is whether the node is the
-        leader. ``profile`` says which messages the node supports.
+        leader. ``profile`` says which messages the node supports. ``round_trip_s`` is the time of its greeting.
         """
-        self.connection.on_greeted(node, now_s)
+        self.connection.on_greeted(node, now_s, round_trip_s)
         self.session.on_connected(node, name, is_leading=is_leading)
         self._can_cancel_reads = profile.wire_max >= WIRE_VERSION_4
+        self.watches.round_trip_ms = int(1000 * round_trip_s)
         self.watches.can_await = profile.wire_max >= WIRE_VERSION_6
         self.watches.on_connected("" if profile.wire_max >= WIRE_VERSION_3 else f"replog {profile.release}")
 
@@ -209,10 +219,8 @@ class ClientProtocol:
                     self.reads.on_answers(message, now_s)
                     if not message.answers:
                         self.watches.on_probe_answered(message.first_id)
-                case WatchChanges():
-                    self.watches.on_changes(message)
-                case WatchProgress():
-                    self.watches.on_progress(message)
+                case WatchChanges() | WatchProgress():
+                    self.watches.on_message(message)
                 case SessionOpened() | SessionGone() | SequenceGap() | SubmissionRefused() | SlotTiming():
                     self.session.on_message(message, now_s)
                 case NotLeader():
@@ -264,6 +272,21 @@ class ClientProtocol:
             return Verdict.WAIT
         is_waiting = self.watches.doubts_node(flow.received, now_s) or self.session.has_work or self.reads.has_work
         return self.connection.judge(flow, now_s, is_waiting=is_waiting)
+
+    def node_to_ask(self, now_s: float) -> str:
+        """Return the address of a node to ask whether it leads, or "". Call this after the verdict ``WAIT``.
+
+        A query that blocks a node until it is deposed would do that to each leader in turn. So a read moves only once.
+        """
+        if self._moved_reads:
+            self._moved_reads = [*filter(set(self.reads.outstanding()).__contains__, self._moved_reads)]
+        return "" if self._moved_reads else self.connection.node_to_ask(now_s)
+
+    def on_other_leads(self, address: str, node: int, flow: ConnectionByteCounters, now_s: float) -> bool:
+        """Handle the greeting of an asked node that leads. Return True if the client must disconnect to go there."""
+        if is_leaving := self.connection.on_other_leads(address, node, flow, now_s):
+            self._moved_reads = self.reads.outstanding()
+        return is_leaving
 
     def ping(self) -> Ping:
         """Return a keepalive ping for an unresponsive node."""

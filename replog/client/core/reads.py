@@ -386,7 +386,7 @@ class Reads:
         """Fail the requests whose deadline has passed. ``situation`` describes the connection for the error message."""
         if now_s < self._next_deadline_s:
             return
-        asked = self._asked()
+        asked = self.outstanding()
         self._next_deadline_s = min((each.deadline_s for each in asked if each.deadline_s > now_s), default=math.inf)
         if any(each.deadline_s <= now_s for each in asked):
             self._end(lambda each: each.deadline_s <= now_s, f"no answer in time. {situation()}")
@@ -398,7 +398,7 @@ class Reads:
     def _end(
         self, is_over: Callable[[PendingRequest], bool], reason: str, kind: type[ReplogError] = Unavailable
     ) -> None:
-        for asked in self._asked():
+        for asked in self.outstanding():
             if is_over(asked):
                 slot = asked.min_slot if isinstance(asked, Read) else 0
                 asked.error = asked.ended(f"{reason} The read needs slot {slot} (min_slot)." if slot else reason, kind)
@@ -410,7 +410,7 @@ class Reads:
         self._stale = deque(read for read in self._stale if read.error is None)
         self._linearizable = deque(read for read in self._linearizable if read.error is None)
 
-    def _asked(self) -> list[PendingRequest]:
+    def outstanding(self) -> list[PendingRequest]:
         return [*self._sent.values(), *self._stale, *self._linearizable, *self._questions.values()]
 
 

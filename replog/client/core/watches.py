@@ -1,8 +1,8 @@
 """The client's side of its watches: start them on the leader, fetch batches, and resume after a failover (sans-IO).
 
-A watch holds at most one batch that its caller has not taken, and asks for the next one only after that. It remembers
-the position after the last batch that it received. On a new connection it starts again from that position, and the
-leader either continues from there or sends a new snapshot.
+A watch offers its caller one batch at a time, and acknowledges it once it is taken. A distant node sends some further
+batches early, which wait in a queue. The watch remembers the position after the last batch that it has offered. On a
+new connection it starts again from that position, and the leader either continues from there or sends a new snapshot.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import math
 import random as random_module
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
@@ -38,6 +38,7 @@ SNAPSHOT_ATTEMPTS_MAX: Final = 3
 """A watch fails after this many snapshots in a row have expired before its caller had read them."""
 QUIET_S_MAX: Final = 1.0
 """How long a node that serves watches may stay silent before the client starts to check that it is alive."""
+_JOINED_ROWS_MAX: Final = 10_000
 _RETRIED: Final = frozenset({Refusal.NOT_LEADER.value, Refusal.OVERLOADED.value})
 
 
@@ -63,6 +64,7 @@ class WatchState(Parked):
         "number",
         "parts",
         "prefix",
+        "queued",
         "slot",
         "tail",
     )
@@ -83,6 +85,8 @@ class WatchState(Parked):
         """The highest slot that a caller has waited for."""
         self.listeners: list[Callable[[], object]] = []
         self.batch: WatchChanges | None = None
+        self.queued: list[WatchChanges | WatchProgress] = []
+        """What has arrived after ``batch``. The node's window limits it."""
         self.error: ReplogError | None = None
         self.number = 0
         """The watch's id on the current connection, or 0 if it is not started there."""
@@ -111,6 +115,15 @@ class WatchState(Parked):
         if digest and self.batch is None:
             self.current_slot = slot
             self.notify()
+
+    def joins_next(self, message: WatchChanges) -> bool:
+        """Return whether the first queued message extends this batch, so that a slow caller handles both at once."""
+        following = self.queued[0] if self.queued else None
+        if not isinstance(following, WatchChanges) or following.is_reset or len(message.changes) >= _JOINED_ROWS_MAX:
+            return False
+        if not message.is_complete:
+            return self.is_export
+        return bool(self.digest) and not (message.is_reset or self.tail)
 
     def on_taken(self, batch: WatchChanges) -> None:
         """Record that the caller has taken the waiting batch."""
@@ -144,12 +157,14 @@ class Watches:
         self._wanting: dict[WatchState, float] = {}
         """The watches that want a batch, each with the time for which it may go without a node that serves it."""
         self._started: dict[int, WatchState] = {}
-        self._unsent: dict[WatchState, None] = {}
-        """The watches that want a batch and have not asked the connected node for it."""
+        self._unsent: dict[WatchState, int] = {}
+        """The watches that must be started, or that owe the connected node this many acknowledgements."""
         self._awaiting: dict[WatchState, None] = {}
         """The started watches whose ``awaited_slot`` the connected node does not know."""
         self.can_await = False
         """Whether the connected node supports ``WatchAwait``. Without it, progress arrives twice a second."""
+        self.round_trip_ms = 0
+        """See ``WatchStart``."""
         self._cancelled: list[int] = []
         self._dropped: deque[WatchState] = deque()
         self._received, self._heard_at_s = -1, -math.inf
@@ -186,7 +201,11 @@ class Watches:
         """Ask for a watch's next batch, unless it has a batch or an error that its caller has not taken."""
         if watch.batch is None and watch.error is None and watch not in self._wanting:
             self._wanting[watch] = timeout_s
-            self._unsent[watch] = None
+            self._acknowledge(watch)
+            self._offer_queued(watch)
+
+    def _acknowledge(self, watch: WatchState) -> None:
+        self._unsent[watch] = self._unsent.get(watch, 0) + 1
 
     def await_slot(self, watch: WatchState, slot: int) -> None:
         """Ask the node to report without a delay when a watch reaches ``slot``."""
@@ -225,15 +244,12 @@ class Watches:
             return []
         for watch in list(self._unsent):
             if watch.number:
-                messages.append(WatchNext(watch.number))
+                messages += [WatchNext(watch.number)] * self._unsent[watch]
             elif may_start:
                 watch.number = self._take_id()
                 self._started[watch.number] = watch
-                messages.append(
-                    WatchStart(
-                        watch.number, watch.prefix, watch.slot, watch.digest, watch.is_export, watch.parts, watch.tail
-                    )
-                )
+                options = watch.is_export, watch.parts, watch.tail, self.round_trip_ms
+                messages.append(WatchStart(watch.number, watch.prefix, watch.slot, watch.digest, *options))
                 self._queue_await(watch)
             else:
                 continue
@@ -271,19 +287,39 @@ class Watches:
         del self._started[watch.number]
         self._awaiting.pop(watch, None)
         watch.number, watch.is_served = 0, False
+        watch.queued.clear()
         if watch in self._wanting:
-            self._unsent[watch] = None
+            self._unsent[watch] = 0
+        else:
+            self._unsent.pop(watch, None)
 
     # --- messages from the node ---
 
-    def on_changes(self, message: WatchChanges) -> None:
-        watch = self._served(message.watch)
-        if watch is None or watch not in self._wanting:
-            return
+    def on_message(self, message: WatchChanges | WatchProgress) -> None:
+        if (watch := self._served(message.watch)) is not None:
+            if watch.queued and isinstance(watch.queued[-1], WatchProgress):
+                watch.queued.pop()
+            watch.queued.append(message)
+            self._offer_queued(watch)
+
+    def _offer_queued(self, watch: WatchState) -> None:
+        while watch.queued and watch in self._wanting:
+            message = watch.queued.pop(0)
+            if isinstance(message, WatchProgress):
+                watch.advance(message.slot, message.digest)
+                continue
+            while watch.joins_next(message):
+                following = cast("WatchChanges", watch.queued.pop(0))
+                changes = message.changes + following.changes
+                message = msgspec.structs.replace(following, changes=changes, is_reset=message.is_reset)
+                self._acknowledge(watch)
+            self._offer(watch, message)
+
+    def _offer(self, watch: WatchState, message: WatchChanges) -> None:
         if watch.parts:  # a node of release 0.4 sends every key with the common prefix
             changes = [change for change in message.changes if change[0].startswith(watch.parts)]
             if not changes and watch.digest and not message.is_reset:
-                self._unsent[watch] = None
+                self._acknowledge(watch)
                 watch.advance(message.slot, message.digest)
                 return
             message = msgspec.structs.replace(message, changes=changes)
@@ -294,10 +330,6 @@ class Watches:
         watch.batch = message
         watch.notify()
         self._wake(watch)
-
-    def on_progress(self, message: WatchProgress) -> None:
-        if (watch := self._served(message.watch)) is not None:
-            watch.advance(message.slot, message.digest)
 
     def _served(self, number: int) -> WatchState | None:
         watch = self._started.get(number)

@@ -1,19 +1,21 @@
 """Streams one consistent snapshot of a table, in the JSON form of its keys and rows, for ``replog table export``.
 
 The stored rows come from the first part of a watch, a page at a time. A node converts them in short queries, between
-which it applies commands and sends heartbeats. Neither side holds more than a few pages.
+which it applies commands and sends heartbeats. Neither side holds more than a few windows of pages.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import attrs
 
 from replog.apply.repairs import etag_of
 from replog.client.client import Client, Consistency
+from replog.client.window import Window
 from replog.errors import CommandTooLarge, Refused
 from replog.service.tools.json.csv_cells import Spelling
 from replog.service.tools.queries.data_queries import AskDecoded
@@ -51,16 +53,17 @@ async def snapshot_pages(
 
     Raises the errors of ``DataReader`` and ``Client.watch``, and ``Refused`` for a row that cannot be decoded.
     """
-    reader = DataReader(client, timeout_s=timeout_s)
+    reader, window = DataReader(client, timeout_s=timeout_s), Window(_QUERY_BYTES)
+    await reader.is_service()  # connects, which must not count as the round trip
     while True:
         info: TableInfo | None = None
-        async with client.watch(await reader.stored_prefix(table, prefix), timeout=timeout_s) as watch:
+        async with client.watch(await window.measure(reader.stored_prefix(table, prefix)), timeout=timeout_s) as watch:
             watch._state.is_export = True
             async for batch in watch:
                 if batch.reset and await reader.is_service():
                     info = await reader.table(table)  # only now, so that its version is at least that of the snapshot
                 stored = [(change.key, change.value or b"") for change in batch.changes]
-                if (rows := await _json_rows(reader, info, stored, batch.slot)) is None:
+                if (rows := await _json_rows(reader, window, info, stored, batch.slot)) is None:
                     break
                 fields, spellings = (info.fields, info.spellings) if info else (None, [])
                 yield SnapshotPage(rows=rows, slot=batch.slot, is_first=batch.reset, fields=fields, spellings=spellings)
@@ -69,14 +72,18 @@ async def snapshot_pages(
 
 
 async def _json_rows(
-    reader: DataReader, info: TableInfo | None, stored: Sequence[_Stored], slot: int
+    reader: DataReader, window: Window, info: TableInfo | None, stored: Sequence[_Stored], slot: int
 ) -> list[tuple[Any, Any]] | None:
     """Convert rows of the snapshot at ``slot``. Return None if a version was activated since ``info`` was read."""
     if info is None:
         return [(bytes_text(key), bytes_text(value)) for key, value in stored]
 
     async def convert(consistency: Consistency) -> list[tuple[Any, Any]]:
-        return [row for chunk in _chunks(stored) for row in await _decoded(reader, info, chunk, consistency, slot)]
+        rows: list[tuple[Any, Any]] = []
+        await window.run(
+            partial(_decoded, reader, info, consistency=consistency, slot=slot), _chunks(stored), rows.extend
+        )
+        return rows
 
     with suppress(Refused):  # a node that is behind may not have activated the version yet
         return await convert("stale")

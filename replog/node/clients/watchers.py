@@ -1,9 +1,9 @@
 """Serve watches on the leader: first a snapshot of a key prefix, then the writes of every later slot (sans-IO).
 
 A watch starts like a linearizable read, so its snapshot includes every acknowledged write. Afterwards the node stores
-only each watcher's position. It sends one batch per request, read from the shared change history
-(``apply.change_feed``), so nothing queues up for a slow watcher. A watcher whose position has left the history gets a
-new snapshot.
+only each watcher's position. It reads a batch from the shared change history (``apply.change_feed``) when the watcher's
+window and connection have room, so nothing queues up for a slow watcher. A watcher whose position has left the history
+gets a new snapshot.
 
 Changes are sent in *rounds*. A round reads the history once for all watchers at the same position, and visits only
 those whose keys have changed. The next round may begin when the estimated cost of this one has passed, multiplied by
@@ -34,6 +34,7 @@ from replog.paxos.effects import ReadReady, Refusal
 from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size
 from replog.wire.client_messages import RequestRefused
+from replog.wire.flow_control import FlowControl
 from replog.wire.watch_messages import SNAPSHOT_EXPIRED, TOO_MANY_WATCHERS, WatchChanges, WatchProgress, WatchStart
 
 from .change_retention import ChangeRetention
@@ -51,6 +52,8 @@ EXPORT_PAUSE_S_MAX: Final = 300.0
 """How long an export may take for one page. It has no limit for all of them."""
 TURN_BYTES: Final = 4 * 2**20
 """No further batch is produced in a turn that has produced this many bytes."""
+_BATCHES_PER_PAGE: Final = 4
+"""This many small batches take the place of one page in a window."""
 EARLY_BATCHES_MAX: Final = 4
 """This many batches of a round are written at once, before the replies. Each delays the replies by one socket write."""
 BATCH_COST_S: Final = 0.000_05
@@ -75,7 +78,8 @@ class _Phase(enum.Enum):
     PAGE_HELD = "has a page that may not leave the node yet"
     CHANGES_WANTED = "has asked for the changes after its position"
     DEFERRED = "has changes that its connection or the last round had no room for"
-    ANSWERED = "has not asked for its next batch yet"
+    ANSWERED = "has a full window"
+    CONTINUING = "has got a batch in this turn, and has room for another one"
 
 
 @attrs.define(eq=False)
@@ -91,6 +95,7 @@ class _Watcher:
             changes, its group has the current position.
         reported_slot: The slot of the last position that was sent to the client.
         is_large: Whether the snapshot that the watcher waits for was found to have more than one page.
+        in_flight: For each unacknowledged batch: when it was sent, its bytes, and ``in_flight_bytes`` at that time.
     """
 
     number: int
@@ -100,12 +105,23 @@ class _Watcher:
     parts: tuple[bytes, ...]
     position: Position
     is_export: bool
+    window: FlowControl
     phase: _Phase = _Phase.ANSWERED
     reported_slot: Slot = BEFORE_LOG
     is_large: bool = False
     tail: bytes = b""
     tail_end: bytes = b""
     held: WatchChanges | None = None
+    in_flight: list[tuple[float, int, int]] = attrs.Factory(list)
+    in_flight_bytes: int = 0
+
+    @property
+    def has_room(self) -> bool:
+        if (width := self.window.width) == 1:
+            return not self.in_flight
+        return (
+            self.in_flight_bytes < width * self.window.piece_bytes and len(self.in_flight) < width * _BATCHES_PER_PAGE
+        )
 
 
 @attrs.define
@@ -162,7 +178,7 @@ class Watchers:
         self._confirmation: _Confirmation | None = None
         self._last_number = 0
         self._round_began_s = self._progress_at_s = -math.inf
-        self._round_cost_s = 0.0
+        self._round_cost_s = self._now_s = 0.0
         self._commands_at_round = 0
         self._served_through = BEFORE_LOG
         """No watcher that wants changes has a position before this slot."""
@@ -204,7 +220,14 @@ class Watchers:
             self._last_number += 1
             position = Position(Slot(message.slot), message.digest)
             watcher = _Watcher(
-                self._last_number, link, message.watch, message.prefix, message.parts, position, message.is_export
+                self._last_number,
+                link,
+                message.watch,
+                message.prefix,
+                message.parts,
+                position,
+                message.is_export,
+                FlowControl(self._options.watch_page_bytes, message.round_trip_ms / 1000),
             )
             if message.tail:
                 watcher.tail, watcher.parts = message.tail, (message.prefix,)
@@ -216,11 +239,19 @@ class Watchers:
             self._move(watcher, _Phase.UNCONFIRMED)
             self.retention.retain(is_wanted=True)
 
-    def next(self, link: ClientLink, watch: int) -> None:
-        """Record that a client wants the next batch of a watch. The watch may have been refused in the meantime."""
+    def next(self, link: ClientLink, watch: int, now_s: float) -> None:
+        """Record that a client has taken a batch of a watch. The watch may have been refused in the meantime."""
         watcher = self._by_link.get(link, {}).get(watch)
-        if watcher is not None and watcher.phase is _Phase.ANSWERED:
-            self._move(watcher, _Phase.PAGE_WANTED if watcher in self._snapshot_deadlines else _Phase.CHANGES_WANTED)
+        if watcher is None or not watcher.in_flight:
+            return
+        sent_s, size, total = watcher.in_flight.pop(0)
+        watcher.in_flight_bytes -= size
+        watcher.window.on_answered(max(1, total / watcher.window.piece_bytes), now_s - sent_s)
+        if watcher.phase is _Phase.ANSWERED and watcher.has_room:
+            self._want_next(watcher)
+
+    def _want_next(self, watcher: _Watcher) -> None:
+        self._move(watcher, _Phase.PAGE_WANTED if watcher in self._snapshot_deadlines else _Phase.CHANGES_WANTED)
 
     def await_slot(self, link: ClientLink, watch: int, slot: int) -> None:
         """Report each advance of a watch at once, until it has reached ``slot``."""
@@ -335,7 +366,7 @@ class Watchers:
         if not self._replica.is_leading:
             self.send_all_away()
             return False
-        self._turn_bytes, self.deadline_s = 0, math.inf
+        self._turn_bytes, self.deadline_s, self._now_s = 0, math.inf, now_s
         self._expire_snapshots(math.inf if is_state_full else now_s)
         is_more = self._confirm(through)
         if self._served_through < through:
@@ -347,6 +378,9 @@ class Watchers:
         is_more = self._send_pages(now_s, through, self._is_over, may_open=not is_state_full) or is_more
         if self._snapshot_deadlines:
             self.deadline_s = min(self.deadline_s, *self._snapshot_deadlines.values())
+        for watcher in list(self._in_phase[_Phase.CONTINUING]):  # the next turn sees whether its connection is full
+            self._want_next(watcher)
+            is_more = is_more or watcher.phase is _Phase.PAGE_WANTED or watcher.position.slot < through
         return is_more
 
     def _answer(self, watcher: _Watcher, message: WatchChanges, position: Position) -> None:
@@ -354,7 +388,9 @@ class Watchers:
         self._send(watcher.link, message, size)
         self._turn_bytes += size
         self.batches_sent += 1
-        self._move(watcher, _Phase.ANSWERED)
+        watcher.in_flight_bytes += size
+        watcher.in_flight.append((self._now_s, size, watcher.in_flight_bytes))
+        self._move(watcher, _Phase.CONTINUING if watcher.has_room else _Phase.ANSWERED)
         watcher.position = position
         watcher.reported_slot = position.slot
 

@@ -215,7 +215,7 @@ class ClientDispatcher:
             case Ping():
                 clients.pong(link, message.nonce)
             case WatchNext():
-                self._watchers.next(link, message.watch)
+                self._watchers.next(link, message.watch, now_s)
             case WatchStart():
                 if not self._is_rate_limited(caller, message, 1, now_s):
                     self._watchers.start(link, message)

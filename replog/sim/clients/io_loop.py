@@ -147,7 +147,13 @@ class SimIoLoop:
         if link.is_closed:
             return
         self._protocol.meet(link.members, link.version)
-        self._protocol.on_greeted(link.node, self._scheduler.now_s, self.name, is_leading=link.is_leading)
+        self._protocol.on_greeted(
+            link.node,
+            self._scheduler.now_s,
+            self.name,
+            is_leading=link.is_leading,
+            round_trip_s=2 * self._faults.delay_s,
+        )
         self._flush()
 
     def on_lost(self, link: ClientLink) -> None:
@@ -238,4 +244,13 @@ class SimIoLoop:
                 link.close()
                 self._end_link(None)
             case Verdict.WAIT:
-                pass
+                if address := self._protocol.node_to_ask(now_s):
+                    self._scheduler.after(self._faults.delay_s, self._ask_who_leads, address, link)
+
+    def _ask_who_leads(self, address: str, silent: ClientLink) -> None:
+        host = self._hosts[address]
+        is_leading = host.replica is not None and host.replica.is_leading and not (host.is_foreign or host.is_paused)
+        is_news = is_leading and silent is self._link and not silent.is_closed
+        if is_news and self._protocol.on_other_leads(address, host.node, silent.flow, self._scheduler.now_s):
+            silent.close()
+            self._end_link(None)

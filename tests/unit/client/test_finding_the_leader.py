@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from replog.client import connect
+from replog.client.core.keepalive import AdaptiveTimeout
 from replog.errors import OutcomeUnknown, Unavailable
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import NotLeader, Ping, Pong
@@ -193,3 +194,9 @@ async def test_cancelling_a_call_does_not_affect_the_connection_or_later_calls()
         assert (await client.submit(b"a", timeout=TIMEOUT_S)).reply == b"reply"
         assert await client.query(b"a", timeout=TIMEOUT_S) == b"answer"
         assert node.connections_accepted == 1
+
+
+async def test_a_patient_client_leaves_a_silent_node_once_another_leads(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(AdaptiveTimeout, "times", lambda *_: 1000)
+    async with scripted_nodes(greets_and_hangs, leads, refuses) as nodes, connect([nodes[0].address]) as client:
+        assert (await client.submit(b"command", timeout=TIMEOUT_S)).reply == b"reply"

@@ -204,3 +204,19 @@ def test_a_node_of_release_0_4_serves_several_prefixes_and_gets_no_await() -> No
     assert (client.watch.current_slot, client.sent()) == (6, [WatchNext(1)])
     client.connect()
     assert client.sent()[1:] == [WatchAwait(2, 9)]
+
+
+@pytest.mark.parametrize("is_export", [False, True])
+def test_early_batches_wait_and_only_those_of_one_kind_are_joined(is_export: bool) -> None:
+    client, taken = WatchHarness(), []
+    client.watch.is_export = is_export
+    client.sent()
+    client.hear(*(WatchChanges(1, [(b"p", b"")], 5, DIGEST, page == 0, page == 2) for page in range(3)))
+    for slot in (6, 8, 10):
+        client.hear(WatchChanges(1, [(b"p", None)], slot, DIGEST), WatchProgress(1, slot + 1, DIGEST))
+    assert (client.sent(), client.watch.slot) == ([], 0)
+    while batch := client.watch.batch:
+        taken.append((len(batch.changes), batch.slot))
+        client.consume()
+    assert taken == ([(1, 5), (2, 5)] if is_export else [(1, 5)] * 3) + [(3, 10)]
+    assert (client.sent(), client.watch.current_slot) == ([WatchNext(1)] * 6, 11)

@@ -56,7 +56,13 @@ async def ask_all(addresses: Iterable[str], cluster: bytes, trust: TlsPolicy) ->
 async def _ask(address: str, cluster: bytes, trust: TlsPolicy) -> Answer:
     question = StatusRequest(1, CANDIDATE_PART)
     answer = await ask(
-        address, question, Status, timeout_s=ASK_TIMEOUT_S, tls=trust.client_credentials, cluster=cluster
+        address,
+        question,
+        Status,
+        timeout_s=ASK_TIMEOUT_S,
+        may_extend=True,
+        tls=trust.client_credentials,
+        cluster=cluster,
     )
     if answer.reply is None or answer.welcome is None:
         return NoAnswer(answer.problem)

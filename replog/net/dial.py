@@ -84,7 +84,7 @@ async def dial(
     if credentials is not None:
         with suppress(ConfigError):  # keep using the previously loaded files
             credentials.reload()
-    sock, connecting_s = await _timed_socket(host, port, timeout_s)
+    sock, connecting_s = await timed_socket(host, port, timeout_s)
     handshake_s = max(timeout_s, HANDSHAKE_TIMEOUT_FACTOR * connecting_s)
     try:
         with anyio.fail_after(handshake_s):
@@ -205,11 +205,11 @@ async def connected_socket(host: str, port: int, *, timeout_s: float = math.inf)
         TimeoutError: The lookup or the connect timed out. The message says which.
         OSError: Every address failed. This is the error of the last one.
     """
-    sock, _ = await _timed_socket(host, port, timeout_s)
+    sock, _ = await timed_socket(host, port, timeout_s)
     return sock
 
 
-async def _timed_socket(host: str, port: int, timeout_s: float) -> tuple[socket.socket, float]:
+async def timed_socket(host: str, port: int, timeout_s: float) -> tuple[socket.socket, float]:
     """Return a connected socket and the duration of the successful attempt, which estimates the round-trip time."""
     try:
         with anyio.fail_after(timeout_s):

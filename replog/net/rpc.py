@@ -18,12 +18,15 @@ from replog.wire.codec import ONE_SHOT_CLIENT_NAME, FrameError, Kind, Welcome, d
 from replog.wire.connection_byte_counters import HANGS
 from replog.wire.version_negotiation import BASE_WIRE_VERSION, RELEASE
 
-from .dial import DIAL_TIMEOUT_S, DNS_PENDING, connected_socket, greet, in_words, split_advertised_address
+from .dial import DIAL_TIMEOUT_S, DNS_PENDING, greet, in_words, split_advertised_address, timed_socket
 from .link import Link, LinkClosed, Untrusted
 from .resolver import NAMES
 from .tls.credentials import Credentials, TlsChoice, credentials_of
 
 Reply = TypeVar("Reply", bound=NodeMessage)
+
+_EXCHANGE_ROUND_TRIPS = 6
+"""What a request may need once TCP has connected: TLS, the handshake, a reply during slow start, and a lost packet."""
 
 
 @attrs.frozen(kw_only=True)
@@ -54,6 +57,7 @@ async def ask(
     tls: TlsChoice | Credentials = None,
     cluster: bytes = b"",
     wire_version: int = BASE_WIRE_VERSION,
+    may_extend: bool = False,
 ) -> RpcResult[Reply]:
     """Send one request to the node at ``address`` and return the first reply of a ``wanted`` type.
 
@@ -63,6 +67,8 @@ async def ask(
     Args:
         cluster: The expected cluster id. A node of another cluster refuses the request. Empty accepts any cluster.
         wire_version: The wire version that added the request. It is not sent to a node that lacks this version.
+        may_extend: Add the network's share to ``timeout_s``, judging by the time to connect. Set this for a short
+            timeout that should detect a hung node, and not a distant one.
 
     Raises:
         ConfigError: The TLS files cannot be used.
@@ -73,7 +79,8 @@ async def ask(
     host = ""
     try:
         host, port = split_advertised_address(address)
-        with anyio.fail_after(timeout_s):
+        with anyio.fail_after(timeout_s) as scope:
+            connection.extensible = scope if may_extend else None
             reply = await connection.ask(host, port, question, wanted)
     except TimeoutError as error:
         connect_problem = DNS_PENDING if NAMES.is_unanswered(host) else in_words(error)
@@ -100,6 +107,7 @@ class _OneShotConnection:
         self._wire_version = wire_version
         self._credentials = credentials
         self._cluster = cluster
+        self.extensible: anyio.CancelScope | None = None
         self.is_connected = False
         """Whether the TCP connection was established. The kernel accepts connections even for a hung process."""
         self.welcome: Welcome | None = None
@@ -136,12 +144,15 @@ class _OneShotConnection:
         """Try the handshake at each address of ``host`` in turn, since one may be a tunnel with no node behind it."""
         tried = 0
         while True:
-            sock = await connected_socket(host, port)
+            sock, round_trip_s = await timed_socket(host, port, math.inf)
+            network_s = _EXCHANGE_ROUND_TRIPS * round_trip_s
+            if self.extensible is not None:
+                self.extensible.deadline += network_s
             self.is_connected = True
             tried += 1
             is_last = tried >= NAMES.count(host)
             try:
-                with anyio.fail_after(math.inf if is_last else DIAL_TIMEOUT_S):
+                with anyio.fail_after(math.inf if is_last else DIAL_TIMEOUT_S + network_s):
                     link, welcome = await greet(sock, self._cluster, ONE_SHOT_CLIENT_NAME, self._credentials)
             except (OSError, LinkClosed, FrameError):
                 if is_last:

@@ -307,6 +307,9 @@ class NodeStatus:
         events: The most recent events of the node's diagnostic log, oldest first.
         warnings: What else the operator should know, each with what to do.
         methods: The recent calls of a typed service's methods on this node.
+        round_trips_ms: The shortest heartbeat round trip of the last few seconds, for each peer that answers.
+        slow_links: The peers that keep falling behind this node while messages queue on the way to them.
+        heartbeat_interval_ms, election_timeout_ms: The node's settings, or 0 if it does not report them.
     """
 
     node: str
@@ -389,6 +392,10 @@ class NodeStatus:
     retired: dict[str, str] = attrs.field(factory=dict)
     warnings: list[str] = attrs.field(factory=list)
     methods: list[MethodActivity] = attrs.field(factory=list)
+    round_trips_ms: dict[str, float] = attrs.field(factory=dict)
+    slow_links: list[str] = attrs.field(factory=list)
+    heartbeat_interval_ms: float = 0.0
+    election_timeout_ms: float = 0.0
 
 
 def format_span(span_ms: float) -> str:

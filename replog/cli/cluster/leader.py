@@ -48,6 +48,7 @@ async def _transfer(endpoints: tuple[str, ...], target: str | None, timeout_s: f
 
     began_s = trio.current_time()
     report = await survey(endpoints, timeout_s=min(timeout_s, 2.0))
+    deadline_s = trio.current_time() + timeout_s  # from far away, the survey alone takes seconds
     old = _leader(report)
     number = _target_number(report, target)
     if old.node == _name(number):
@@ -55,7 +56,7 @@ async def _transfer(endpoints: tuple[str, ...], target: str | None, timeout_s: f
             note(f"{old.node} leads already.")
     else:
         await _hand_over(report, old, number, timeout_s)
-    new = await _wait_for_leader(report, old, _name(number), began_s + timeout_s)
+    new = await _wait_for_leader(report, old, _name(number), deadline_s)
     seconds = trio.current_time() - began_s
     with done():
         _print_change(old, new, seconds, is_json=is_json)
@@ -147,12 +148,14 @@ async def _wait_for_leader(report: ClusterReport, old: MemberReport, target: str
 
     addresses = [member.address for member in report.members if member.up]
     seen = report
-    while trio.current_time() < deadline_s:
+    while True:
         for member in seen.members:
             if member.node == seen.leader and _is_requested_leader(member.node, old.node, target):
                 return member
+        if trio.current_time() >= deadline_s:
+            break
         await trio.sleep(POLL_INTERVAL_S)
-        seen = await survey(addresses, timeout_s=max(0.1, deadline_s - trio.current_time()))
+        seen = await survey(addresses, timeout_s=max(ANSWER_S, deadline_s - trio.current_time()))
     raise OutcomeUnknown.of_request(
         f"{old.node} was asked to transfer leadership, but {target or 'another node'} was not seen leading: "
         f"{seen.summary}."

@@ -13,6 +13,7 @@ import attrs
 from replog.cli_kit.console import shown
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, MembersReport, SavedReport, lag_of
 from replog.client.admin.quorum_analysis import connected_peers_of
+from replog.client.admin.slow_links import round_trips
 from replog.client.admin.upgrade import describe_code, describe_machines, upgrade_status_of
 from replog.wire.status import format_moment, format_span
 
@@ -33,6 +34,7 @@ STYLES = {
 NOTHING = "-"
 _GAP = 2
 STATE_CHARS_MAX = 60
+_ROUND_TRIPS_SHOWN = 10
 _REMOVED_SHOWN = 3
 """How many of the most recently removed nodes to list. An old cluster may have many."""
 
@@ -138,6 +140,8 @@ def render_cluster(report: ClusterReport, *, width: int) -> Group:
     from rich.text import Text
 
     lines: list[Text | Table] = [verdict_line(report), member_table(report, width=width)]
+    if line := round_trips_line(report):
+        lines.append(Text(shown(line)))
     if line := membership_line(report.membership):
         lines.append(Text(line))
     if line := versions_line(report):
@@ -148,6 +152,16 @@ def render_cluster(report: ClusterReport, *, width: int) -> Group:
     for step in report.next_steps:
         lines.append(Text.assemble(("next: ", "bold"), step))
     return Group(*lines)
+
+
+def round_trips_line(report: ClusterReport) -> str:
+    """Format the round trips between the nodes. A large cluster shows only the longest ones."""
+    trips = list(round_trips(report.members))
+    label = "round trips"
+    if len(trips) > _ROUND_TRIPS_SHOWN:
+        label, trips = "longest round trips", sorted(trips, key=lambda trip: -trip.time_ms)[:_ROUND_TRIPS_SHOWN]
+    pairs = ", ".join(f"{trip.first.node}-{trip.second.node} {_milliseconds(trip.time_ms)}" for trip in trips)
+    return pairs and f"{label}: {pairs}"
 
 
 def membership_line(membership: MembersReport) -> str:

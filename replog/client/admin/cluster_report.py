@@ -23,6 +23,7 @@ from .member_report import UNNAMED as UNNAMED
 from .member_report import MemberReport as MemberReport
 from .quorum_analysis import Gap, QuorumAnalysis, analyze_quorum, connected_peers_of
 from .quorum_analysis import own_cluster as own_cluster
+from .slow_links import link_problems
 
 _WORTH_BYTES = 16 * 2**20
 """Less space than this is not worth advising the operator to delete or compact."""
@@ -246,7 +247,7 @@ def _summary(analysis: QuorumAnalysis, contradictions: list[str], problems: list
         needed = f"{analysis.quorum} needed"
         if analysis.up >= analysis.quorum:
             needed = f"none of which hears {'another' if analysis.quorum == 2 else f'{analysis.quorum - 1} others'}"
-        cut = [what for what, _ in _lost_links(analysis)]
+        cut = [what for what, _ in (*_lost_links(analysis), *link_problems(analysis.members))]
         late = [
             why for member in analysis.members if member.is_left_behind and (why := _why_late(member, analysis.members))
         ]
@@ -323,7 +324,7 @@ def _problems(analysis: QuorumAnalysis) -> list[str]:
         if not member.up and _is_learner(member) and not analysis.is_heard(member)
     ]
     clocks = [f"{member.node}: {member.problem}" for member in up if not member.is_clock_right]
-    lost = [*(what for what, _ in _lost_links(analysis)), *_not_following(analysis)]
+    lost = [*(what for what, _ in (*_lost_links(analysis), *link_problems(members))), *_not_following(analysis)]
     unknown = [
         f"{address} is not a member's address" for address in _unknown_addresses(members) if not _down_members(members)
     ]
@@ -492,8 +493,9 @@ def _next_steps(analysis: QuorumAnalysis, witnesses: Sequence[str]) -> list[str]
         )
     if hanging:
         steps.append(
-            f"{', '.join(hanging)} {HANGS}: the process or its disk hangs. Check that disk and the end of the node's "
-            'log before replacing anything; see "a node hangs" in docs/operate/troubleshooting.md.'
+            f"{', '.join(hanging)} {HANGS}: the process or its disk hangs. Check that disk, whether the process is "
+            "paused, and the end of the node's log before replacing anything; "
+            'see "a node hangs" in docs/operate/troubleshooting.md.'
         )
     steps += _route_steps(members)
     steps += [f"start {member.node}, or remove it: `replog member remove {member.node}`." for member in unstarted]
@@ -505,6 +507,7 @@ def _next_steps(analysis: QuorumAnalysis, witnesses: Sequence[str]) -> list[str]
         f'{what}: {why}; see "two nodes cannot connect" in docs/operate/troubleshooting.md.'
         for what, why in _lost_links(analysis)
     ]
+    steps += [advice for _, advice in link_problems(members)]
     if not all(member.is_clock_right for member in members):
         steps.append('correct the clocks (chrony, ntpd); see "a clock is wrong" in docs/operate/troubleshooting.md.')
     elif ahead_ms := max((member.log_time_ahead_ms for member in members), default=0):

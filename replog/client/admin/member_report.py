@@ -54,6 +54,9 @@ class MemberReport:
         disowned: The nodes that answer with a different data directory id than this node has recorded for them.
         versions: The supported cluster and state machine versions, and those in force; None if the node is not up.
         warnings: What else the node wants its operator to know, such as why its replies are guarded.
+        round_trips_ms: The shortest heartbeat round trip of the last few seconds, for each peer that answers.
+        slow_links: The peers that keep falling behind this node while messages queue on the way to them.
+        heartbeat_interval_ms, election_timeout_ms: The node's settings, or 0 if it does not report them.
     """
 
     node: str
@@ -104,3 +107,7 @@ class MemberReport:
     has_quorum: bool = False
     versions: NodeVersions | None = None
     warnings: tuple[str, ...] = ()
+    round_trips_ms: Mapping[str, float] = attrs.field(factory=dict)
+    slow_links: tuple[str, ...] = ()
+    heartbeat_interval_ms: float = 0.0
+    election_timeout_ms: float = 0.0

@@ -18,6 +18,7 @@ from replog.paxos.ballot import BALLOT_ZERO, Ballot, parse_ballot
 
 from .deploy_advice import deploy_halt
 from .member_report import MemberReport
+from .slow_links import round_trips
 
 EXACT_VOTERS_MAX = 11
 """With more voters, trying every combination of failures is too slow, so a lower bound is computed instead."""
@@ -259,6 +260,9 @@ def analyze_quorum(members: Sequence[MemberReport], voter_count: int, cluster_id
         quorum=voter_count // 2 + 1,
     )
     spare = reach.survives()
+    far = [Gap(trip.first.node, trip.second.node, {}) for trip in round_trips(up) if trip.is_too_long]
+    if far and spare > 0:  # such a connection keeps a leader in office, but elects no new one
+        spare = max(0, attrs.evolve(reach, gaps=[*reach.gaps, *far]).survives())
     return QuorumAnalysis(
         members=own,
         foreign_nodes=[member for member in members if member.cluster_id not in ("", cluster_id)],

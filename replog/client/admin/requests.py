@@ -144,7 +144,7 @@ async def ask_compatibility(address: str, *, tls: TlsChoice = None) -> dict[str,
     Raises:
         Unavailable: The node did not answer.
     """
-    answer = await ask(address, Ping(1), Pong, timeout_s=TIMEOUT_S, tls=tls)
+    answer = await ask(address, Ping(1), Pong, timeout_s=TIMEOUT_S, may_extend=True, tls=tls)
     reply_of(answer)
     assert answer.welcome is not None, answer
     return dict(answer.welcome.terms)
@@ -177,7 +177,9 @@ async def report_backup_progress(
     async with anyio.create_task_group() as tasks:
         for address in addresses:
             tasks.start_soon(
-                partial(ask, address, message, Pong, timeout_s=TIMEOUT_S, tls=credentials, cluster=cluster)
+                partial(
+                    ask, address, message, Pong, timeout_s=TIMEOUT_S, may_extend=True, tls=credentials, cluster=cluster
+                )
             )
 
 
@@ -250,7 +252,9 @@ async def _acknowledged(statuses: Mapping[str, NodeStatus], tls: TlsChoice) -> i
     """Return the leader's applied slot from an empty linearizable read, which does not invoke the state machine."""
     for address, status in statuses.items():
         if status.role == "leader":
-            answer = await ask(address, Query(1, False, []), QueryAnswers, timeout_s=TIMEOUT_S, tls=tls)
+            answer = await ask(
+                address, Query(1, False, []), QueryAnswers, timeout_s=TIMEOUT_S, may_extend=True, tls=tls
+            )
             if answer.reply is not None:
                 return answer.reply.applied_through
     return None

@@ -38,6 +38,7 @@ from .cluster_report import (
 )
 from .deploy_advice import backup_advice
 from .quorum_analysis import connected_peers_of
+from .slow_links import link_problems
 
 SECOND_LOOK_AFTER_S = 0.3
 """The delay before the second poll. A healthy follower learns of committed slots in less time."""
@@ -51,7 +52,8 @@ async def survey(endpoints: Sequence[str], *, timeout_s: float, tls: TlsChoice |
     """Poll the cluster and return its health report. Poll a second time if the first result is inconclusive."""
     views = await _poll_all(endpoints, timeout_s, tls)
     first = assemble(views, asked=len(endpoints))
-    if not any(_needs_second_poll(member, first.members) for member in first.members):
+    is_slow = any(link_problems(first.members))  # a new connection may have had only one slow reply
+    if not (is_slow or any(_needs_second_poll(member, first.members) for member in first.members)):
         return first
     await anyio.sleep(SECOND_LOOK_AFTER_S)
     views = await _poll_all(endpoints, timeout_s, tls)
@@ -112,7 +114,9 @@ async def ask_part(
     credentials = read_once(tls)
 
     async def ask_one(address: str) -> None:
-        answer = await ask(address, StatusRequest(1, part), Status, timeout_s=timeout_s, tls=credentials)
+        answer = await ask(
+            address, StatusRequest(1, part), Status, timeout_s=timeout_s, may_extend=True, tls=credentials
+        )
         if answer.reply is not None and answer.welcome is not None:
             with suppress(ValueError):
                 found[node_name(NodeId(answer.welcome.node))] = json.loads(answer.reply.report)
@@ -129,7 +133,7 @@ async def _poll_all(endpoints: Sequence[str], timeout_s: float, tls: TlsChoice |
     credentials = read_once(tls)
 
     async def poll_cluster(address: str) -> None:
-        answer = await ask(address, StatusRequest(1), Status, timeout_s=timeout_s, tls=credentials)
+        answer = await ask(address, StatusRequest(1), Status, timeout_s=timeout_s, may_extend=True, tls=credentials)
         view = views[address] = _view(answer)
         begin(view.members.values())
 
@@ -517,6 +521,10 @@ def _report(view: _PollResult, known: _ClusterFacts) -> MemberReport:
         awaited_peers=tuple(status.awaited_peers),
         is_namesake=view.cluster_id == _NAMESAKE,
         disowned=known.disowned_by(status),
+        round_trips_ms=status.round_trips_ms,
+        slow_links=tuple(status.slow_links),
+        heartbeat_interval_ms=status.heartbeat_interval_ms,
+        election_timeout_ms=status.election_timeout_ms,
     )
 
 

@@ -502,6 +502,7 @@ class _LeaderFinder:
                 UpgradeAnswer,
                 NotLeader,
                 timeout_s=timeout_s,
+                may_extend=True,
                 tls=self._credentials,
                 cluster=self._cluster,
                 wire_version=self._wire_version,

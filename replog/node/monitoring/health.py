@@ -13,6 +13,7 @@ from typing import Final
 import attrs
 import trio
 
+from replog.paxos.ballot import node_name
 from replog.paxos.member_labels import label_hash
 from replog.paxos.status import ReplicaStatus
 
@@ -45,7 +46,8 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
     proposals must be getting votes: a peer that answers heartbeats may still have a full or hung disk.
     """
     driver, replica, behind_s = node.driver, node.replica.status(), node.sampler.behind_s
-    yield Check("leader", "" if replica.leader else "it knows of no leader")
+    cut = replica.unreached_leader and f"it cannot reach the leader {node_name(replica.unreached_leader)}"
+    yield Check("leader", "" if replica.leader else cut or "it knows of no leader")
     is_silent = replica.membership.is_voter(node.node) and not replica.is_voting
     yield Check("vote", (driver.peer_handler.problem or "it has stopped voting") if is_silent else "")
     yield Check("code", driver.verifier.problem or _unverified(node, replica))

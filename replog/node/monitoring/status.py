@@ -117,6 +117,12 @@ def report(node: NodeView) -> NodeStatus:
         admin_address=node.admin_address,
         activity=node.sampler.activity,
         answers_ms={node_name(peer): round(1000 * seconds, 2) for peer, seconds in answer_times(replica).items()},
+        round_trips_ms={
+            node_name(one): round(1000 * peer.distance_s, 2) for one, peer in replica.peers.items() if peer.is_reached
+        },
+        slow_links=[node_name(one) for one, peer in replica.peers.items() if peer.is_link_too_slow],
+        heartbeat_interval_ms=round(1000 * node.config.paxos.heartbeat_interval_s, 3),
+        election_timeout_ms=round(1000 * node.config.paxos.election_timeout_s, 3),
         slow=node.sampler.slow_slots(),
         methods=node.sampler.methods.report(),
         events=node.log.newest(EVENTS_SHOWN),
@@ -243,7 +249,7 @@ def slots_behind(replica: ReplicaStatus) -> dict[NodeId, int]:
 
 def answer_times(replica: ReplicaStatus) -> dict[NodeId, float]:
     """Return the latest heartbeat round-trip time of each responsive peer, in seconds."""
-    return {node: peer.round_trip_s for node, peer in replica.peers.items() if peer.is_heard and peer.is_connected}
+    return {node: peer.round_trip_s for node, peer in replica.peers.items() if peer.is_heard and peer.is_reached}
 
 
 def _is_log_at_quota(node: NodeView) -> bool:
@@ -279,6 +285,8 @@ def _warnings(node: NodeView, replica: ReplicaStatus) -> Iterator[str]:
         yield warning
     if replica.peers and (warning := node.loop_stalls.warning(trio.current_time())):
         yield warning
+    if leader := replica.unreached_leader:
+        yield _cut_link_warning(leader, replica)
     if replica.role is Role.LEADING:
         yield from dead_job_warnings(node)
     at_ms = node.log.last_ms.get("slots_unverified")
@@ -287,6 +295,16 @@ def _warnings(node: NodeView, replica: ReplicaStatus) -> Iterator[str]:
             "after a deploy, the cluster went on with results that it could not verify, so the last replies before the "
             "deploy may have been taken back. The log event `slots_unverified` names the slots."
         )
+
+
+def _cut_link_warning(leader: NodeId, replica: ReplicaStatus) -> str:
+    """Describe this node's broken link to the leader, and name a voter that could lead both, if there is one."""
+    able = set(replica.membership.voters).difference(replica.membership.witnesses)
+    between = [node_name(one) for one, peer in replica.peers.items() if one in able and leader in (peer.reaches or ())]
+    other = f", or run `replog leader transfer {between[0]}`" if between else ""
+    return (
+        f"its link to the leader {node_name(leader)} is cut, so programs at its site may wait. Repair the link{other}."
+    )
 
 
 def _problems(driver: Driver, replica: ReplicaStatus) -> Iterator[str]:

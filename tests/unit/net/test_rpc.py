@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import pytest
+import trio
+import trio.testing
 
 from replog.net.rpc import ask
 from replog.wire.client_messages import Status, StatusRequest
@@ -67,3 +69,21 @@ async def test_a_malformed_address_from_a_node_is_reported_as_a_problem(address:
     answer = await ask(address, StatusRequest(1), Status, timeout_s=5.0)
     assert answer.reply is None
     assert answer.problem.startswith(repr(address))
+
+
+@pytest.mark.parametrize(("may_extend", "round_trip_s", "waited_s"), [(True, 0.5, 4), (True, 0, 1), (False, 0.5, 1)])
+async def test_a_distant_node_gets_more_time_unless_the_timeout_is_a_deadline(
+    autojump_clock: trio.testing.MockClock,
+    monkeypatch: pytest.MonkeyPatch,
+    may_extend: bool,
+    round_trip_s: float,
+    waited_s: int,
+) -> None:
+    async def connect(*_arguments: object) -> tuple[None, float]:
+        await trio.sleep(round_trip_s)
+        return None, round_trip_s
+
+    monkeypatch.setattr("replog.net.rpc.timed_socket", connect)
+    monkeypatch.setattr("replog.net.rpc.greet", lambda *_: trio.Event().wait())
+    await ask("127.0.0.1:1", StatusRequest(1), Status, timeout_s=1.0, may_extend=may_extend)
+    assert autojump_clock.current_time() == waited_s

@@ -156,10 +156,10 @@ async def test_a_request_larger_than_the_send_buffer_is_sent_completely(monkeypa
     """A request that exceeds the socket's send buffer is sent completely."""
     request = bytes(2**20 - 2**10)
 
-    async def narrow(host: str, port: int) -> socket.socket:
+    async def narrow(host: str, port: int, _timeout_s: float) -> tuple[socket.socket, float]:
         sock = await connected_socket(host, port)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2**14)
-        return sock
+        return sock, 0.0
 
     async def counts(connection: ScriptedConnection) -> None:
         connection.welcome()
@@ -168,6 +168,6 @@ async def test_a_request_larger_than_the_send_buffer_is_sent_completely(monkeypa
         connection.send(QueryAnswers(question.first_id, Slot(7), [b"%d" % len(question.requests[0])]))
         await connection.receive()
 
-    monkeypatch.setattr(rpc, "connected_socket", narrow)
+    monkeypatch.setattr(rpc, "timed_socket", narrow)
     async with scripted_nodes(counts) as (node,):
         assert (await replog.ask_query(node.address, request)).reply == b"%d" % len(request)

@@ -56,7 +56,7 @@ CHANGE_S = 30.0
 # --- the commands ---
 
 
-def list_members(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 5.0, json: AsJson = False) -> None:
+def list_members(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False) -> None:
     """List the cluster's members with their roles, addresses and states, and the membership version.
 
     Example: `replog member list --endpoints 10.0.0.1:7101`

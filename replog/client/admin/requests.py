@@ -37,7 +37,7 @@ async def ask_status(address: str, *, timeout: float = TIMEOUT_S, tls: TlsChoice
 
     Args:
         address: The node's ``host:port``.
-        timeout: Seconds to connect and receive the reply.
+        timeout: Seconds to connect and receive the reply. A distant node gets six round trips more.
         tls: TLS credentials, as for ``connect``.
 
     Raises:
@@ -49,7 +49,7 @@ async def ask_status(address: str, *, timeout: float = TIMEOUT_S, tls: TlsChoice
 
 
 async def _status_of(address: str, timeout_s: float, tls: TlsChoice | Credentials) -> NodeStatus:
-    answer = await ask(address, StatusRequest(1), Status, timeout_s=timeout_s, tls=tls)
+    answer = await ask(address, StatusRequest(1), Status, timeout_s=timeout_s, may_extend=True, tls=tls)
     try:
         return decode_status(reply_of(answer).report)
     except FrameError as error:

@@ -32,6 +32,7 @@ COMMANDS = (
     (_LOAD, "migration", "migration:migration", "Measure calls while a large table with an index is migrated."),
     (_LOAD, "fairness", "fairness:fairness", "Measure one client while another floods the leader."),
     (_LOAD, "handshakes", "handshakes:handshakes", "Measure a node's CPU and memory use for TLS handshakes."),
+    (_LOAD, "network", "network:network", "Measure catch-up, reads and transfers between regions."),
     (_FAULTS, "steady", "soak:steady", "Run a one-hour soak test that kills a node every minute."),
     (_FAULTS, "failover", "failover:failover", "Measure the outage when the leader fails."),
     (_FAULTS, "recovery", "recovery:recovery", "Measure how long a restarted replica takes to catch up."),

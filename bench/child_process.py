@@ -140,6 +140,14 @@ def started(
         child.kill()
 
 
+def kill_descendants(pid: int) -> None:
+    """Kill the processes that a child has started, so that they write no more files."""
+    with contextlib.suppress(psutil.NoSuchProcess):
+        for process in psutil.Process(pid).children(recursive=True):
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.kill()
+
+
 def cpu_s(pid: int) -> float:
     """Return the user and system CPU seconds of a process and its reaped children, or 0 if it no longer exists."""
     try:

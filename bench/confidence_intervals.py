@@ -75,11 +75,17 @@ def estimate_ratio(pairs: Iterable[Pair], metric: Metric) -> Ratio:
     by_instance: dict[int, list[Pair]] = {}
     for pair in pairs:
         by_instance.setdefault(pair[0].instance, []).append(pair)
-    logs = []
+    samples = []
     for group in by_instance.values():
         ours, theirs = metric([pair[0] for pair in group]), metric([pair[1] for pair in group])
         if ours > 0 and theirs > 0:
-            logs.append(math.log(ours / theirs))
+            samples.append(ours / theirs)
+    return ratio_of_samples(samples)
+
+
+def ratio_of_samples(samples: Iterable[float]) -> Ratio:
+    """Return the geometric mean of independent samples of a ratio, with a confidence interval."""
+    logs = list(map(math.log, samples))
     if len(logs) < 2:
         return Ratio(math.exp(logs[0]) if logs else math.nan, None, len(logs))
     mean = statistics.fmean(logs)

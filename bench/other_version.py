@@ -1,7 +1,7 @@
 """Benchmark the replog in another source tree (a git checkout), for ``bench against``.
 
 The replicas and the load generator import replog from that checkout alone. They run a copy of this ``bench``, so both
-sides get the same load although each checkout has its own. The modules of ``bench.load`` and ``bench.apps`` that they
+sides get the same load although each checkout has its own. The modules of ``bench`` that they
 import must therefore use only public names of replog.
 """
 
@@ -54,9 +54,9 @@ class Checkout(System):
     def environment_in(self, folder: Path) -> dict[str, str]:
         """Copy the loads to ``folder``, and return the variables with which Python imports them and this checkout."""
         source, copy = Path(__file__).parent, folder / "bench"
-        for name in ("load", "apps"):
+        for name in ("load", "apps", "network"):
             shutil.copytree(source / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
-        for name in ("__init__.py", "errors.py"):
+        for name in ("__init__.py", "child_process.py", "errors.py"):
             shutil.copy(source / name, copy)
         # PYTHONSAFEPATH keeps the working directory, which may hold another replog, off the import path.
         return {"PYTHONPATH": f"{folder}:{self.root}", "PYTHONSAFEPATH": "1"}

@@ -117,9 +117,11 @@ async def _is_leading(endpoint: str, tls: replog.TlsOptions) -> bool:
         return False
 
 
-async def _issue_certificates(folder: Path, nodes: Sequence[str]) -> dict[str, replog.TlsOptions]:
+async def issue_certificates(
+    folder: Path, nodes: Sequence[str], cluster: str = _CLUSTER_ID
+) -> dict[str, replog.TlsOptions]:
     """Create a certificate authority in ``folder``, and return the TLS options of each node and of ``_CLIENT``."""
-    await run_replog("cert", "ca", folder, "--cluster", _CLUSTER_ID)
+    await run_replog("cert", "ca", folder, "--cluster", cluster)
     await run_replog("cert", "node", folder, *nodes)
     await run_replog("cert", "client", folder, _CLIENT)
     return {name: replog.TlsOptions.in_folder(folder / name) for name in (*nodes, _CLIENT)}
@@ -176,7 +178,7 @@ class Replog(System):
             f"n{number}": f"{host.address}:{port}"
             for number, (host, port) in enumerate(zip(hosts, ports, strict=True), 1)
         }
-        tls = await _issue_certificates(folder / "certificates", list(endpoints)) if self._is_secured else {}
+        tls = await issue_certificates(folder / "certificates", list(endpoints)) if self._is_secured else {}
         with ExitStack() as stack:
             children = {}
             for host, name in zip(hosts, endpoints, strict=True):
@@ -232,6 +234,23 @@ class ReplogTls(Replog):
 
     name = "replog-tls"
     _is_secured = True
+
+
+class HostedReplog(Replog):
+    """A system under test whose replicas are started with ``command``, such as a program that embeds replog.
+
+    The path of the replica's configuration file is appended to the command.
+    """
+
+    def __init__(self, name: str, command: Sequence[str], state_machine: str) -> None:
+        super().__init__(state_machine)
+        self.name = name
+        self._serve = command
+
+    @asynccontextmanager
+    async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[ReplogCluster]:
+        async with self._running_on(folder, hosts) as cluster:
+            yield cluster
 
 
 def ours(*, tls: bool) -> Replog:

@@ -1,1 +1,1 @@
-"""The application workloads of ``bench apps``, and their load generators for replog, PostgreSQL and etcd."""
+"""The verified workloads of ``bench apps`` and ``bench log``, and their load generators for each system."""

@@ -11,6 +11,7 @@ from cyclopts import Parameter
 
 from bench.errors import ChildFailed
 from bench.peers.compared_systems import ALL_PEERS
+from bench.peers.local_install import is_installed
 from bench.run_options import Names, RunOptions
 from replog.cli_kit import ExitCode, note
 
@@ -19,7 +20,9 @@ from .compare_systems import COMPARE_OPTIONS, compare
 from .cpu_cost import cost
 from .failover import failover
 from .latency import latency
+from .log_recipe import log
 from .membership_change import members
+from .network import NETWORK_OPTIONS, missing_regions, network
 from .plot import plot
 from .reads import reads
 from .recovery import recovery
@@ -46,7 +49,7 @@ def everything(
     smoke: Annotated[bool, Parameter(negative=())] = False,
     options: RunOptions = RunOptions(),  # noqa: B008 - frozen
 ) -> int:
-    """Run the standard benchmarks with their default settings and draw the charts. Takes about 2.5 hours.
+    """Run the standard benchmarks with their default settings and draw the charts. Takes about 3 hours.
 
     apps, fairness, handshakes, backup, calls, hosting and against are not included; run them separately.
 
@@ -85,6 +88,8 @@ def _usual(peers: Names, options: RunOptions) -> dict[str, Callable[[], int]]:
         "steady": lambda: steady(options=attrs.evolve(options, seconds=_STEADY_SECONDS)),
         "failover": lambda: failover(peers=peers, options=attrs.evolve(options, seconds=4.0)),
         "compare": lambda: compare(peers=peers, options=slices),
+        "log": lambda: log(peers=_if_installed("nats", peers), options=attrs.evolve(slices, rounds=10)),
+        "network": lambda: _network(peers, attrs.evolve(options, rounds=min(3, options.rounds)), smoke=False),
     }
 
 
@@ -116,4 +121,20 @@ def _smoke(peers: Names, options: RunOptions) -> dict[str, Callable[[], int]]:
             options=attrs.evolve(tiny, seconds=_SMOKE_FAILOVER_SECONDS),
         ),
         "compare": lambda: compare(peers=peers, clients=(4,), connections=(2,), kills=1, options=tiny),
+        "log": lambda: log(rows=("delivery-1",), peers=_if_installed("nats", peers), options=tiny),
+        "network": lambda: _network(peers, tiny, smoke=True),
     }
+
+
+def _if_installed(program: str, peers: Names) -> Names:
+    """Return ``--peers`` for a benchmark that would download a missing peer."""
+    is_wanted = any(peer.startswith(program) for peer in peers)
+    return (program if is_wanted and is_installed(program) else "none",)
+
+
+def _network(peers: Names, options: RunOptions, *, smoke: bool) -> int:
+    peers = _if_installed("etcd", peers)
+    if reason := missing_regions(has_etcd="etcd" in peers):
+        note(f"skipped: {reason}")
+        return 0
+    return network(peers=peers, smoke=smoke, options=attrs.evolve(options, seconds=NETWORK_OPTIONS.seconds))

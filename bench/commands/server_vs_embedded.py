@@ -2,34 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
-from pathlib import Path
+from collections.abc import Sequence
+
+import trio
 
 from bench.child_process import python_command
+from bench.interleaving import split_rounds
+from bench.partial_results import exit_code, keep_partial_results
+from bench.progress import progress
 from bench.python_build import command_for
-from bench.replog_system import Replog, ReplogCluster
-from bench.run_options import Count, Names, RunOptions, with_own_defaults
-from bench.systems import Host
+from bench.replog_system import HostedReplog
+from bench.report.medians import Row, median_rows
+from bench.report.result_file import result_file
+from bench.report.tables import print_facts
+from bench.run_options import Count, Names, RunOptions, check_names, with_own_defaults
+from bench.scenarios.host_costs import measure_busy_host, measure_memory
 
 from .compare_versions import compare_with_last
 
-
-class _Hosted(Replog):
-    """A system under test whose replicas are started with ``command``, such as a program that embeds replog.
-
-    The path of the replica's configuration file is appended to the command.
-    """
-
-    def __init__(self, name: str, command: Sequence[str], state_machine: str) -> None:
-        super().__init__(state_machine)
-        self.name = name
-        self._serve = command
-
-    @asynccontextmanager
-    async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[ReplogCluster]:
-        async with self._running_on(folder, hosts) as cluster:
-            yield cluster
+_MAIN_FIGURES = {"busy-host": "busy_to_idle", "memory": "added_mib"}
 
 
 @with_own_defaults
@@ -38,6 +29,8 @@ def hosting(
     other_python: str | None = None,
     loads: Names = ("1", "64/16", "256/1"),
     instances: Count = 6,
+    rows: Names = (),
+    store_mb: Count = 500,
     options: RunOptions = RunOptions(rounds=24, seconds=0.4, warmup=0.5),  # noqa: B008 - frozen
 ) -> int:
     """Compare replicas that are embedded in a trio or asyncio program with replicas that `replog serve` runs.
@@ -51,7 +44,13 @@ def hosting(
         other_python: Also measure `replog serve` on this interpreter, which needs the packages of `make env`.
         loads: The workloads, as for `against`.
         instances: Number of times all clusters are recreated. The rounds are divided among the instances.
+        rows: Measure these instead. busy-host is the median at 1,000 commands a second beside a computing thread in
+            the leader's host, and that thread's speed. memory is a node's added memory while it stores --store-mb.
+        store_mb: Megabytes that the row memory stores in each instance.
     """
+    check_names("row", rows, _MAIN_FIGURES)
+    if rows:
+        return _measure_rows(rows, instances, store_mb, options)
     serve = ("-m", "replog", "serve", "--config")
     commands = {f"embedded, {loop}": python_command("bench.load.embedded_host", loop) for loop in ("trio", "asyncio")}
     if other_python:
@@ -60,8 +59,30 @@ def hosting(
     commands["serve"] = python_command(*serve[1:])
     return compare_with_last(
         "hosting",
-        lambda machine: [_Hosted(name, command, machine) for name, command in commands.items()],
+        lambda machine: [HostedReplog(name, command, machine) for name, command in commands.items()],
         loads=loads,
         instances=instances,
         options=options,
     )
+
+
+def _measure_rows(rows: Sequence[str], instances: int, store_mb: int, options: RunOptions) -> int:
+    found: list[Row] = []
+    failures: list[str] = []
+    shares = split_rounds(options.rounds, instances)
+    with options.data_folder() as folder:
+        with progress("hosting", len(shares)) as step, keep_partial_results(found, failures):
+            for number, rounds in enumerate(shares, 1):
+                step(f"instance {number}")
+                if "busy-host" in rows:
+                    found += trio.run(measure_busy_host, folder, len(rounds), options)
+                if "memory" in rows:
+                    found.append(trio.run(measure_memory, folder, store_mb))
+        settings = options.settings(rows=rows, instances=instances, store_mb=store_mb)
+        with result_file(
+            "hosting", results=options.results, data=folder, settings=settings, facts=found, failures=failures
+        ):
+            for row in rows:
+                facts = [fact for fact in found if fact["row"] == row]
+                print_facts(median_rows(facts, ["row"], ranged=_MAIN_FIGURES[row]), is_json=options.as_json)
+    return exit_code(failures)

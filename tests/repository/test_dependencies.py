@@ -39,7 +39,7 @@ def test_every_imported_package_is_declared(folder: str, requirements: list[str]
         for module in imported_modules(path)
         if not (path.parent / f"{module}.py").exists()  # a script imports the files beside it by their bare names
     }
-    providers = {"nats": ["nats-py"], **packages_distributions()}  # the group ``peers`` is not installed here
+    providers = {"grpc": ["grpcio"], "nats": ["nats-py"], **packages_distributions()}  # ``peers`` is not installed
     assert not {
         package
         for package in imported - OWN - sys.stdlib_module_names

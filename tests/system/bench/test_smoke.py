@@ -5,16 +5,22 @@ from __future__ import annotations
 import json
 import os
 import platform
+import signal
 import subprocess
 import sys
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
+from bench.commands.network import missing_regions
+from bench.network.trials import TRIALS
 from bench.peers.compared_systems import PEERS
 from bench.peers.local_install import is_installed
 from bench.scenarios.failover import FAULT_KINDS, missing_fault
+from bench.scenarios.log_comparison import LOG_ROWS
+from tests.polling import wait_until
 
 ROOT = Path(__file__).parents[3]
 TIMEOUT_S = 480
@@ -242,6 +248,56 @@ def test_a_log_is_measured_with_two_checkpoints(tmp_path: Path) -> None:
     assert_reproducible(result, "log")
     assert rates["wrong_reads"] == 0 < rates["reads_per_s"]
     assert [(line["mb"], line["wrong_restores"]) for line in checkpoints] == [(1, 0), (2, 0)]
+
+
+@whole_only
+def test_every_row_of_the_log_is_compared(tmp_path: Path) -> None:
+    peer = "nats" if is_installed("nats") else "none"
+    lines, result = measured(tmp_path, "log", "--against", str(ROOT), "--peers", peer, *SHORT)
+    assert_reproducible(result, "log")
+    assert [line["row"] for line in lines if line.get("against") == "other"] == list(LOG_ROWS)
+    beside_nats = [row for row in LOG_ROWS if peer == "nats" and "submit" not in row]
+    assert [line["row"] for line in lines if line.get("against") == "nats-always"] == beside_nats
+
+
+@whole_only
+def test_a_busy_host_and_a_nodes_memory_are_measured(tmp_path: Path) -> None:
+    (busy, memory), result = measured(tmp_path, "hosting", "--rows", "busy-host,memory", "--store-mb", "5", *SHORT)
+    assert_reproducible(result, "hosting")
+    assert min(busy["busy_to_idle"], busy["thread_speed"], memory["added_mib"]) > 0
+
+
+@pytest.fixture
+def regions() -> None:
+    if reason := missing_regions(has_etcd=is_installed("etcd")):
+        pytest.skip(reason)
+
+
+@whole_only
+@pytest.mark.usefixtures("regions")
+@pytest.mark.parametrize("row", TRIALS)
+def test_every_network_row_crosses_the_delayed_link(row: str, tmp_path: Path) -> None:
+    peer = "etcd" if is_installed("etcd") and TRIALS[row].has_etcd else "none"
+    _, result = measured(tmp_path, "network", "--rows", row, "--peers", peer, "--smoke", "--rounds", "1")
+    assert_reproducible(result, "network")
+    assert {fact["system"] for fact in result["facts"]} == {"this", peer} - {"none"}
+    assert all(fact["seconds"] >= TRIALS[row].round_trip_ms / 1000 for fact in result["facts"])
+
+
+@whole_only
+@pytest.mark.usefixtures("regions")
+@pytest.mark.parametrize(("limit_s", "code"), [("0.1", 3), ("60", 130)], ids=["gives up", "interrupted"])
+def test_a_network_trial_that_ends_early_leaves_nothing(limit_s: str, code: int, tmp_path: Path) -> None:
+    words = "--rows=catch-up", "--peers=none", "--rounds=1", f"--seconds={limit_s}", f"--data={tmp_path}"
+    with subprocess.Popen([sys.executable, "-m", "bench", "network", *words, f"--results={tmp_path}"], cwd=ROOT) as run:
+        wait_until(lambda: any(path.stat().st_size for path in tmp_path.glob("*/*/n3.log")))
+        started = psutil.Process(run.pid).children(recursive=True)
+        if code == 130:
+            run.send_signal(signal.SIGINT)
+        assert run.wait(TIMEOUT_S) == code
+    assert not list(tmp_path.glob("replog-bench-*"))
+    _, left = psutil.wait_procs(started, timeout=10)
+    assert all(process.status() == psutil.STATUS_ZOMBIE for process in left)
 
 
 @whole_only

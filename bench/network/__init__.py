@@ -1,0 +1,1 @@
+"""The trials of ``bench network``, and the emulated regions in which they run."""

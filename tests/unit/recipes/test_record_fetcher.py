@@ -1,5 +1,6 @@
 """Where the readers of a log get their records, on real nodes in one process. ``LOG_SEEDS`` adds histories."""
 
+import copy
 import math
 import os
 import random
@@ -13,12 +14,12 @@ from replog.client.window import Window
 from replog.embedding import local_rows
 from replog.embedding.replica import EmbeddedReplica
 from replog.node.interface.events import PeerArriving, PeerMessages
-from replog.recipes import Trimmed
+from replog.recipes import HistoryReplaced, Trimmed
 from replog.recipes.clients import checkpoint_transfer
 from replog.recipes.parts import log
 from tests.unit.node.in_process_cluster import DEADLINE_S, eventually, running_cluster
 
-from .log_fixtures import Journal, Journal2, ListStore, Message, Note
+from .log_fixtures import FastSandbox, Journal, Journal2, ListStore, Message, Note
 
 NOTES = Journal.notes
 
@@ -98,6 +99,34 @@ async def test_only_the_first_page_needs_a_quorum_and_no_page_is_read_twice(tmp_
         before = counts(cluster)[0]
         assert [(await anext(reader)).value.text for _ in range(30)] == list(map(str, range(30)))
         assert counts(cluster) == (before + 1, 1 + 9 + (2 if width > 1 else 0), 0)
+
+
+async def test_pages_whose_ends_have_moved_leave_no_gap_and_repeat_nothing(monkeypatch):
+    monkeypatch.setattr(Window, "on_answered", lambda window, *_: setattr(window, "width", 4))
+    sandbox, chance = FastSandbox(Journal()), random.Random(0)
+    sandbox.call(NOTES.extend, notes := [Note(str(number)) for number in range(60)])
+    query = sandbox.query
+
+    def query_with_other_pages(request):
+        monkeypatch.setattr(log, "READ_RECORDS_MAX", chance.randint(1, 4))
+        return query(request)
+
+    monkeypatch.setattr(sandbox, "query", query_with_other_pages)
+    reader = NOTES.follow(sandbox.async_client())
+    assert [(await anext(reader)).value for _ in notes] == notes
+
+
+async def test_a_waiting_reader_notices_that_all_disks_were_rolled_back(tmp_path):
+    async with journal(tmp_path, count=1) as (cluster, client), cluster.client() as other:
+        await (member := cluster[1]).stop()
+        disks = copy.deepcopy((member.log, member.state))
+        await member.start()
+        await reach_watch(client, reader := NOTES.follow(other))
+        await member.stop()
+        member.log, member.state = disks
+        await member.start()
+        with pytest.raises(HistoryReplaced):
+            await anext(reader)
 
 
 async def test_an_embedded_store_needs_no_watch_and_no_quorum_for_its_records_and_chunks(tmp_path, monkeypatch):

@@ -6,6 +6,8 @@ from .mutation import Change, Mutant
 
 APPLIER = "recipes/clients/store_applier.py"
 TESTS = ("tests/unit/recipes/test_log.py",)
+FETCHER = "recipes/clients/record_fetcher.py"
+FETCHER_TESTS = ("tests/unit/recipes/test_record_fetcher.py",)
 STORE_TESTS = ("tests/unit/recipes/test_stores.py",)
 
 
@@ -14,6 +16,21 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = T
 
 
 MUTANTS = (
+    _mutant(
+        "a reader takes a page that does not follow its last record",
+        FETCHER,
+        "position != self._position or ",
+        "",
+        FETCHER_TESTS,
+    ),
+    _mutant("a reader ignores that its watch has started over", FETCHER, "batch.reset or ", "", FETCHER_TESTS),
+    _mutant(
+        "a reader stays with a replica that applies nothing",
+        "embedding/local_rows.py",
+        " and driver.now_s < self._overdue_at_s",
+        "",
+        FETCHER_TESTS,
+    ),
     _mutant("a record's cursor omits its history", "recipes/record.py", "-{history:x}-", "-0-"),
     _mutant(
         "a downloaded checkpoint is not verified",

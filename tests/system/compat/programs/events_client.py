@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import zlib
+from collections.abc import Iterator
 from typing import IO, Any
 
 import trio
@@ -62,6 +64,22 @@ async def use_recipes(client: replog.Client) -> None:
     """Start a store from the checkpoint of the entries, and replace that checkpoint. ``dump`` shows none of it."""
     async with Events.entries.replicate(client, Copy()) as replicated:
         await replicated.checkpoint(trim=True)
+
+
+async def share(client: replog.Client, steps: Iterator[str]) -> None:
+    """Keep a store and a reader open on a log that another process also writes, and compare both with ``read``."""
+    log, followed, read = Events.readings, Copy(), Copy()
+    async with log.replicate(client, store := Copy()) as replicated, log.follow(client) as reader:
+        for step in steps:
+            position = await replicated.submit(value := zlib.crc32(step.encode()))
+            while len(followed.rows) < position:
+                followed.apply(await anext(reader))
+            assert followed.rows[-1]["value"] == _plain(value)
+            await trio.sleep(0.1)
+    while len(read.rows) < position:
+        for one in await client.call(log.read, len(read.rows)):
+            read.apply(one)
+    assert followed.rows == store.rows[:position] == read.rows[:position]
 
 
 async def resume(client: replog.Client) -> None:

@@ -132,6 +132,8 @@ async def main(machine: str, endpoints: str, *words: str) -> None:
             case ["until", prefix, file]:
                 endless = takewhile(lambda _: not os.path.exists(file), (f"{prefix}-{n}-1" for n in count()))
                 async with trio.open_nursery() as nursery:
+                    if machine == "events":
+                        nursery.start_soon(importlib.import_module("events_client").share, client, endless)
                     for _ in range(PACED_CALLERS):
                         nursery.start_soon(submit_each, machine, client, endless, PAUSE_S)
             case ["expire"]:

@@ -1,8 +1,6 @@
-"""Generate the documentation tables that come from the code: packages and client connection states.
+"""Generate the documentation tables that come from the code: the client connection states.
 
-    python -m tests.repository.doc_tables --write          # make map
-
-The row of a package is the first sentence of its docstring.
+python -m tests.repository.doc_tables --write          # make map
 """
 
 from __future__ import annotations
@@ -15,10 +13,9 @@ from pathlib import Path
 
 from replog.client.core.connection_state import TRANSITIONS, Event, Phase
 
-from .imports import ROOT, files, module_of
+from .imports import ROOT
 
 PAGE = ROOT / "docs/internals/architecture.md"
-PACKAGES_HEAD = "| package | purpose |\n|---|---|\n"
 CONNECTION_HEAD = f"| event | {' | '.join(f'`{state.name}`' for state in Phase)} |\n|---{'|---' * len(Phase)}|\n"
 _FIRST_SENTENCE = re.compile(r"(.+?[.?!])(\s|$)", re.DOTALL)
 
@@ -26,17 +23,7 @@ _FIRST_SENTENCE = re.compile(r"(.+?[.?!])(\s|$)", re.DOTALL)
 def summary(path: Path) -> str:
     """Return the first sentence of a module's docstring, or "" if it has none."""
     sentence = _FIRST_SENTENCE.match(ast.get_docstring(ast.parse(path.read_text())) or "")
-    return _cell(sentence[1]) if sentence else ""
-
-
-def _cell(text: str) -> str:
-    return " ".join(text.split()).replace("``", "`").replace("|", "\\|")
-
-
-def packages_table() -> str:
-    """Return one row for each package of the library, the shop and the benchmarks."""
-    packages = sorted((path for path in files("replog", "shop_sm", "bench") if path.stem == "__init__"), key=module_of)
-    return PACKAGES_HEAD + "".join(f"| `{module_of(path)}` | {summary(path)} |\n" for path in packages)
+    return sentence[1] if sentence else ""
 
 
 def connection_table() -> str:
@@ -49,7 +36,6 @@ def connection_table() -> str:
 
 
 PAGES: dict[Path, dict[str, Callable[[], str]]] = {
-    PAGE: {PACKAGES_HEAD: packages_table},
     ROOT / "docs/internals/networking.md": {CONNECTION_HEAD: connection_table},
 }
 """The generated tables of each page, keyed by their header rows."""

@@ -1,4 +1,4 @@
-"""The front page as a package index shows it: without what only a repository can serve.
+"""Build hooks: the manual inside the wheel, and the front page as a package index shows it.
 
 An index has the text of README.md and none of the files beside it: a picture would be a dead frame and a relative link
 a dead end. A link's words stay; what is behind it is told by its path.
@@ -10,6 +10,7 @@ import re
 from pathlib import Path
 from typing import Any
 
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 PICTURE = re.compile(r"!\[[^\]]*\]\([^)]+\)\n*")
@@ -32,3 +33,13 @@ class FrontPage(MetadataHookInterface):
     def update(self, metadata: dict[str, Any]) -> None:
         text = (Path(self.root) / "README.md").read_text(encoding="utf-8")
         metadata["readme"] = {"content-type": "text/markdown", "text": for_an_index(text)}
+
+
+class Manual(BuildHookInterface):
+    """Copies the manual into the wheel, because messages cite its pages (``replog.manual``)."""
+
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        if version != "editable":
+            for path in Path(self.root).glob("docs/**/*"):
+                if path.suffix in (".md", ".svg"):
+                    build_data["force_include"][str(path)] = f"replog/{path.relative_to(self.root).as_posix()}"

@@ -7,6 +7,7 @@
 FROM python:3.12-slim-bookworm AS build
 WORKDIR /src
 COPY pyproject.toml hatch_build.py README.md LICENSE ./
+COPY docs docs
 COPY replog replog
 COPY shop_sm shop_sm
 RUN python -m venv /opt/replog && /opt/replog/bin/pip install --no-cache-dir .

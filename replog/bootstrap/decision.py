@@ -21,6 +21,7 @@ from collections.abc import Mapping
 import attrs
 import msgspec
 
+from replog.manual import DOCS
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.member_labels import has_label, label_hash
 from replog.paxos.membership import Member, Membership
@@ -177,7 +178,7 @@ def _found(placement: Placement, own: Candidate, answers: Mapping[str, Answer], 
     if own.has_seen_cluster or any(candidate.has_seen_cluster for candidate in candidates.values()):
         return Wait(
             f"the cluster has existed before, but no member answers ({missing or 'every founder is empty'}). Start the "
-            'nodes that have data, and list one in founders; see "Lost volumes" in docs/operate/containers.md'
+            f'nodes that have data, and list one in founders; see "Lost volumes" in {DOCS}/operate/containers.md'
         )
     if missing:
         return Wait(f"no member answers, and founding a cluster needs every founder ({missing})")
@@ -240,7 +241,7 @@ def _describe_no_quorum(running: list[Running], answers: Mapping[str, Answer]) -
     return (
         f"the cluster exists, and joining it needs a quorum with a leader (running: {names}; empty volumes: "
         f"{blank_count}). Start the other members. If a majority of the volumes is lost, keep the others and see "
-        '"Lost volumes" in docs/operate/containers.md'
+        f'"Lost volumes" in {DOCS}/operate/containers.md'
     )
 
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 import cattrs
 
 from replog.errors import ConfigError, Refused
+from replog.manual import DOCS
 from replog.net.tls.credentials import FOLDER_FILES
 from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId
@@ -82,7 +83,7 @@ def load_with_origins(
     if path is None and "data_dir" not in file:
         raise ConfigError(
             "there is no configuration; name a file, like --config replica.toml, or set REPLOG_DATA_DIR and the "
-            "other settings as environment variables (see docs/operate/containers.md). `replog serve` also takes "
+            f"other settings as environment variables (see {DOCS}/operate/containers.md). `replog serve` also takes "
             "--data-dir."
         )
     if "members" not in file and not file.get("bootstrap") and isinstance(file.get("data_dir"), str | Path):

@@ -18,6 +18,7 @@ from replog.apply.deploys.compatibility_parameters import (
 )
 from replog.apply.metadata import Restored
 from replog.apply.sessions.session_table import SessionOptions
+from replog.manual import DOCS
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage
 from replog.storage.log.interface import Identity
@@ -145,5 +146,5 @@ def incarnation_refusal(peer: NodeId, incarnation: bytes, known: bytes | None) -
     return (
         f"{node_name(peer)} has another incarnation ({incarnation.hex()[:8]}) than the one this cluster knows "
         f"({known.hex()[:8]}): its data directory was reformatted, so it has lost its promises and votes. "
-        'Use `replog join --replace` instead; see "replace a dead node" in docs/operate/membership.md'
+        f'Use `replog join --replace` instead; see "replace a dead node" in {DOCS}/operate/membership.md'
     )

@@ -15,7 +15,7 @@ import replog
 from .imports import ROOT, files, import_statements, imported_modules, module_of, source_of
 
 LAYERS = (
-    ("errors", "paxos", "admin_http", "histogram", "command_start", "first_import", "moved_modules"),
+    ("errors", "paxos", "admin_http", "histogram", "command_start", "first_import", "manual", "moved_modules"),
     ("process", "state_machine", "text_file_decoding"),
     ("storage", "ports"),
     ("apply",),

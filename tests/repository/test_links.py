@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 from pathlib import Path
 
@@ -17,6 +18,10 @@ each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.rel
 
 def prose(page: Path) -> str:
     return re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
+
+
+def source(path: Path) -> str:
+    return path.read_text().replace("{DOCS}/", "docs/")
 
 
 def links(page: Path) -> list[str]:
@@ -71,7 +76,7 @@ def test_the_pages_that_the_code_names_exist() -> None:
     missing = [
         (str(path.relative_to(ROOT)), target)
         for path in paths
-        for target in re.findall(r"\bdocs/[\w/-]+\.md(?:#[\w-]+)?", path.read_text())
+        for target in re.findall(r"\bdocs/[\w/-]+\.md(?:#[\w-]+)?", source(path))
         if not exists(target, ROOT / "README.md")
     ]
     assert not missing
@@ -79,9 +84,21 @@ def test_the_pages_that_the_code_names_exist() -> None:
 
 def test_the_sections_that_messages_name_exist() -> None:
     """A message refers to a section as: "heading" in docs/page.md."""
-    text = "".join(path.read_text() for path in files("replog"))
+    text = "".join(map(source, files("replog")))
     named = set(re.findall(r'"([\w ]+)" in `*(docs/[\w/-]+\.md)', text))
     assert named
     assert not [
         (heading, page) for heading, page in named if not exists(f"{page}#{anchor(heading)}", ROOT / "README.md")
     ]
+
+
+def test_messages_cite_the_installed_manual() -> None:
+    """A user of a wheel has no repository. Write f"{DOCS}/operate/page.md", with ``DOCS`` of ``replog.manual``."""
+    bare = re.compile(r"(?<![\w/.-])\w[\w/-]*\.md\b")
+    for path in files("replog", "shop_sm"):
+        if ".md" in (text := path.read_text()):
+            nodes = list(ast.walk(ast.parse(text)))
+            docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+            texts = [str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
+            assert not list(filter(bare.search, texts)), path
+    assert not [name for name, command in commands.commands().items() if bare.search(command.help)]

@@ -5,9 +5,11 @@ from __future__ import annotations
 import email
 import email.message
 import re
+import runpy
 import subprocess
 import sys
 import zipfile
+from pathlib import Path
 
 import pytest
 
@@ -43,6 +45,15 @@ def test_the_wheel_has_the_whole_library_and_no_tests_or_benchmarks(wheel: zipfi
     modules = {str(path.relative_to(ROOT)) for room in ("replog", "shop_sm") for path in (ROOT / room).rglob("*.py")}
     assert modules | {"replog/py.typed", "shop_sm/data/cdnow_sample.txt"} <= names
     assert {name.partition("/")[0] for name in names if ".dist-info/" not in name} == {"replog", "shop_sm"}
+
+
+def test_an_installed_wheel_finds_every_page_of_the_manual(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
+    wheel.extractall(
+        tmp_path, [name for name in wheel.namelist() if name.startswith(("replog/docs/", "replog/manual"))]
+    )
+    installed = Path(runpy.run_path(str(tmp_path / "replog/manual.py"))["DOCS"])
+    assert installed.is_relative_to(tmp_path)
+    assert all((installed / page.relative_to(ROOT / "docs")).exists() for page in ROOT.glob("docs/**/*.md"))
 
 
 def test_the_wheel_has_its_licence(wheel: zipfile.ZipFile, metadata: email.message.Message) -> None:

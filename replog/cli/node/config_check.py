@@ -12,6 +12,7 @@ from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson
 from replog.cli_kit.printing import new_table, note, print_json, print_table, print_text, typed
 from replog.errors import ConfigError, Refused, StorageError
+from replog.manual import DOCS
 from replog.paxos.ballot import NodeId, node_name
 
 LOOK_UP_S = 3.0
@@ -289,7 +290,7 @@ def _about_first_release(config: ReplicaConfig, unknown: Mapping[str, str]) -> I
         yield (
             f"{config.data_dir} was written by the first release of replog. Starting the node migrates it, and that "
             "release cannot open it afterwards, so copy it first; "
-            'see "Upgrade from the first release" in docs/operate/earlier-releases.md.'
+            f'see "Upgrade from the first release" in {DOCS}/operate/earlier-releases.md.'
         )
     own = _own_address(config)
     is_exempt = not config.insecure and began_in_first_release(config.data_dir)

@@ -15,6 +15,7 @@ from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson, Range, WholeNumber
 from replog.cli_kit.printing import new_table, note, print_json, print_line, print_table, print_text, stderr_console
 from replog.errors import ConfigError
+from replog.manual import DOCS
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -173,7 +174,7 @@ def _print_deploy(report: SimulationReport, deploy: str) -> None:
         print_text(
             (f"{deploy} changes behaviour", "bold yellow"),
             f": a node lost a comparison {refuted:,} times. A real deploy would stop at the first node's readiness "
-            'probe; see "Change behaviour" in docs/operate/upgrade.md',
+            f'probe; see "Change behaviour" in {DOCS}/operate/upgrade.md',
         )
     else:
         print_text(f"{deploy} computed the same results in every comparison")
@@ -186,7 +187,7 @@ def _print_deploy(report: SimulationReport, deploy: str) -> None:
     if refused := report.faults.get("rollback_refused", 0):
         print_text(
             (f"refused rollbacks: {refused:,}", "bold yellow"),
-            '. These nodes went on with the new code; see "Rollbacks" in docs/reference/version-rules.md',
+            f'. These nodes went on with the new code; see "Rollbacks" in {DOCS}/reference/version-rules.md',
         )
 
 

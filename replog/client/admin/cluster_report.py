@@ -14,6 +14,7 @@ from typing import Literal
 
 import attrs
 
+from replog.manual import DOCS
 from replog.paxos.replication.log_time import SLEW
 from replog.wire.connection_byte_counters import HANGS
 from replog.wire.status import RestoredFrom, format_span
@@ -192,7 +193,7 @@ def _reformatted_steps(analysis: QuorumAnalysis) -> list[str]:
 
     The caller shows this advice instead of all other advice. For any other cluster, return an empty list.
     """
-    section = 'see "a majority was formatted again" in docs/operate/disaster-recovery.md'
+    section = f'see "a majority was formatted again" in {DOCS}/operate/disaster-recovery.md'
     if rivals := " and ".join(member.node for member in analysis.rivals):
         return [
             f"stop the clients and keep every data directory: {rivals} may hold the only copy of acknowledged "
@@ -467,12 +468,12 @@ def _next_steps(analysis: QuorumAnalysis, witnesses: Sequence[str]) -> list[str]
     if _contradictions(members):
         steps.append(
             "pause the clients, keep every data directory, and start any voter that is down; "
-            'see "the replicas contradict each other" in docs/operate/disaster-recovery.md.'
+            f'see "the replicas contradict each other" in {DOCS}/operate/disaster-recovery.md.'
         )
     elif _divergences([member for member in members if member.up]):
         steps.append(
             "check that every node runs the same, deterministic state machine "
-            f'(see "a replica diverged" in docs/operate/disaster-recovery.md): {_divergence_advice(analysis)}.'
+            f'(see "a replica diverged" in {DOCS}/operate/disaster-recovery.md): {_divergence_advice(analysis)}.'
         )
     steps += code_advice(members) + index_advice(members) + command_advice(members, witnesses)
     if len(silent) == len(members):
@@ -482,10 +483,11 @@ def _next_steps(analysis: QuorumAnalysis, witnesses: Sequence[str]) -> list[str]
         )
     elif down:
         replacing = (
-            'run `replog join --replace`, never `replog init`; see "replace a dead node" in docs/operate/membership.md'
+            "run `replog join --replace`, never `replog init`; "
+            f'see "replace a dead node" in {DOCS}/operate/membership.md'
             if analysis.spare >= 0 or analysis.is_hidden
             else "never run `replog init`. `replog join --replace` needs a quorum, so bring the other nodes back "
-            'first; see "no quorum" in docs/operate/troubleshooting.md'
+            f'first; see "no quorum" in {DOCS}/operate/troubleshooting.md'
         )
         steps.append(
             f"check {', '.join(f'{_label(member)} ({member.problem})' for member in down)}. If a disk is lost, "
@@ -495,7 +497,7 @@ def _next_steps(analysis: QuorumAnalysis, witnesses: Sequence[str]) -> list[str]
         steps.append(
             f"{', '.join(hanging)} {HANGS}: the process or its disk hangs. Check that disk, whether the process is "
             "paused, and the end of the node's log before replacing anything; "
-            'see "a node hangs" in docs/operate/troubleshooting.md.'
+            f'see "a node hangs" in {DOCS}/operate/troubleshooting.md.'
         )
     steps += _route_steps(members)
     steps += [f"start {member.node}, or remove it: `replog member remove {member.node}`." for member in unstarted]
@@ -504,16 +506,16 @@ def _next_steps(analysis: QuorumAnalysis, witnesses: Sequence[str]) -> list[str]
             why = member.problem or "its disk is not trusted"
             steps.append(f"{member.node} has stopped voting: {why}; {analysis.recovery_advice(member)}.")
     steps += [
-        f'{what}: {why}; see "two nodes cannot connect" in docs/operate/troubleshooting.md.'
+        f'{what}: {why}; see "two nodes cannot connect" in {DOCS}/operate/troubleshooting.md.'
         for what, why in _lost_links(analysis)
     ]
     steps += [advice for _, advice in link_problems(members)]
     if not all(member.is_clock_right for member in members):
-        steps.append('correct the clocks (chrony, ntpd); see "a clock is wrong" in docs/operate/troubleshooting.md.')
+        steps.append(f'correct the clocks (chrony, ntpd); see "a clock is wrong" in {DOCS}/operate/troubleshooting.md.')
     elif ahead_ms := max((member.log_time_ahead_ms for member in members), default=0):
         steps.append(
             f"log time is {format_span(ahead_ms)} ahead of the clocks: if the clocks are correct now, they catch up "
-            f'in about {format_span(ahead_ms / SLEW)}; see "a clock is wrong" in docs/operate/troubleshooting.md.'
+            f'in about {format_span(ahead_ms / SLEW)}; see "a clock is wrong" in {DOCS}/operate/troubleshooting.md.'
         )
     if analysis.leader is None and analysis.spare >= 0 and not analysis.word[0] and not deploy_halt(members):
         steps.append(
@@ -589,7 +591,7 @@ def _refusals(members: Sequence[MemberReport]) -> Iterator[str]:
         who = " and ".join(_label(member) for member in refusing if member.problem == why)
         yield (
             f"{who} cannot be queried: {why.rstrip('.')}; "
-            'see "a node refuses the client" in docs/operate/troubleshooting.md.'
+            f'see "a node refuses the client" in {DOCS}/operate/troubleshooting.md.'
         )
 
 

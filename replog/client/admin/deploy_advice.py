@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from replog.manual import DOCS
 from replog.wire.status import NodeVersions
 
 from .member_report import UNNAMED, MemberReport
 
 _SHOWN_COMMANDS_MAX: Final = 5
-_HALT_PAGE: Final = 'see "The cluster halts after a deploy" in docs/operate/upgrade.md.'
-_OUTVOTED_PAGE: Final = 'see "A node computes other results" in docs/operate/upgrade.md.'
+_HALT_PAGE: Final = f'see "The cluster halts after a deploy" in {DOCS}/operate/upgrade.md.'
+_OUTVOTED_PAGE: Final = f'see "A node computes other results" in {DOCS}/operate/upgrade.md.'
 
 
 class DeployHalt(NamedTuple):

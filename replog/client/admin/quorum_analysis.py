@@ -14,6 +14,7 @@ from itertools import combinations
 
 import attrs
 
+from replog.manual import DOCS
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, parse_ballot
 
 from .deploy_advice import deploy_halt
@@ -226,7 +227,7 @@ class QuorumAnalysis:
         if voter.is_doubted:
             return (
                 "restore its connection to that peer, or run `replog rejoin` if the peer is gone; "
-                'see "a disk was rolled back" in docs/operate/troubleshooting.md'
+                f'see "a disk was rolled back" in {DOCS}/operate/troubleshooting.md'
             )
         if self.spare >= 0:
             return "stop it and run `replog rejoin` on its directory"

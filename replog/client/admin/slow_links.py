@@ -8,11 +8,13 @@ from itertools import combinations
 
 import attrs
 
+from replog.manual import DOCS
+
 from .member_report import MemberReport
 
 _DISTANCE_MS_MAX = 1000
 """No distance explains a longer round trip, even by satellite."""
-_SEE = 'see "a link is slow" in docs/operate/troubleshooting.md.'
+_SEE = f'see "a link is slow" in {DOCS}/operate/troubleshooting.md.'
 
 
 @attrs.frozen

@@ -13,6 +13,7 @@ from collections import Counter
 
 import attrs
 
+from replog.manual import DOCS
 from replog.node.event_log import EventLog
 from replog.wire.status import format_span
 
@@ -80,7 +81,7 @@ class EventLoopStalls:
             return ""
         return (
             f"it was paused for {stall.seconds:.1f} s, {format_span(1000 * age_s)} ago, which can cost an election. "
-            f'{stall.advice}; see "a process is paused" in docs/operate/troubleshooting.md.'
+            f'{stall.advice}; see "a process is paused" in {DOCS}/operate/troubleshooting.md.'
         )
 
     def _measured(self, ended_s: float, seconds: float, advice: str) -> _Stall:

@@ -35,6 +35,7 @@ from pathlib import Path
 from typing import Final
 
 from replog.errors import Damaged, Refused, ReplogError, StorageError, StorageFull
+from replog.manual import DOCS
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
 from replog.process.logger import Logger
@@ -90,7 +91,7 @@ _HALF_RESTORED = "a restore into this directory was interrupted; run the same re
 _RESTORE_NEEDS_EMPTY = "A restore needs an empty directory; specify an empty or new one."
 _REPLACE = (
     "keep the directory for inspection and replace the node with `replog join --replace` "
-    '(see "replace a dead node" in docs/operate/membership.md)'
+    f'(see "replace a dead node" in {DOCS}/operate/membership.md)'
 )
 
 

@@ -15,6 +15,7 @@ import lmdb
 import msgspec
 
 from replog.errors import Damaged, StorageError
+from replog.manual import DOCS
 from replog.paxos.ballot import node_name
 from replog.process.operating_system import expect_sequential_reads
 from replog.process.resource_limits import lacking
@@ -55,7 +56,7 @@ _NEW_MAP_BYTES: Final = 16 * 2**20
 UNUSABLE_LOG_ADVICE: Final = (
     "the node can't start from it, and never starts with an empty log instead. Keep the directory for inspection "
     "(`replog verify` gives details) and replace the node with `replog join --replace`; "
-    'see "replace a dead node" in docs/operate/membership.md'
+    f'see "replace a dead node" in {DOCS}/operate/membership.md'
 )
 
 

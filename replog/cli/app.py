@@ -51,7 +51,11 @@ _MEMBER_COMMANDS = (
     ("wait", "cluster.member:wait", "Wait until a member has caught up."),
 )
 _TRANSFER = (("transfer", "cluster.leader:transfer", "Transfer leadership to another node."),)
-_TAIL = (("tail", "data.log:tail", "Print or follow the committed log."),)
+_LOG = (
+    ("list", "data.log_list:list_logs", "List the service's logs."),
+    ("tail", "data.log:tail", "Print or follow a log's records, or the committed slots."),
+    ("append", "data.log_append:append", "Append JSON lines to a log."),
+)
 _TABLE_COMMANDS = (
     ("list", "data.table:list_tables", "List the tables, with their types, indexes and sizes."),
     ("get", "data.table:get", "Print one row."),
@@ -104,7 +108,7 @@ _GROUPS = (
     (_WATCHING, "leader", "Transfer leadership.", _TRANSFER),
     (_WATCHING, "member", "List and change the cluster's members.", _MEMBER_COMMANDS),
     (_WATCHING, "upgrade", "Upgrade replog or the state machine.", _UPGRADE_COMMANDS),
-    (_WATCHING, "log", "Read the log.", _TAIL),
+    (_WATCHING, "log", "List, read and append to logs.", _LOG),
     (_USING, "table", "Read, export, import and repair rows.", _TABLE_COMMANDS),
     (_WATCHING, "timer", "Inspect and cancel timers.", _TIMER_COMMANDS),
     (_STARTING, "cert", "Manage TLS certificates.", _CERT_COMMANDS),

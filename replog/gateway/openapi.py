@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import Any, Final
 
+from replog.client.data.json_log import LOG_MARK
 from replog.service.tools.queries.gateway_queries import SCHEMA_PATH, Description, MethodDescription, TableDescription
 
 from .problems import MEDIA_TYPE, Kind
@@ -63,6 +64,10 @@ def openapi_document(service: Description, root_path: str, *, has_tokens: bool) 
     schemas = {**service.schemas, _PROBLEM_NAME: _PROBLEM}
     calls = {f"/call/{method.name}": {"post": _call(method, schemas, service.version)} for method in service.methods}
     watches = {f"/watch/{table.name}": {"get": _watch(table)} for table in service.tables if not table.is_internal}
+    internal = {table.name for table in service.tables if table.is_internal}
+    for method in service.methods:
+        if (log := method.name.removesuffix(".read")) != method.name and log + LOG_MARK in internal:
+            watches.setdefault(f"/watch/{log}", {"get": _follow(log, method)})
     used = {_PROBLEM_NAME, *_referenced([calls, watches], schemas)}
     components: dict[str, Any] = {
         "schemas": {name: schema for name, schema in schemas.items() if name in used},
@@ -151,15 +156,25 @@ def _watch(table: TableDescription) -> dict[str, Any]:
             "changes": {"type": "array", "items": change},
         },
     }
+    parameters = [*_CURSOR_PARAMETERS, *_FILTER_PARAMETERS]
+    return _stream(table.name, f"Watch the table {table.name}.", parameters, batch, _WATCH_STATUSES)
+
+
+def _follow(log: str, read: MethodDescription) -> dict[str, Any]:
+    parameters = [one | {"description": "Resumes after this event id or position."} for one in _CURSOR_PARAMETERS]
+    return _stream(log, f"Follow the log {log}.", parameters, read.result.get("items", {}), (*_WATCH_STATUSES, 409))
+
+
+def _stream(name: str, summary: str, parameters: list[Any], event: object, statuses: Iterable[int]) -> dict[str, Any]:
     description = "An endless stream of server-sent events. The schema describes the data of each."
     return {
-        "operationId": f"watch-{table.name}",
+        "operationId": f"watch-{name}",
         "tags": ["watches"],
-        "summary": f"Watch the table {table.name}.",
-        "parameters": [*_CURSOR_PARAMETERS, *_FILTER_PARAMETERS],
+        "summary": summary,
+        "parameters": parameters,
         "responses": {
-            "200": {"description": description, "content": {"text/event-stream": {"schema": batch}}},
-            **_problems(_WATCH_STATUSES),
+            "200": {"description": description, "content": {"text/event-stream": {"schema": event}}},
+            **_problems(statuses),
         },
     }
 

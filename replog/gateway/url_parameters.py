@@ -87,11 +87,12 @@ class UrlParameters:
                 raise Problem(Kind.MALFORMED_REQUEST, f"the URL has the parameter {name} twice; give it once")
         if unread := [name for name in _unread(request) if name not in _WATCH_PARAMETERS]:
             service = await self._description()
-            fields = _property_names([[one.key, one.row] for one in service.tables if one.name == table], service)
+            rows = [[one.key, one.row] for one in service.tables if one.name in (table, f"{table}.records")]
+            fields = _property_names(rows, service)
             # A scalar key has no name, so callers take the one that the methods use, as in ``?sku=tea``.
             parameters = {_stem(name) for one in service.methods for name in one.arguments["properties"]}
             names = {*_WATCH_PARAMETERS, *fields, *(name for name in parameters if not _USUAL_EXTRAS.fullmatch(name))}
-            _refuse_similar(unread, names, "a watch takes key, prefix and after")
+            _refuse_similar(unread, names, "a watch takes after, and for a table key and prefix")
 
     async def _description(self) -> Description:
         """Return the service's description. It is costly, so it is kept until a deploy or an activation.

@@ -1,4 +1,4 @@
-"""``replog log tail``: print or follow the committed slots of the log."""
+"""``replog log tail``: print or follow the records of a ``Log``, or the committed slots."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
-from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
+from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, WholeNumber
 from replog.cli_kit.printing import note
 from replog.errors import Compacted, ConfigError, Unavailable
 
@@ -20,36 +20,71 @@ SEARCHED_SLOTS_MIN = 256
 
 
 def tail(
+    name: Annotated[str | None, Parameter(metavar="NAME")] = None,
+    /,
     *,
     endpoints: Endpoints = DEV_ENDPOINTS,
     from_slot: Annotated[WholeNumber | None, Parameter(name="--from", metavar="SLOT")] = None,
-    lines: Annotated[WholeNumber, Parameter(name=("--lines", "-n"))] = LINES,
+    after: Annotated[str | None, Parameter(metavar="POSITION")] = None,
+    lines: Annotated[WholeNumber | None, Parameter(name=("--lines", "-n"))] = None,
     method: Annotated[str | None, Parameter(metavar="NAME")] = None,
     follow: Annotated[bool, Parameter(name=("--follow", "-f"), negative=(), show_default=False)] = False,
-    timeout: Timeout = 2.0,
+    timeout: Seconds | None = None,
     json: AsJson = False,
 ) -> None:
-    """Print committed slots, oldest first: slot number, log time, kind and a preview of the first command.
+    """Print the records of the Log NAME, or without a name the cluster's committed slots, oldest first.
 
+    A record is one line with its position, its time and its value as JSON. With --json, it is one object on one line,
+    which also has its cursor.
+
+    A slot is shown with its number, log time, kind and a preview of the first command.
     Each call of a typed service is shown on a line, with its arguments. So is each repair, such as `table set`. Timers
     are not in the log. With --json, each slot is one object on one line, with its complete commands in hex, and its
     complete calls under `calls`.
 
-    Example: `replog log tail --method transfer --lines 20 --follow`
+    Example: `replog log tail orders --lines 20 --follow`
 
     Args:
+        name: A log that `replog log list` shows.
         from_slot: The first slot to print. By default, the most recent slots are printed.
-        lines: How many recent slots to print when --from is not given.
+        after: Print the records after this position or cursor, or with `start` all that the log has.
+        lines: How many recent records or slots to print; 10 by default. With --after, the most records to print.
         method: Show only the calls of this method, or of those that match a pattern such as 'mail.*'.
-        follow: Keep printing slots as they are committed, until Ctrl-C.
+        follow: Keep printing records or slots as they are committed, until Ctrl-C.
+        timeout: Seconds to wait for an answer; 10 by default, or 2 without NAME.
     """
     import trio
 
     if from_slot is not None and from_slot < 1:
         raise ConfigError(f"--from must be at least 1, not {from_slot}; slots count from 1.")
-    if lines < 0:
+    if lines is not None and lines < 0:
         raise ConfigError(f"--lines must be at least 0, not {lines}.")
-    trio.run(_tail, endpoints, from_slot, lines, method, follow, timeout, json)
+    recent = LINES if lines is None else lines
+    if name is None:
+        if after is not None:
+            raise ConfigError("--after needs the name of a log, which `replog log list` shows; for slots, use --from.")
+        trio.run(_tail, endpoints, from_slot, recent, method, follow, timeout or 2.0, json)
+    elif from_slot is not None or method is not None:
+        raise ConfigError("--from and --method select slots; for the records of a log, use --after.")
+    else:
+        count = recent if after is None else lines
+        trio.run(_tail_records, endpoints, name, after, count, follow, timeout or 10.0, json)
+
+
+async def _tail_records(
+    endpoints: tuple[str, ...],
+    name: str,
+    after: str | None,
+    count: int | None,
+    is_endless: bool,
+    timeout_s: float,
+    is_json: bool,
+) -> None:
+    from replog.cli.support.log_records import print_records
+    from replog.client import ClientOptions, connect
+
+    async with connect(endpoints, name="replog log tail", options=ClientOptions(timeout_s=timeout_s)) as client:
+        await print_records(client, name, after, count, is_endless=is_endless, is_json=is_json)
 
 
 async def _tail(

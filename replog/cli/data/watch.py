@@ -35,7 +35,8 @@ def watch(
     with keys and values in hex.
 
     If PREFIX is the name of a table of a typed service, only its rows are watched, and keys and rows are printed as
-    JSON. With --json, each change then also has `is_deleted`.
+    JSON. With --json, each change then also has `is_deleted`. For the name of a Log, the text output is that of
+    `replog log tail`.
 
     Example: `replog watch flags/`
 
@@ -60,10 +61,20 @@ async def _watch(
     timeout_s: float,
     is_json: bool,
 ) -> None:
-    from replog.client import connect
+    from replog.cli.support.log_records import print_records
+    from replog.client import ClientOptions, connect
+    from replog.client.data.json_log import LOG_MARK
 
-    async with connect(endpoints, name="replog watch") as client:
-        table = None if is_hex else await _table_named(client, prefix, timeout_s)
+    async with connect(endpoints, name="replog watch", options=ClientOptions(timeout_s=timeout_s)) as client:
+        name = prefix.decode(errors="replace")
+        is_name = not is_hex and all(word.isidentifier() for word in name.split("."))
+        tables = await _table_names(client) if is_name else []
+        table = name if name in tables else None
+        if table is None and {name + LOG_MARK, f"{name}._checkpoints.headers"} <= set(tables):
+            note(f"{name} is a log; `replog log tail {name} --follow` prints its records, also with --json or --after")
+            if not is_json and after is None:
+                await print_records(client, name, "start", None, is_endless=not is_once, is_json=False)
+                return
         try:
             batches = client.watch(prefix if table is None else prefix + b"/", after=after, timeout=timeout_s)
         except ValueError as error:
@@ -79,18 +90,14 @@ async def _watch(
                 return
 
 
-async def _table_named(client: Client, prefix: bytes, timeout_s: float) -> str | None:
-    """Return ``prefix`` as text if the cluster runs a service with a table of that name, otherwise None."""
+async def _table_names(client: Client) -> list[str]:
+    """Return the names of the service's tables. A plain state machine has none."""
     import msgspec
 
-    name = prefix.decode(errors="replace")
-    if not all(word.isidentifier() for word in name.split(".")):
-        return None
     try:
-        reply = await client.query(msgspec.msgpack.encode(("?tables", {})), timeout=timeout_s)
-        return name if name in msgspec.json.decode(reply, type=list[str]) else None
+        return msgspec.json.decode(await client.query(msgspec.msgpack.encode(("?tables", {}))), type=list[str])
     except (CommandFailed, msgspec.DecodeError, UnicodeDecodeError):
-        return None
+        return []
 
 
 async def _decode(

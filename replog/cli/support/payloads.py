@@ -42,8 +42,8 @@ def single(word: str | None, *, is_hex: bool) -> bytes:
 
 
 def _all_input(*, is_hex: bool) -> bytes:
-    stdin, data = _stdin(), bytearray()
-    while chunk := _read_available(stdin):
+    stdin, data = stdin_descriptor(), bytearray()
+    while chunk := read_available(stdin):
         data += chunk
         if len(data) > PAYLOAD_BYTES_MAX * (3 if is_hex else 1):
             raise ConfigError(f"{_NAME} is larger than any payload can be; use --lines to send each line separately.")
@@ -73,10 +73,10 @@ async def lines(*, is_hex: bool) -> AsyncGenerator[list[bytes], None]:
     import trio
 
     splitter = LineSplitter(_NAME, line_bytes_max=PAYLOAD_BYTES_MAX * (3 if is_hex else 1), may_be_binary=not is_hex)
-    stdin, count, chunk = _stdin(), 0, None
+    stdin, count, chunk = stdin_descriptor(), 0, None
     try:
         while chunk != b"":
-            chunk = await trio.to_thread.run_sync(_read_available, stdin, abandon_on_cancel=True)
+            chunk = await trio.to_thread.run_sync(read_available, stdin, abandon_on_cancel=True)
             for batch in splitter.feed(chunk):
                 if not count and not is_hex:
                     _note_encoding(splitter.encoding, batch[0])
@@ -114,13 +114,13 @@ def _note_encoding(encoding: str | None, first_payload: bytes) -> None:
         note(f"{_NAME} starts like UTF-16, but is sent unchanged as binary; if it is text, save it as UTF-8")
 
 
-def _stdin() -> int:
+def stdin_descriptor() -> int:
     if sys.stdin.isatty():
         note(f"reading standard input; {'Ctrl-Z and Enter end' if os.name == 'nt' else 'Ctrl-D ends'} it")
     return sys.stdin.fileno()
 
 
-def _read_available(stdin: int) -> bytes:
+def read_available(stdin: int) -> bytes:
     """Read the next available bytes from ``stdin``, or b"" at EOF. Wait even if the descriptor is non-blocking."""
     while True:
         try:

@@ -18,6 +18,7 @@ from starlette.routing import Route
 
 from replog.client import Client
 from replog.client.data.data_reader import COUNTED_ROWS_MAX, DataReader, RowFilter, RowPage, TableInfo, time_text
+from replog.client.data.json_log import log_info, log_names
 from replog.errors import ClusterReplaced, ConfigError, ReplogError
 from replog.gateway.callers import caller_of
 from replog.gateway.connection import ClusterConnection, NodeTooOld
@@ -76,6 +77,7 @@ class Console:
             "": ("tables", _tables),
             "table": ("table", _table),
             "row": ("row", _row),
+            "logs": ("logs", _logs),
             "queues": ("queues", _queues),
             "jobs": ("jobs", _jobs),
             "locks": ("locks", _locks),
@@ -153,7 +155,7 @@ def _parts(tables: list[TableInfo], suffix: str) -> list[str]:
 
 async def _tables(reader: DataReader, _parameters: _Parameters) -> dict[str, Any]:
     tables = await _reachable_tables(reader)
-    parts = tuple(f"{part}." for part in (*_parts(tables, _JOBS), *_parts(tables, _HOLDERS)))
+    parts = tuple(f"{part}." for part in (*log_names(tables), *_parts(tables, _JOBS), *_parts(tables, _HOLDERS)))
     internal = [table for table in tables if table.internal and table.name.startswith(parts)]
     own = [await reader.table(table.name, COUNTED_ROWS) for table in tables if table not in internal]
     return {"tables": own, "internal": internal}
@@ -185,7 +187,11 @@ async def _row(reader: DataReader, parameters: _Parameters) -> dict[str, Any]:
     return {"table": table, "row": await reader.get(table.name, parameters.get("key", ""))}
 
 
-# --- jobs, locks and timers ---
+# --- logs, jobs, locks and timers ---
+
+
+async def _logs(reader: DataReader, _parameters: _Parameters) -> dict[str, Any]:
+    return {"logs": [await log_info(reader, name) for name in log_names(await _reachable_tables(reader))]}
 
 
 async def _job_counts(reader: DataReader, queue: str) -> dict[str, int]:

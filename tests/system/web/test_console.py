@@ -16,6 +16,7 @@ from anyio.from_thread import start_blocking_portal
 import replog
 import replog.blocking
 from tests.polling import DEADLINE_S
+from tests.ports import reserved_ports
 from tests.system.http_gateway.http_caller import gateway_process
 from tests.unit.gateway.console_service import MARKUP, Billing, fill
 from tests.unit.gateway.test_console import PAGES
@@ -185,3 +186,45 @@ def test_a_double_click_or_a_repeat_after_a_lost_reply_runs_once(visit: Visit) -
     page.get_by_role("button", name="Run").dblclick(delay=100)
     page.locator("#outcome pre", has_text="3").wait_for()
     assert run(page, "Applied") == "4"
+
+
+def test_an_event_source_gets_each_record_once_although_every_process_restarts(browser: Browser) -> None:
+    starting, values = replog.local_cluster(replicas=3, state_machine=f"{Billing.__module__}:Billing"), []
+    with (
+        start_blocking_portal("trio") as portal,
+        portal.wrap_async_context_manager(starting) as cluster,
+        replog.blocking.connect(cluster.endpoints, options=replog.ClientOptions(timeout_s=DEADLINE_S)) as client,
+        browser.new_context() as context,
+    ):
+
+        def append(count: int) -> None:
+            values.extend(f"line\n\n{len(values)}" for _ in range(count))
+            client.call(Billing.events.extend, values[-count:])
+
+        def check() -> None:
+            page.wait_for_function(f"seen.length >= {len(values)}")
+            assert page.evaluate("seen") == values
+
+        page, (port,) = context.new_page(), reserved_ports(1)
+        page.set_default_timeout(DEADLINE_S * 1000)
+        with gateway_process(cluster.endpoints, "--timeout", "1", port=port) as (_, url):
+            append(3)
+            page.goto(f"{url}/healthz")
+            page.evaluate("""() => {
+                window.seen = [], window.problems = 0, window.source = new EventSource("/watch/events?after=0");
+                source.onmessage = event => seen.push(JSON.parse(event.data).value);
+                source.addEventListener("problem", () => problems++);
+            }""")
+            check()
+            for name in ("n1", "n2", "n3"):
+                cluster.kill(name)
+                portal.call(cluster.wait_ended, name)
+            page.wait_for_function("problems >= 2")  # the second one answers a reconnection
+            for name in ("n1", "n2", "n3"):
+                portal.call(cluster.start, name)
+            append(2)
+            check()
+            append(2_500)
+        append(2)
+        with gateway_process(cluster.endpoints, port=port):
+            check()

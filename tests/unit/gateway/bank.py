@@ -12,6 +12,7 @@ import attrs
 import msgspec
 
 import replog
+from replog.recipes import Log
 
 
 class Tier(enum.Enum):
@@ -64,6 +65,8 @@ class Bank(replog.Service):
     accounts = replog.Table[bool, Account]()
     counts = replog.Table[str, int]()
     texts = replog.Table[bool, list[str]]()
+    notes = Log[str]()
+    _audit = Log[int]()
     _secrets = replog.Table[str, str]()
 
     @replog.command

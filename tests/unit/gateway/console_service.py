@@ -11,7 +11,7 @@ from typing import Any
 import attrs
 
 import replog
-from replog.recipes import KV, Locks, Queue
+from replog.recipes import KV, Locks, Log, Queue
 
 MARKUP = '"><img src=x onerror=alert(1)><script>alert(2)</script>{{ 7 * 7 }}&amp;'
 LONG = timedelta(hours=1)
@@ -51,6 +51,9 @@ class Billing(replog.Service):
     mail = Queue[str](lease=LONG, attempts_max=1)
     _audits = Queue[str]()
     locks = Locks()
+    events = Log[str]()
+    refunds = Log[Line]()
+    _trail = Log[str]()
 
     @replog.command
     def bill(
@@ -97,6 +100,8 @@ def fill(call: Callable[..., Any]) -> None:
         call(Billing.bill, number, names[(number - 1) % 6], lines, date(2030, 1, 31) if number % 4 else None)
     for page in ("home", MARKUP, "", " a/b?c=d&e#f+ "):
         call(Billing.visit, page)
+    call(Billing.events.extend, ["opened", "billed", MARKUP, "paid"])
+    call(Billing.events._finish_upload, call(Billing.events._begin_upload, 3), 0, 0, 1)
     call(Billing.settings.put, "theme", "dark")
     for text in ("bounced", "released", "running", MARKUP):
         call(Billing.mail.push, text)

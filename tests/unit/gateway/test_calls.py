@@ -24,10 +24,10 @@ import replog
 from replog.gateway import Caller
 from replog.gateway.calls import Calls
 from replog.gateway.connection import ClusterConnection
+from replog.gateway.events import open_events
 from replog.gateway.openapi import openapi_document
 from replog.gateway.problems import Kind, Problem, problem_of
 from replog.gateway.request_parsing import read_version
-from replog.gateway.streams import Streams
 from replog.gateway.url_parameters import UrlParameters
 from replog.recipes import KV, Locks, Queue
 from replog.service.schema.description import schema_at
@@ -691,9 +691,6 @@ def test_a_request_that_an_earlier_release_cannot_answer_is_not_supported(monkey
         monkeypatch.delitem(routes.ROUTES, gateway_queries.QUERY_PREFIX + name)
     cluster = Cluster(Bank())
     connection = cluster._calls._connection
-    streams = Streams(connection, None, UrlParameters(connection))
     with pytest.raises(Problem) as raised:
-        asyncio.run(
-            streams._watch(Request({"type": "http", "query_string": b"key=a", "path_params": {"table": "counts"}}))
-        )
+        asyncio.run(open_events(connection, "counts", {"key": "a"}, None))
     assert raised.value.kind is cluster.call("count", None, "ann", 1).kind is Kind.NOT_SUPPORTED

@@ -20,7 +20,7 @@ from .console_service import MARKUP, Billing, fill
 
 PAGES = [
     *("", "table?name=invoices", "table?name=visits", "table?name=mail.jobs", "row?table=invoices&key=3"),
-    *("queues", "jobs?queue=mail", "locks", "timers", "methods", "method?name=bill"),
+    *("logs", "queues", "jobs?queue=mail", "locks", "timers", "methods", "method?name=bill"),
 ]
 
 
@@ -228,3 +228,9 @@ def test_a_table_with_an_underscore_is_hidden_whatever_its_stored_name() -> None
     assert [row[0] for row in site.get("").rows] == ["desks"]
     pages = ("table?name=pins", "row?table=pins&key=a", "table?name=vault.codes")
     assert [site.get(page).status for page in pages] == [404, 404, 404]
+
+
+def test_the_logs_have_their_positions_and_lead_to_their_newest_records(site: Site) -> None:
+    page = site.get("logs")
+    assert page.rows == [["events", "3", "2", "4", "3", "0"], ["refunds", "0", "none", "0", "none", "none"]]
+    assert site.get(page.links("table")[0]).rows[0][:2] == ["4", "paid"]

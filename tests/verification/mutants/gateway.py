@@ -25,7 +25,9 @@ MUTANTS = (
         " and compatible_since(layout, method.name, version) <= encoded_in",
         "",
     ),
-    _mutant("a method with an underscore is reachable", QUERIES, "method if method.is_public else None", "method"),
+    _mutant(
+        "a method with an underscore is reachable", QUERIES, "method if method.is_public or is_cli else None", "method"
+    ),
     _mutant("a part's table with an underscore is reachable", QUERIES, '"._" not in f".{name}"', 'name[0] != "_"'),
     _mutant("a caller runs a method without its role", CALLS, " if role in caller.roles]", "]"),
     _mutant(

@@ -6,13 +6,15 @@ queries, so invalid arguments never enter the log.
     ?http.version                             the active version
     ?http.describe                            a ``Description``
     ?http.call    {method, body, kinds}       runs a query, or returns a command as ``Encoded``
-    ?http.call_as {..., version}              the same, with the types of the caller's version
+    ?http.call_as {..., version}              the same, with the types of the caller's version, unless that is 0
     ?http.render  {method, version, reply}    a command's reply as ``Result`` or ``Rejection``
     ?http.rows    {table, changes}            stored [key, row] pairs as ``Rows``
     ?http.select  {table, key or prefix}      ``Rows`` with the stored prefix of the selected rows
     ?http.private                             the tables that the console hides, as ``Names``
     ?http.keep    {piece}                     keeps a piece of a request that exceeds ``command_bytes_max``
     ?http.join    {digests}                   answers the request that these pieces make
+
+``replog log`` adds ``is_cli`` to a call, which then takes unrounded numbers, and reaches hidden methods.
 
 A gateway and a node may run different releases. So a new field of an answer needs a default.
 """
@@ -174,9 +176,9 @@ def piece_digest(piece: bytes) -> bytes:
 ANSWERS: Final[Mapping[str, Callable[[QueryContext, dict[str, Any]], Answer]]] = {
     "version": lambda context, given: Version(context.frame.version),
     "describe": lambda context, given: _describe(context.layout, context.frame.version),
-    "call": lambda context, given: _call(context, given["method"], given["body"], given["kinds"]),
+    "call": lambda context, given: _call(context, given),
     # This has its own name, because a node of an earlier release would ignore a further field of ``call``.
-    "call_as": lambda context, given: _call(context, given["method"], given["body"], given["kinds"], given["version"]),
+    "call_as": lambda context, given: _call(context, given, given["version"]),
     "render": lambda context, given: _render(
         _replying_method(context.layout, given["method"], given["version"], context.frame.version), given["reply"]
     ),
@@ -205,12 +207,12 @@ def handler(name: str) -> Callable[[QueryContext, dict[str, Any]], bytes]:
 # --- what is reachable ---
 
 
-def _reachable_method(layout: Layout, name: str, version: int) -> Method | None:
+def _reachable_method(layout: Layout, name: str, version: int, is_cli: bool = False) -> Method | None:
     try:
         method = layout.method(name, version)
     except LookupError:
         return None
-    return method if method.is_public else None
+    return method if method.is_public or is_cli else None
 
 
 def _reachable_methods(layout: Layout, version: int) -> list[Method]:
@@ -295,20 +297,21 @@ def _describe(layout: Layout, version: int) -> Description:
 # --- calls ---
 
 
-def _call(context: QueryContext, name: str, body: bytes, kinds: Sequence[str], caller: int = 0) -> Answer:
+def _call(context: QueryContext, given: dict[str, Any], caller: int = 0) -> Answer:
     """Encode a command or run a query, with the types of the version ``caller``, or else of the active version."""
     layout, version = context.layout, caller or context.frame.version
+    name, is_cli = given["method"], given.get("is_cli", False)
     if caller and (problem := _version_problem(context, name, caller)):
         return Refusal("invalid", problem)
-    method = _reachable_method(layout, name, version)
+    method = _reachable_method(layout, name, version, is_cli)
     if method is None:
         hint = closest(name, [one.name for one in _reachable_methods(layout, version)])
         service = layout.at(version).cls.__name__
         return Refusal("unknown", f"version {version} of {service} has no method {name!r:.100}{hint}")
-    if (kind := "command" if method.is_command else "query") not in kinds:
+    if (kind := "command" if method.is_command else "query") not in given["kinds"]:
         return Refusal("forbidden", kind)
     try:
-        arguments = json_form.encode_arguments(method, json_form.loads(body, "the body"))
+        arguments = json_form.encode_arguments(method, json_form.loads(given["body"], "the body", is_exact=is_cli))
     except json_form.JsonError as error:
         return Refusal("invalid", str(error), error.pointer)
     request = pack((method.name, arguments, version, compatible_since(layout, method.name, version)))

@@ -91,7 +91,7 @@ def test_thread_exhaustion_after_a_line_was_applied_exits_with_6(
         raise RuntimeError("can't start new thread")
 
     FailingClient(9, monkeypatch)
-    monkeypatch.setattr(payloads, "_read_available", read)
+    monkeypatch.setattr(payloads, "read_available", read)
     done = replog("submit", "--lines")
     assert (done.code, done.out) == (6, "a\n")
     assert "can't start new thread, after the first 1 lines were done" in done.err

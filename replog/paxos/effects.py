@@ -50,7 +50,8 @@ class ReadSlots(msgspec.Struct, frozen=True, gc=False):
 class SendChunk(msgspec.Struct, frozen=True, gc=False):
     """A request that the driver read ``snapshot`` at byte ``position`` and send that chunk to the peer ``target``.
 
-    ``is_witness`` says that the peer is a log-only member, according to its ``FetchSnapshot`` request.
+    ``is_witness`` says that the peer is a log-only member, according to its ``FetchSnapshot`` request. The driver
+    asks ``Replica.chunk_bytes`` for the size, and calls ``Replica.on_chunk_sent`` afterwards.
     """
 
     target: NodeId
@@ -130,6 +131,7 @@ class NoticeKind(enum.Enum):
     LEADER_CHANGED = "leader_changed"
     LEADER_LOST = "leader_lost"
     PRIORITY_TRANSFER = "priority_transfer"
+    REACH_TRANSFER = "reach_transfer"
     ABSTAINED = "abstained"
     DAMAGE_REPAIRED = "damage_repaired"
     DISK_STALLED = "disk_stalled"

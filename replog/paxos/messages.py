@@ -166,10 +166,15 @@ class Confirmed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=9):
 
 
 class LearnRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=10):
-    """Requests the chosen slots ``from_slot..through`` from any peer. The peer may return only the first few."""
+    """Requests the chosen slots ``from_slot..through`` from any peer.
+
+    With ``stream`` 0, or if its release is older, the peer sends one piece. Otherwise it fills a window (see
+    ``shared.send_window``). A request with the previous one's ``stream`` acknowledges pieces; another number restarts.
+    """
 
     from_slot: Slot
     through: Slot
+    stream: Count = 0
 
 
 class Learn(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=11):
@@ -190,11 +195,13 @@ class FetchSnapshot(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     """Requests the chunk of ``snapshot`` at byte ``position``. An empty name starts a new snapshot.
 
     ``is_witness`` says that the requester stores no state. The receiver may not know this if the requester was removed.
+    ``stream`` is as in ``LearnRequest``.
     """
 
     snapshot: Name
     position: Count
     is_witness: bool = False
+    stream: Count = 0
 
 
 class SnapshotChunk(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=14):

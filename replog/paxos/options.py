@@ -68,7 +68,10 @@ class PaxosOptions:
     queue_bytes_max: int = attrs.field(default=32 * 2**20, validator=ge(1))
     """The most bytes of submissions that may wait for a slot; more are refused as overload."""
     peer_in_flight_bytes_max: int = attrs.field(default=8 * 2**20, validator=ge(1))
-    """The most bytes of unacknowledged Accepts per peer. A peer that falls further behind catches up from the log."""
+    """The most bytes of unacknowledged Accepts per peer. A peer that falls further behind catches up from the log.
+
+    The same limit applies to the catch-up messages or snapshot chunks that are in flight to a peer.
+    """
     accept_ahead_slots_max: int = attrs.field(default=256, validator=ge(1))
     """How many slots beyond its own commit position an acceptor accepts; at least ``window_slots``."""
     piece_bytes_max: int = attrs.field(default=2**20, validator=ge(1))

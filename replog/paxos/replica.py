@@ -19,7 +19,7 @@ from .catch_up.requester import CatchUpRequester
 from .catch_up.responder import CatchUpResponder
 from .catch_up.witness_retention import floor_for, spared_through
 from .disk_rollback import EMPTY_WATERMARK, Watermark
-from .effects import Effects, NoChange, NoHandOver, NoticeKind, Refusal, SendChunk
+from .effects import Effects, NoChange, NoHandOver, NoticeKind, Refusal
 from .leader.election import Election
 from .leader.leader_health import LeaderHealth
 from .leader.leadership import Leadership
@@ -102,7 +102,7 @@ class Replica:
         self._is_quorum_full = False
         self._proposer = Proposer(options, outbox, local_state, peers, self._waiting, checksum)
         self._learner = Learner(options, recovered, outbox, local_state, checksum)
-        self._catch_up = CatchUpRequester(options, outbox, local_state, peers, checksum, random)
+        self._catch_up = CatchUpRequester(options, outbox, local_state, peers, checksum, random, self._acceptor.gap_end)
         self._responder = CatchUpResponder(options, outbox, local_state)
         self._reads = ReadIndex(options, outbox, local_state)
         self._follower_reads = FollowerReads(options, outbox, peers, random)
@@ -219,10 +219,11 @@ class Replica:
                 self._catch_up.on_learn(self._member_or_guest(sender), message)
             case BelowFloor():
                 self._catch_up.on_below_floor(self._member_or_guest(sender), message)
-            case FetchSnapshot(snapshot, position, is_witness):
-                self._outbox.chunks_to_send.append(SendChunk(sender, snapshot, position, is_witness))
+            case FetchSnapshot():
+                self._responder.on_fetch_snapshot(self._member_or_guest(sender), message)
             case SnapshotChunk():
-                self._on_snapshot_chunk(self._member_or_guest(sender), message)
+                self._catch_up.on_snapshot_chunk(self._member_or_guest(sender), message, self._now_s)
+                self._note_last_chunk()
             case TransferLeadership():
                 self._leadership.on_transfer(self._peers[sender], message, self._now_s)
             case Removed():
@@ -251,9 +252,10 @@ class Replica:
         self._catch_up.on_position(peer, message.chosen_through, message.compacted_through)
         self._divergence.on_peer_digest(peer, message.digest_slot, message.digest)
         self._leadership.on_heartbeat_reply(peer, message, self._now_s)
+        if peer.in_flight or peer.is_paused:
+            self._proposer.inflight.pause_if_behind(peer, message)
 
-    def _on_snapshot_chunk(self, peer: Peer, message: SnapshotChunk) -> None:
-        self._catch_up.on_snapshot_chunk(peer, message, self._now_s)
+    def _note_last_chunk(self) -> None:
         if (taken := self._outbox.chunks_received) and taken[-1].is_last:
             self._local_state.on_installing(taken[-1].applied_through)
 
@@ -405,6 +407,7 @@ class Replica:
         """
         self._local_state.on_installing(BEFORE_LOG)
         self._catch_up.on_chunk_stored(snapshot, position, self._now_s)
+        self._note_last_chunk()
 
     def discard_state(self, needed_through: Slot) -> None:
         """Stop leading until a snapshot that includes slot ``needed_through`` has replaced the state.
@@ -496,7 +499,8 @@ class Replica:
             self._follower_reads.step(self.leader, now_s)
         is_behind = self._catch_up.is_behind()
         if is_behind:
-            self._catch_up.ask(now_s, holds_next=self._acceptor.holds(self._catch_up.next_wanted))
+            leader = None if self._election.highest_seen > self.promise else self.leader  # it may be deposed
+            self._catch_up.ask(now_s, holds_next=self._acceptor.holds(self._catch_up.next_wanted), leader=leader)
         self._local_state.is_fetching = self._catch_up.is_fetching
         if not self._local_state.is_voting:
             self._catch_up.listen()
@@ -515,8 +519,11 @@ class Replica:
         return self._outbox.has_work() or len(self._waiting.queue) > 0
 
     def _next_deadline_s(self, now_s: float, is_behind: bool) -> float:
-        """Return when the next timer expires: heartbeat round, election, delayed batch or retransmission."""
+        """Return when the next timer expires: heartbeat, election, read round, delayed batch or retransmission."""
         deadline_s = self._election.round_at_s
+        reads_due_s = self._reads.due_s if self._proposer.is_leading else self._follower_reads.due_s
+        if reads_due_s < deadline_s:
+            deadline_s = reads_due_s
         take_over_at_s, held_until_s = self._election.take_over_at_s, self._waiting.held_until_s
         if take_over_at_s is not None and take_over_at_s < deadline_s:
             deadline_s = take_over_at_s
@@ -665,6 +672,16 @@ class Replica:
         peer = self._peers.get(target) or self._peers.guests.get(target)
         if peer is not None:
             self._responder.on_slots_read(peer, slots)
+
+    def chunk_bytes(self, target: NodeId, bytes_max: int) -> int:
+        """Return the size, at most ``bytes_max``, of the next snapshot chunk for ``target``."""
+        peer = self._peers.get(target)
+        return bytes_max if peer is None or peer.window is None else peer.window.piece_bytes(bytes_max)
+
+    def on_chunk_sent(self, target: NodeId, chunk: SnapshotChunk) -> None:
+        """Record that the driver has sent a chunk for ``Effects.chunks_to_send``, so that the next one can follow."""
+        if (peer := self._peers.get(target) or self._peers.guests.get(target)) is not None:
+            self._responder.on_chunk_sent(peer, chunk)
 
     @property
     def spared_through(self) -> Slot:

@@ -42,6 +42,17 @@ class NetworkFaultParameters:
     """Whether links deliver messages in order, as TCP does. Stragglers are reordered regardless."""
 
 
+@attrs.define(kw_only=True)
+class RemoteSite:
+    """A node in another region. The values that its peers send it share one downlink."""
+
+    delay_s: float
+    """The additional one-way latency of its links."""
+    value_bytes_per_s: float
+    busy_until_s: float = 0.0
+    received_bytes: int = 0
+
+
 class Network:
     """Links between all pairs of nodes."""
 
@@ -54,6 +65,7 @@ class Network:
         self._swallowing: set[tuple[NodeId, NodeId]] = set()
         self._held_until_s: dict[tuple[NodeId, NodeId], float] = {}
         self._last_arrival_s: dict[tuple[NodeId, NodeId], float] = {}
+        self.remote_sites: dict[NodeId, RemoteSite] = {}
         self.count: Counter[str] = Counter()
         """The network faults that occurred, by kind."""
 
@@ -107,21 +119,33 @@ class Network:
         if faults.piece_loss and type(message) is Promise and self._is_piece_lost(message):
             return []
         delay_s = faults.delay_s * (0.5 + random())
+        if site := self.remote_sites.get(target) or self.remote_sites.get(sender):
+            delay_s += site.delay_s + self._downlink_wait_s(target, message)
         if self._held_until_s:
             delay_s = max(delay_s, self._held_until_s.get((sender, target), 0.0) - self._scheduler.now_s)
         if faults.straggler_rate and random() < faults.straggler_rate:
             self.count["message_overtaken"] += 1
             return [delay_s * (1 + 99 * random())]
         if faults.is_ordered:
-            delay_s = self._ordered_delay_s(sender, target, delay_s, self.carried_s(message))
+            delay_s = self._ordered_delay_s(sender, target, delay_s, self.carried_s(target, message))
         if faults.duplication and random() < faults.duplication:
             self.count["message_doubled"] += 1
             return [delay_s, delay_s * (1 + 3 * random())]
         return [delay_s]
 
-    def carried_s(self, message: Message) -> float:
+    def _downlink_wait_s(self, target: NodeId, message: Message) -> float:
+        """Reserve a remote site's downlink for the values in ``message``, and return how long they wait for it."""
+        site, now_s = self.remote_sites.get(target), self._scheduler.now_s
+        if site is None or not (size := _value_bytes(message)):
+            return 0.0
+        wait_s = max(0.0, site.busy_until_s - now_s)
+        site.busy_until_s = now_s + wait_s + size / site.value_bytes_per_s
+        site.received_bytes += size
+        return wait_s
+
+    def carried_s(self, target: NodeId, message: Message) -> float:
         """Return the transmission time of the values in ``message``."""
-        rate = self.faults.value_bytes_per_s
+        rate = self.remote_sites.get(target, self.faults).value_bytes_per_s
         return _value_bytes(message) / rate if rate and self.faults.is_ordered else 0.0
 
     def _ordered_delay_s(self, sender: NodeId, target: NodeId, delay_s: float, carried_s: float) -> float:

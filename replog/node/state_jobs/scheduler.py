@@ -216,7 +216,7 @@ class StateJobs:
         return noted_ms if noted_ms <= self._turn_time_ms() else 0
 
     def store(self, chunk: ReceivedChunk) -> None:
-        """Queue a received snapshot chunk for writing. The core requests one at a time, so the queue stays short."""
+        """Queue a received snapshot chunk for writing. The core passes one at a time, so the queue stays short."""
         self._chunks.append(chunk)
 
     def sizes(self) -> list[Size]:
@@ -362,7 +362,10 @@ class StateJobs:
         if snapshot is None:
             return OpenSnapshot(request)
         position = request.position if snapshot.name == request.snapshot else 0
-        return ReadChunk(snapshot, request.target, position, self._options.state_piece_bytes)
+        bytes_max = self._options.state_piece_bytes
+        if isinstance(request, SendChunk):
+            bytes_max = self._replica.chunk_bytes(request.target, bytes_max)
+        return ReadChunk(snapshot, request.target, position, bytes_max)
 
     def _next_due_s(self) -> float:
         """Return the earliest time at which a timer makes a background job due, so that the driver can wake up then."""
@@ -476,7 +479,9 @@ class StateJobs:
         self.chunks_sent += 1
         self._snapshots.on_sent(name, target)
         if isinstance(target, int):
-            self._send_to_peer(target, SnapshotChunk(name, through, position, crc32c.crc32c(data), is_last, data))
+            chunk = SnapshotChunk(name, through, position, crc32c.crc32c(data), is_last, data)
+            self._send_to_peer(target, chunk)
+            self._replica.on_chunk_sent(target, chunk)
             if is_last:
                 self._retention.on_state_sent(target, through, self._turn_now_s())
         else:

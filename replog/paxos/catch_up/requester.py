@@ -1,8 +1,9 @@
 """The requesting side of catch-up: fetches the chosen slots that are missing or corrupt on this node.
 
-``CatchUpRequester`` tracks which slots each peer has and keeps at most one request in flight. If no peer's log has a
-slot, because it is compacted or corrupt there too, it fetches a snapshot instead. Every request has a timeout, after
-which another peer is tried. ``Learner`` stores the slots that arrive.
+``CatchUpRequester`` tracks which slots each peer has, and receives one stream at a time. It sends a request after each
+piece, and the peer sends up to a window ahead of the requests (``shared.send_window``). If no peer's log has a slot,
+because it is compacted or corrupt there too, it fetches a snapshot instead. Every request has a timeout, after which
+another peer is tried. ``Learner`` stores the slots that arrive.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Final, NamedTuple
 
 from msgspec import structs
 
-from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
 from replog.paxos.effects import NoticeKind, ReceivedChunk
 from replog.paxos.messages import BelowFloor, FetchSnapshot, Learn, LearnRequest, SnapshotChunk
 from replog.paxos.options import PaxosOptions
@@ -28,6 +29,10 @@ EMPTY_LOG_LAG_SLOTS_MAX: Final = 256
 """A node with an empty log fetches a snapshot if it is more than this many slots behind, even if peers have the full
 log. Applying a million commands takes a minute, while their snapshot arrives in seconds.
 """
+_LEADER_QUEUE_ROUNDS_MAX: Final = 50
+"""A voter waits for the Accepts in a slow leader's connection only while they take at most this many rounds."""
+_EQUALLY_NEAR_S: Final = 0.03
+"""Sources count as equally near if their round trips differ by less than this."""
 
 
 class _PendingRequest(NamedTuple):
@@ -48,7 +53,10 @@ class CatchUpRequester:
         peers: Peers,
         checksum: Callable[[bytes], int],
         random: random_module.Random,
+        gap_end: Callable[[Slot, Slot], Slot],
     ) -> None:
+        self._gap_end = gap_end
+        """Shortens a range of missing slots so that it ends before the slots that this node has accepted."""
         self._options = options
         self._outbox = outbox
         self._local_state = local_state
@@ -65,6 +73,13 @@ class CatchUpRequester:
         """The last snapshot transfer that timed out. It resumes if the same peer is selected again."""
         self._awaited: _PendingRequest | None = None
         """The long-poll request for the next slot, which the peer answers when that slot is chosen."""
+        self._stream = 1
+        """The number in the requests. A new one makes the peer forget what it has sent."""
+        self._source: Peer | None = None
+        self._stream_through = BEFORE_LOG
+        """The last slot that ``_source`` may be sending. Until it has arrived, no other peer is asked."""
+        self._unwritten_bytes = 0
+        """The bytes received since all received slots were last durable."""
         self._retry_at_s = 0.0
         self._wanted = BEFORE_LOG
         self._wanted_since_s = 0.0
@@ -119,19 +134,21 @@ class CatchUpRequester:
     def on_learn(self, peer: Peer, message: Learn) -> None:
         """Complete the pending catch-up request. An empty reply means that the peer cannot read the slot either."""
         self.on_position(peer, message.chosen_through)
+        self._unwritten_bytes += sum(len(record.value) for record in message.slots)
+        if message.slots and message.slots[-1].slot >= self.next_wanted and peer is self._source:
+            self._stream_through = BEFORE_LOG  # slots were corrupt or out of order, so they must be sent again
         question = self._request
         if question is None or question.peer is not peer:
             return
-        self._request = None
-        if any(record.slot == question.slot for record in message.slots):
+        if not message.slots:
+            self._request = None
+            peer.lacks.add(question.slot)
+            self.forget_lacking()
+        elif message.slots[0].slot <= question.slot <= message.slots[-1].slot:
+            self._request = None
             for other in self._peers.members_and_guests:
                 other.is_silent = False
                 other.lacks.discard(question.slot)
-        elif message.slots:
-            peer.is_silent = True
-        else:
-            peer.lacks.add(question.slot)
-            self.forget_lacking()
 
     def forget_lacking(self) -> None:
         """Stop tracking which peers cannot send a slot, for the slots that this node no longer needs to fetch."""
@@ -148,7 +165,7 @@ class CatchUpRequester:
 
     # --- requesting slots ---
 
-    def ask(self, now_s: float, *, holds_next: bool) -> None:
+    def ask(self, now_s: float, *, holds_next: bool, leader: NodeId | None = None) -> None:
         """Request missing or corrupt slots from a peer, or retry a request that has timed out.
 
         The request is delayed by ``resend_interval_s`` if the slot will probably arrive without it, which is so in two
@@ -178,11 +195,23 @@ class CatchUpRequester:
             return
         if self.wants_snapshot and now_s >= self._snapshot_at_s and self._ask_snapshot(now_s):
             return
-        if not self._has_capacity or self._goal <= self._local_state.received_through:
+        through = self._missed_through(leader)
+        if not self._has_capacity() or through < self.next_wanted:
             return
         is_expected = holds_next or (self._is_awaited() and not self._local_state.is_voting)
         if not is_expected or now_s >= self._wanted_since_s + self._options.resend_interval_s:
-            self._ask(self.next_wanted, self._goal, now_s)
+            self._ask(self.next_wanted, self._gap_end(self.next_wanted, through), now_s)
+
+    def _missed_through(self, leader: NodeId | None) -> Slot:
+        """Return the last chosen slot whose Accept cannot be on its way any more.
+
+        The leader's connection keeps order. So a slot that only other peers have announced may still be in it.
+        """
+        peer = None if leader is None else self._peers.get(leader)
+        if peer is None or not peer.is_reached or not self._local_state.is_voting:
+            return self._goal
+        is_prompt = peer.asked_round - peer.link.answered_round <= _LEADER_QUEUE_ROUNDS_MAX
+        return peer.chosen_through if is_prompt else self._goal
 
     def listen(self) -> None:
         """Long-poll a voter for the next chosen slot. Prefer a follower, to keep load off the leader (M14).
@@ -191,7 +220,7 @@ class CatchUpRequester:
         reply is lost, the next heartbeat reveals the gap.
         """
         wanted, is_urgent = self.next_wanted, self._local_state.awaits_commits
-        if self._goal >= wanted or self._transfer is not None or not self._has_capacity:
+        if self._goal >= wanted or self._transfer is not None or not self._has_capacity():
             return
         heard = [peer for peer in self._peers.voters if peer.reply is not None]
         best = [peer for peer in heard if peer.reply and peer.reply.is_leading == is_urgent]
@@ -208,12 +237,14 @@ class CatchUpRequester:
     def _abandon_request(self) -> None:
         assert self._request is not None
         self._request.peer.is_silent = True
-        self._request = None
+        self._request, self._stream_through = None, BEFORE_LOG
 
-    @property
     def _has_capacity(self) -> bool:
-        """Whether catch-up may request more slots. To bound memory, it pauses while too many await their fsync."""
-        return self._local_state.received_through - self._local_state.chosen_through < self._options.piece_slots_max
+        """Return whether to request more slots. To bound memory, catch-up pauses while too much awaits its fsync."""
+        unwritten, options = self._local_state.received_through - self._local_state.chosen_through, self._options
+        if not unwritten:
+            self._unwritten_bytes = 0
+        return unwritten < options.piece_slots_max and self._unwritten_bytes < options.window_bytes
 
     def _ask_repair(self, now_s: float) -> bool:
         """Ask a peer for a good copy of a slot that is corrupt in this node's log. Return whether a request was sent.
@@ -271,19 +302,32 @@ class CatchUpRequester:
             if slot <= self._local_state.applied_through:
                 fresh = able  # already applied, so a snapshot is useless; retry the unresponsive peers
             elif all(peer.is_silent for peer in ahead):
-                for peer in self._peers.members_and_guests:
-                    peer.is_silent = False
+                for other in self._peers.members_and_guests:
+                    other.is_silent = False
                 fresh = able
         if not fresh:
             if sources := [peer for peer in ahead if not peer.is_witness]:
                 self._begin_transfer(sources, now_s)
             return bool(sources)
-        peer = self._random.choice(fresh)
+        peer, is_repair = self._source, slot < self.next_wanted
+        if peer is None or peer not in fresh or is_repair or slot > self._stream_through:
+            peer = self._source = self._best_source(fresh)
+            self._stream += 1
+        through = min(through, peer.chosen_through)
+        self._stream_through = BEFORE_LOG if is_repair else through
         self._request = _PendingRequest(peer, slot)
         self._retry_at_s = now_s + self._options.resend_interval_s
         peer.requested_round = peer.asked_round
-        self._outbox.send(peer.node, LearnRequest(slot, through))
+        self._outbox.send(peer.node, LearnRequest(slot, through, 0 if is_repair else self._stream))
         return True
+
+    def _best_source(self, peers: list[Peer]) -> Peer:
+        """Prefer a live peer, then a near one, then a follower, and then the last source, whose TCP window is open."""
+        peers = [peer for peer in peers if peer.is_reached] or peers
+        near_s = min(peer.link.distance_s for peer in peers) + _EQUALLY_NEAR_S
+        peers = [peer for peer in peers if peer.link.distance_s < near_s]
+        peers = [peer for peer in peers if not (peer.reply and peer.reply.is_leading)] or peers
+        return self._random.choice([peer for peer in peers if peer is self._source] or peers)
 
     # --- snapshot transfer: the core tracks offsets, and the driver reads and stores the bytes ---
 
@@ -296,6 +340,7 @@ class CatchUpRequester:
         before = self._abandoned_transfer
         self._transfer = Transfer(peer, self._options.resend_interval_s) if before is None else before.go_on(peer)
         self.is_fetching = True
+        self._stream += 1
         chosen_through = self._local_state.chosen_through
         self._outbox.notice(NoticeKind.STATE_TRANSFER_BEGAN, peer=peer.node, chosen_through=chosen_through)
         self._fetch(self._transfer, self._transfer.want_next(now_s), now_s)
@@ -303,7 +348,8 @@ class CatchUpRequester:
     def _fetch(self, transfer: Transfer, question: FetchSnapshot, now_s: float) -> None:
         self._retry_at_s = now_s + transfer.wait_s
         transfer.peer.requested_round = transfer.peer.asked_round
-        self._outbox.send(transfer.peer.node, structs.replace(question, is_witness=self._local_state.is_witness))
+        question = structs.replace(question, is_witness=self._local_state.is_witness, stream=self._stream)
+        self._outbox.send(transfer.peer.node, question)
 
     def _continue_transfer(self, now_s: float) -> None:
         transfer = self._transfer
@@ -311,6 +357,7 @@ class CatchUpRequester:
         if transfer.is_storing or now_s < self._retry_at_s:
             return
         transfer.on_no_answer()
+        self._stream += 1
         heard = (
             [] if self._local_state.damaged else self._able(self.next_wanted, self._peers.answering(self.next_wanted))
         )
@@ -328,7 +375,10 @@ class CatchUpRequester:
     def on_snapshot_chunk(self, peer: Peer, message: SnapshotChunk, now_s: float) -> None:
         """Pass a snapshot chunk to the driver for storage if it is the expected one and its checksum is valid."""
         transfer = self._transfer
-        if transfer is None or transfer.peer is not peer or not transfer.is_next(message):
+        if transfer is None or transfer.peer is not peer:
+            return
+        if not transfer.is_next(message):
+            transfer.keep_if_early(message)
             return
         if self._checksum(message.data) != message.crc:
             self.damaged_received_count += 1
@@ -342,8 +392,9 @@ class CatchUpRequester:
             self._begin_transfer(others, now_s)
             return
         transfer.take(message, now_s)
+        data = message.data[transfer.position - message.position :]
         self._outbox.chunks_received.append(
-            ReceivedChunk(message.snapshot, message.applied_through, message.position, message.is_last, message.data)
+            ReceivedChunk(message.snapshot, message.applied_through, transfer.position, message.is_last, data)
         )
 
     def _sources_in_place_of(self, sender: Peer) -> list[Peer]:
@@ -372,9 +423,13 @@ class CatchUpRequester:
         transfer = self._transfer
         if transfer is None or transfer.snapshot != snapshot or not transfer.is_storing:
             return
+        if position == 0:
+            self._stream += 1
         transfer.position = position
         transfer.is_storing = False
         self._fetch(transfer, transfer.want_next(now_s), now_s)
+        if (early := transfer.take_early()) is not None:
+            self.on_snapshot_chunk(transfer.peer, early, now_s)
 
     def end_transfer(self) -> None:
         """End the snapshot transfer, installed or not. Slots that are still missing are requested again."""

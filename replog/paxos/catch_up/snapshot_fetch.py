@@ -4,7 +4,8 @@ A chunk can take seconds over a slow connection or from a slow disk. Retrying to
 the connection further, and giving up too early never completes a snapshot. The timeout is therefore twice the duration
 of the last chunk, and it doubles after each expiry (exponential backoff).
 
-This module holds no chunk data and sends no messages; ``CatchUpRequester`` does both.
+The sender runs ahead of the requests, and the driver stores one chunk at a time, so up to a window of chunks waits
+here. This module sends no messages; ``CatchUpRequester`` does.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.messages import FetchSnapshot, SnapshotChunk
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.peers import Peer
+from replog.paxos.shared.send_window import STREAM_PIECES_MAX
 
 WAITS_MAX: Final = 32
 """The longest timeout, as a multiple of the shortest. It is capped because a sender closes an idle snapshot."""
@@ -39,6 +41,7 @@ class Transfer:
     position: int = 0
     is_storing: bool = False
     failures: int = 0
+    _early: list[SnapshotChunk] = attrs.field(factory=list, repr=False)
     _wanted_since_s: float = 0.0
     _late_count: int = 0
     """Duplicate replies that may still arrive for a retried request. Each may belong to a different snapshot."""
@@ -66,6 +69,7 @@ class Transfer:
         """Record that a request for a snapshot chunk timed out, and double the timeout."""
         self.failures += 1
         self._late_count = 0
+        self._early.clear()
         self._wait_for(2 * self.wait_s)
 
     def on_link_closed(self) -> None:
@@ -77,17 +81,34 @@ class Transfer:
     def is_next(self, chunk: SnapshotChunk) -> bool:
         """Return whether ``chunk`` is the next one of this transfer, or the first of a snapshot that replaces it.
 
-        A sender that has closed the requested snapshot starts a new one at byte 0.
+        A sender that has closed the requested snapshot starts a new one at byte 0. A restarted stream may cut its
+        chunks differently, so the next chunk may begin with bytes that are stored already.
         """
         is_other = chunk.snapshot != self.snapshot
         if is_other and self._late_count:
             self._late_count -= 1
             return False
-        return not self.is_storing and chunk.position == (0 if is_other else self.position)
+        return not self.is_storing and (chunk.position == 0 if is_other else self._continues(chunk))
+
+    def _continues(self, chunk: SnapshotChunk) -> bool:
+        return chunk.position <= self.position < chunk.position + len(chunk.data) + chunk.is_last
+
+    def keep_if_early(self, chunk: SnapshotChunk) -> None:
+        """Keep a chunk that has arrived before the previous one is stored."""
+        if chunk.snapshot == self.snapshot and chunk.position > self.position and len(self._early) < STREAM_PIECES_MAX:
+            self._early.append(chunk)
+
+    def take_early(self) -> SnapshotChunk | None:
+        """Return the next chunk if it has arrived already."""
+        early = [chunk for chunk in self._early if chunk.snapshot == self.snapshot]
+        self._early = [chunk for chunk in early if chunk.position > self.position]
+        return next(filter(self._continues, early), None)
 
     def take(self, chunk: SnapshotChunk, now_s: float) -> None:
         """Record that ``chunk`` is being stored, and adapt the timeout to how long it took to arrive."""
-        self.snapshot, self.applied_through, self.position = chunk.snapshot, chunk.applied_through, chunk.position
+        if chunk.snapshot != self.snapshot:
+            self.position = 0
+        self.snapshot, self.applied_through = chunk.snapshot, chunk.applied_through
         self.is_storing = True
         self._late_count, self.failures = self.failures, 0
         self._wait_for(2 * (now_s - self._wanted_since_s))

@@ -301,12 +301,13 @@ class Leadership:
             self.hand_over(successor)
 
     def _transfer_to_preferred(self) -> None:
-        """Transfer leadership to a voter with a higher priority, once that voter has proved stable."""
+        """Transfer leadership to a voter that reaches more voters or has a higher priority, once it is stable."""
         proposer = self._proposer
-        if proposer.is_settled and not proposer.stop_slot:
-            successor = self._preferred.end_round(proposer.ballot, proposer.inflight.chosen_through)
-            if successor is not None and self.hand_over(successor) is None:
-                self._outbox.notice(NoticeKind.PRIORITY_TRANSFER, to=node_name(successor))
+        leading = proposer.ballot if proposer.is_settled and not proposer.stop_slot else BALLOT_ZERO
+        if (preferred := self._preferred.end_round(leading, self._local_state.chosen_through)) is not None:
+            successor, reason = preferred
+            if self.hand_over(successor) is None:
+                self._outbox.notice(reason, to=node_name(successor))
 
     def hand_over(self, target: NodeId | None) -> NoHandOver | None:
         """Ask ``target`` (None: the most up-to-date voter) to take over. Return None, or the reason for refusing."""

@@ -1,72 +1,124 @@
-"""Leader priority: returns leadership to a preferred node, without flapping.
+"""Moves leadership to a preferred voter, without flapping: one that reaches more voters, or has a higher priority.
 
-Each node reports its ``[node] leader_priority`` in its heartbeat replies. A leader transfers leadership to a voter with
-a higher priority once that voter has been healthy and up to date for ``priority_wait_rounds`` rounds in a row. Only the
-leader acts, so a preferred node never disrupts a working leader.
+Each node reports in its heartbeat replies which voters it reaches, and its ``[node] leader_priority``. Only the leader
+acts on them, so a preferred node never disrupts a working leader. It transfers leadership to a fit voter in two cases:
 
-Each transfer doubles the wait before this node's next one. That limits the damage of a preferred node that looks
-healthy as a follower but keeps failing as the leader. Safety does not depend on this module.
+- The voter has reached a strict superset of the leader's voters for ``REACH_WAIT_TIMEOUTS`` election timeouts.
+- The voter has a higher priority, and has been fit and reached all the leader's voters for ``priority_wait_rounds``.
+
+Each transfer doubles the wait before this node's next one of that kind. That limits the damage of a voter that looks
+better as a follower but keeps failing as the leader. Safety does not depend on this module.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable
 from typing import Final
 
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
+from replog.paxos.effects import NoticeKind
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.peers import Peer, Peers
 
 from .election import Election
 
+REACH_WAIT_TIMEOUTS: Final = 6
+"""This outlasts the difference between the times at which two nodes notice that a third has died or returned."""
+HEALED_WAITS: Final = 5
+"""After a lasting cut, a voter's priority counts only once its links have held for this many priority waits."""
 BACKOFF_MAX: Final = 64
-"""The largest multiple of ``priority_wait_rounds`` that a leader waits."""
+"""The largest multiple of its usual wait that a leader waits."""
 QUIET_WAITS: Final = 4 * BACKOFF_MAX
-"""The backoff is reset after this many times ``priority_wait_rounds`` without a transfer."""
+"""The backoff is reset after this many usual waits without a transfer."""
+
+
+class _Streaks:
+    """Counts the consecutive rounds in which each voter has met a condition, against a wait with backoff."""
+
+    def __init__(self, wait_rounds: int) -> None:
+        self._usual_rounds = self.wait_rounds = wait_rounds
+        self.rounds: dict[NodeId, int] = {}
+        self._quiet_rounds = 0
+
+    def count(self, nodes: Iterable[NodeId]) -> list[NodeId]:
+        """End a round in which ``nodes`` met the condition. Return those that have met it for the whole wait."""
+        self.rounds = {node: self.rounds.get(node, 0) + 1 for node in nodes}
+        self._quiet_rounds += 1
+        if self._quiet_rounds > QUIET_WAITS * self._usual_rounds:
+            self.wait_rounds = self._usual_rounds
+        return [node for node, rounds in self.rounds.items() if rounds >= self.wait_rounds]
+
+    def back_off(self) -> None:
+        self.rounds, self._quiet_rounds = {}, 0
+        self.wait_rounds = min(2 * self.wait_rounds, BACKOFF_MAX * self._usual_rounds)
 
 
 class PreferredLeader:
-    """Tracks the voters that have a higher priority than this node, and decides when one of them should lead."""
+    """Compares the other voters with this node, and decides when one of them should lead."""
 
     def __init__(self, options: PaxosOptions, peers: Peers, election: Election) -> None:
         self._options = options
         self._peers = peers
         self._election = election
-        self._ballot = BALLOT_ZERO
-        self._ready_rounds: dict[NodeId, int] = {}
-        """For each preferred voter, the number of consecutive rounds in which it was ready to lead."""
-        self._positions: deque[Slot] = deque(maxlen=options.election_rounds + 1)
-        """The commit position at the end of each recent round. A voter is up to date if it has applied the oldest."""
-        self._backoff = 1
-        self._transferred_in_round = 0
+        reach_rounds = REACH_WAIT_TIMEOUTS * options.election_rounds
+        self._reaching_more = _Streaks(reach_rounds)
+        self._reaching_fewer = _Streaks(reach_rounds - options.election_rounds)  # ends before that voter hands over
+        self._ranking_higher = _Streaks(options.priority_wait_rounds)
+        self._distrusted_until: dict[NodeId, int] = {}
+        """For each voter with a recently cut link, the last round in which its priority does not count."""
+        self._positions: deque[Slot] = deque(maxlen=reach_rounds // 2)
+        """The commit position at the end of each recent round, newest first."""
 
-    def end_round(self, ballot: Ballot, chosen_through: Slot) -> NodeId | None:
-        """Return the voter to transfer leadership to now, if any. The leader calls this once per heartbeat round."""
-        if ballot != self._ballot:
-            self._ballot, self._ready_rounds = ballot, {}
-        self._positions.append(chosen_through)
-        priorities = {peer.node: priority for peer in self._peers.voters if (priority := self._priority_if_ready(peer))}
-        self._ready_rounds = {node: self._ready_rounds.get(node, 0) + 1 for node in priorities}
-        if not priorities:
-            return None
-        wait_rounds = self._options.priority_wait_rounds
-        if self._election.round - self._transferred_in_round > QUIET_WAITS * wait_rounds:
-            self._backoff = 1
-        best = max(priorities, key=lambda node: (priorities[node], self._ready_rounds[node]))
-        if self._ready_rounds[best] < wait_rounds * self._backoff:
-            return None
-        self._ready_rounds = {}
-        self._backoff = min(2 * self._backoff, BACKOFF_MAX)
-        self._transferred_in_round = self._election.round
-        return best
+    def end_round(self, leading: Ballot, chosen_through: Slot) -> tuple[NodeId, NoticeKind] | None:
+        """Return the voter to transfer leadership to now and the reason, if any. Every node calls this once per round.
 
-    def _priority_if_ready(self, peer: Peer) -> int:
-        """Return the voter's priority if it exceeds this node's and the voter could take over now. Else return 0."""
-        election, reply = self._election, peer.reply
-        if reply is None or reply.priority <= election.priority:
-            return 0
-        is_healthy = election.is_able(peer.node) and not reply.is_slow and peer.node not in election.astray
+        ``leading`` is this node's ballot if it is an established leader, and otherwise zero.
+        """
+        self._positions.appendleft(chosen_through)
+        self._watch_cuts()
+        own, voters = set(self._election.reaches), self._peers.voters if leading > BALLOT_ZERO else ()
+        replies = {peer.node: peer.reply for peer in voters if peer.reply and peer.is_reached}
+        wider = self._reaching_more.count(node for node, reply in replies.items() if own < set(reply.reaches or ()))
+        higher = [node for node, reply in replies.items() if reply.priority > self._election.priority]
+        higher = [node for node in higher if node not in self._distrusted_until]
+        higher = [node for node in higher if self._is_fit(node, leading, self._options.election_rounds)]
+        stable = self._ranking_higher.count(higher)
+        if wider := [node for node in wider if self._is_fit(node, leading, len(self._positions))]:
+            self._reaching_more.back_off()
+            widest = max(wider, key=lambda node: (len(replies[node].reaches or ()), replies[node].priority))
+            return widest, NoticeKind.REACH_TRANSFER
+        if stable and (best := max(higher, key=lambda node: (replies[node].priority, node in stable))) in stable:
+            self._ranking_higher.back_off()
+            return best, NoticeKind.PRIORITY_TRANSFER
+        return None
+
+    def _watch_cuts(self) -> None:
+        """Distrust the voters that miss one of this node's voters, and for a while those that have done so for long.
+
+        Followers do this too, so that a new leader does not hand back to its predecessor over a flapping link.
+        """
+        now, before = self._election.round, self._distrusted_until
+        fewer = [peer.node for peer in self._peers.voters if peer.is_reached and self._misses_a_voter(peer)]
+        lasting = self._reaching_fewer.count(fewer)
+        self._distrusted_until = {node: until for node, until in before.items() if until >= now}
+        for node in fewer:
+            is_flapping = node in lasting or node in self._distrusted_until
+            self._distrusted_until[node] = now + is_flapping * HEALED_WAITS * self._ranking_higher.wait_rounds
+
+    def _misses_a_voter(self, peer: Peer) -> bool:
+        """Return whether this node reaches a voter that ``peer`` does not. For an older release, the others tell."""
+        if peer.link.reaches is not None:
+            return not set(peer.link.reaches).issuperset(self._election.reaches)
+        reports = (other.link.reaches for other in self._peers.voters if other.is_reached)
+        return any(reaches is not None and peer.node not in reaches for reaches in reports)
+
+    def _is_fit(self, node: NodeId, leading: Ballot, lag_rounds: int) -> bool:
+        """Return whether the voter could take over now, and has applied what was chosen ``lag_rounds`` rounds ago."""
+        election, reply = self._election, self._peers[node].reply
+        assert reply is not None, node
+        is_healthy = election.is_able(node) and not reply.is_slow and node not in election.astray
         # A node that returns to an idle cluster gets no Accept, so its promise can be below the leader's ballot.
-        is_following = reply.is_led and reply.promise <= self._ballot
-        is_up_to_date = is_following and reply.applied_through >= self._positions[0]
-        return reply.priority if election.is_reachable(peer.node) and is_healthy and is_up_to_date else 0
+        is_following = reply.is_led and reply.promise <= leading
+        position = self._positions[min(lag_rounds, len(self._positions) - 1)]
+        return election.is_reachable(node) and is_healthy and is_following and reply.applied_through >= position

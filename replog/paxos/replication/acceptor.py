@@ -12,6 +12,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot, floor_of_era
 from replog.paxos.disk_rollback import Watermark
@@ -30,6 +31,9 @@ from replog.paxos.options import PaxosOptions
 from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
+
+_REFETCHED_BYTES_MAX: Final = 128 * 1024
+"""Catch-up fetches this much between two gaps again, instead of spending a round trip on each gap."""
 
 
 class Acceptor:
@@ -71,6 +75,18 @@ class Acceptor:
         """Return whether this node accepted ``slot`` at the currently promised ballot."""
         held = self.accepted.get(slot)
         return held is not None and held.ballot == self.promise
+
+    def gap_end(self, first: Slot, last: Slot) -> Slot:
+        """Return how far to fetch the chosen slots ``first..last``, so as to leave out those that this node holds."""
+        if self.holds(first):
+            return last  # no leader confirms what this node holds
+        end, held_bytes = first, 0
+        for slot in map(Slot, range(first, min(last, self.accepted_through) + 1)):
+            if not self.holds(slot):
+                end, held_bytes = slot, 0
+            elif (held_bytes := held_bytes + len(self.accepted[slot].value)) > _REFETCHED_BYTES_MAX:
+                return end
+        return last if last > self.accepted_through else end
 
     def on_prepare(self, sender: NodeId, message: Prepare) -> None:
         """Promise the ballot and report accepted values, or reject it (Paxos Made Simple, section 2.2, phase 1b)."""

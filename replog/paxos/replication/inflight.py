@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
-from replog.paxos.messages import Accept, ReadIndexReply
+from replog.paxos.messages import Accept, HeartbeatReply, ReadIndexReply
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
@@ -161,16 +161,34 @@ class Inflight:
                         peer.remove_in_flight(slot)
                 self.send_withheld(peer)
 
+    def pause_if_behind(self, peer: Peer, reply: HeartbeatReply) -> None:
+        """Pause or resume the Accepts to a voter, given its heartbeat reply. A pause leaves the link to catch-up.
+
+        They pause once the voter has dropped one for being too far ahead, until it could vote on the first open slot.
+        They also pause while Accepts for slots that are chosen already fill the link.
+        """
+        in_flight, accepts_through = peer.in_flight, reply.chosen_through + self._options.accept_ahead_slots_max
+        dropped = [slot for slot, (_, sent_in) in in_flight.items() if slot > accepts_through and sent_in < reply.round]
+        is_dropping = (peer.is_paused or bool(dropped)) and self.chosen_through >= accepts_through
+        is_late = reply.round < peer.asked_round - self._options.leader_patience_rounds
+        is_clogged = is_late and min(in_flight, default=self.next_slot) <= self.chosen_through
+        was_paused, peer.is_paused = peer.is_paused, is_dropping or is_clogged
+        if peer.is_paused:
+            for slot in dropped:
+                peer.remove_in_flight(slot)
+        elif was_paused:
+            self.send_withheld(peer)
+
     def _with_chosen_through(self, accept: Accept) -> Accept:
         return Accept(accept.ballot, accept.slot, accept.crc, accept.value, self.chosen_through)
 
     def _send_accept(self, peer: Peer, accept: Accept) -> None:
-        """Send an Accept unless the peer has too many unacknowledged ones (backpressure) or is disconnected.
+        """Send an Accept unless the peer has too many unacknowledged ones (backpressure), is paused or disconnected.
 
         A withheld Accept is sent after the peer's next vote or reconnection, or the peer learns the slot by catching
         up.
         """
-        if peer.is_link_closed:
+        if peer.is_link_closed or peer.is_paused:
             return
         in_flight = peer.in_flight
         size = peer.in_flight_bytes + len(accept.value)

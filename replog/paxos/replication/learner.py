@@ -17,6 +17,7 @@ from replog.paxos.options import PaxosOptions
 from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
+from replog.paxos.shared.send_window import STREAM_PIECES_MAX
 from replog.paxos.values import decode_membership
 
 
@@ -42,7 +43,7 @@ class Learner:
         self._hint_through = BEFORE_LOG
 
     def sizes(self) -> list[Size]:
-        lessons_max = 2 * self._options.piece_slots_max
+        lessons_max = (1 + STREAM_PIECES_MAX) * self._options.piece_slots_max
         return [
             Size("lessons", len(self._taught), lessons_max),
             Size("records above what is chosen", len(self._durable), self._options.open_slots_max + lessons_max),

@@ -265,7 +265,7 @@ class Proposer:
         inflight.count_vote(sender, first, last)
         peer = self._peers.get(sender)
         if peer is not None:
-            peer.promised = message.ballot
+            peer.promised, peer.link.heard_round = message.ballot, peer.asked_round
             if last > peer.voted_through:
                 peer.voted_through = last
             for slot in list(peer.in_flight):

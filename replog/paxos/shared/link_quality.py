@@ -14,7 +14,7 @@ from replog.paxos.messages import HeartbeatReply
 
 _ROUND_TRIPS_KEPT: Final = 32
 _LAG_PERIOD_S: Final = 2.0
-_QUEUED_S: Final = 0.1
+_QUEUED_S: Final = 0.05
 """A heartbeat that takes this long may have waited behind other messages."""
 
 
@@ -26,9 +26,9 @@ class LinkQuality:
         self.answered_round = 0
         """The newest round whose heartbeat the peer has answered."""
         self.heard_round = -math.inf
-        """The round in which that reply arrived."""
+        """The round in which the peer last answered a heartbeat or an Accept."""
         self.reaches: tuple[NodeId, ...] | None = None
-        """The voters that the peer reaches, according to that reply."""
+        """The voters that the peer reaches, according to its newest reply."""
         self._period_end_s = 0.0
         self._chosen_through = BEFORE_LOG
         self._lag_slots = self._losing_periods = 0

@@ -20,6 +20,7 @@ from replog.paxos.membership import Membership
 from replog.paxos.messages import HeartbeatReply
 
 from .link_quality import LinkQuality
+from .send_window import SendWindow
 
 GUESTS_MAX = 16
 """The most non-members that are tracked at a time. The oldest record is evicted first."""
@@ -89,6 +90,8 @@ class Peer:
     """The requested slots that the peer could not send because they are corrupt there too. Set by CatchUpRequester."""
     has_pending_read: bool = False
     """Whether a log read for the peer is in flight. Set by CatchUpResponder."""
+    window: SendWindow | None = None
+    """The stream of slots or snapshot chunks that the peer last requested. Set by CatchUpResponder."""
     awaits: Slot = BEFORE_LOG
     """The slot to send to the peer as soon as it is chosen. Set by CatchUpResponder."""
 
@@ -97,6 +100,8 @@ class Peer:
     in_flight_bytes: int = 0
     has_withheld_accepts: bool = False
     """Whether flow control held back an Accept, which is sent after the peer's next vote. Set by Inflight."""
+    is_paused: bool = False
+    """Whether the peer gets no Accepts, because it is too far behind to use them. Set by Inflight."""
     announced_through: Slot = BEFORE_LOG
     """The commit position that the peer was last sent in an Accept or an announcement. Set by Inflight."""
 
@@ -115,10 +120,13 @@ class Peer:
 
     @property
     def is_answer_arriving(self) -> bool:
-        """Whether the reply to the last catch-up request may still come: a large message is arriving from the peer.
+        """Whether the reply to the last catch-up request may still come.
 
-        That message may be the reply, or may be delaying it.
+        That is so until a live peer has answered a later heartbeat, and while a large message is arriving from it. That
+        message may be the reply, or may be delaying it.
         """
+        if self.is_reached and self.link.answered_round <= self.requested_round:
+            return True
         return self.arriving_rounds > 0 and self.requested_round >= self.dropped_before
 
     def is_receiving(self, sent_in: int) -> bool:
@@ -178,7 +186,7 @@ class Peer:
         """Forget all unacknowledged Accepts to the peer."""
         self.in_flight.clear()
         self.in_flight_bytes = 0
-        self.has_withheld_accepts = False
+        self.has_withheld_accepts = self.is_paused = False
         self.announced_through = BEFORE_LOG
 
     def close_link(self) -> None:
@@ -188,7 +196,7 @@ class Peer:
         self.is_inside_message = False
         self.follows, self.follows_round = BALLOT_ZERO, -1
         self.reply, self.link, self.is_reached = None, LinkQuality(), False
-        self.has_pending_read = False
+        self.has_pending_read, self.window = False, None
         self.awaits = BEFORE_LOG
         self.clear_in_flight()
 

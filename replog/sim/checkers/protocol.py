@@ -49,6 +49,8 @@ class ReadChecker:
         self._last_confirm: dict[NodeId, Confirm] = {}
         """The last Confirm message that each node sent."""
         self._confirm_before_read: dict[tuple[NodeId, int], Confirm | None] = {}
+        self._confirmed: dict[NodeId, dict[NodeId, tuple[Ballot, int]]] = {}
+        """For each node, the newest ballot and round that each peer has confirmed to it."""
 
     def on_asked(self, node: NodeId, message: Confirm) -> None:
         """Record that ``node`` sent a Confirm message, which asks the voters whether it is still the leader.
@@ -61,19 +63,22 @@ class ReadChecker:
         """Record the last leadership check (Confirm) sent before a read arrived. The read needs a later one."""
         self._confirm_before_read[node, read_id] = self._last_confirm.get(node)
 
-    def on_ready(self, node: NodeId, ready: ReadReady, membership: Membership) -> None:
-        """Check that the leader began a leadership check (Confirm) after the arrival of each read that it now answers.
+    def on_confirmed(self, node: NodeId, sender: NodeId, message: Confirmed) -> None:
+        newest, confirmed = self._confirmed.setdefault(node, {}), (message.ballot, message.round)
+        newest[sender] = max(newest.get(sender, confirmed), confirmed)
 
-        A sole voter needs no confirmation.
-        """
-        asked = self._last_confirm.get(node)
-        before = [self._confirm_before_read.pop((node, read_id)) for read_id in ready.read_ids]
-        if len(membership.voters) > 1 and asked in before:
-            raise violation(
-                "linearizable read",
-                f"{node_name(node)} answers a read without confirming its leadership after the read arrived; "
-                f"its last check was {asked}",
-            )
+    def on_ready(self, node: NodeId, ready: ReadReady, membership: Membership) -> None:
+        """Check that a quorum has answered a leadership check that began after each of these reads arrived."""
+        confirmed = self._confirmed.get(node, {})
+        for read_id in ready.read_ids:
+            before = self._confirm_before_read.pop((node, read_id))
+            peers = [peer for peer, one in confirmed.items() if before is None or one > (before.ballot, before.round)]
+            if not membership.is_quorum({node, *peers}):
+                raise violation(
+                    "linearizable read",
+                    f"{node_name(node)} answers a read without confirming its leadership after the read arrived; "
+                    f"its last check before the read was {before}",
+                )
 
 
 MESSAGES_PER_S, MESSAGES_BURST = 2_000, 1_500

@@ -16,7 +16,7 @@ from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.effects import Effects, Notice, NoticeKind, Refusal
 from replog.paxos.membership import Membership
 from replog.paxos.message_formatting import describe_notice
-from replog.paxos.messages import Message, ReadIndexRequest
+from replog.paxos.messages import Confirmed, Message, ReadIndexRequest
 from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size
 from replog.paxos.values import Batch, SlotValue, decode_value, encode_value
@@ -75,6 +75,7 @@ class WatchedReplica(Replica):
         super().__init__(**arguments)
         self._host = host
         self._read_indexes = ReadIndexChecker(node_name(self.node))
+        self.await_commits(is_awaited=host.options.awaits_commits)
 
     def submit(self, submission: bytes, *, frees_space: bool = False) -> Refusal | None:
         refusal = super().submit(submission, frees_space=frees_space)
@@ -97,6 +98,8 @@ class WatchedReplica(Replica):
                 "follower read",
                 f"{node_name(sender)} sends a read index request to a node whose release does not support it",
             )
+        if type(message) is Confirmed:
+            self._host.checker.reads.on_confirmed(self.node, sender, message)
         Replica.on_message(self, sender, message)
         self._host.spent_s += self._host.options.hear_s
 

@@ -32,7 +32,7 @@ from replog.node.interface.events import (
 from replog.node.interface.validation import BallotBound
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.disk_rollback import Watermark
-from replog.paxos.messages import HeartbeatReply, Message
+from replog.paxos.messages import FetchSnapshot, Heartbeat, HeartbeatReply, LearnRequest, Message
 from replog.sim.network import ARRIVING_S, Network
 from replog.wire.codec import Hello
 from replog.wire.version_negotiation import BASE_PROFILE, Profile
@@ -79,9 +79,17 @@ def _hello(host: PeerHost) -> Hello:
     return own_hello(host.disk.identity, host.options.sessions, host.driver, _profile(host))
 
 
-def _without_read_index(message: Message) -> Message:
-    """Return ``message`` as it would be sent by an older release that does not support follower reads."""
-    return replace(message, serves_read_index=False) if isinstance(message, HeartbeatReply) else message
+def _as_older_release(message: Message) -> Message:
+    """Return ``message`` as a release without follower reads, reach reports and streams would send or decode it."""
+    match message:
+        case HeartbeatReply():
+            return replace(message, serves_read_index=False, reaches=None)
+        case Heartbeat():
+            return replace(message, awaits_commits=False)
+        case LearnRequest() | FetchSnapshot():
+            return replace(message, stream=0)
+        case _:
+            return message
 
 
 class SimPeers:
@@ -107,14 +115,14 @@ class SimPeers:
         """Send each message separately, so that it can be lost or reordered. This is harsher than TCP."""
         host, target = self._host, self._host.peers[peer]
         is_closed = peer in self._closed or peer not in self._handshaken
-        for message in messages if host.options.has_local_reads else map(_without_read_index, messages):
+        are_both_new = host.options.has_local_reads and target.options.has_local_reads
+        for message in messages if are_both_new else map(_as_older_release, messages):
             host.messages_sent += 1
             host.checker.on_sent(host.node, host.run_number, host.disk, message)
             delays = [] if is_closed else host.network.delays(host.node, peer, message)
             if host.scheduler.trace is not None:
                 host.network.say_sent(host.node, peer, message, is_lost=not delays)
-            if delays and target.is_up and host.network.faults.value_bytes_per_s:
-                carried_s = host.network.carried_s(message)
+            if delays and target.is_up and (carried_s := host.network.carried_s(peer, message)):
                 for number in range(1, math.ceil(carried_s / ARRIVING_S)):
                     part_s = delays[0] - carried_s + number * ARRIVING_S
                     target.later(part_s, target.peer_links.receive_part, host.node)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import zlib
 
+from msgspec.structs import replace
+
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.membership import Membership
-from replog.paxos.messages import Accept, AcceptedSlot, Message
+from replog.paxos.messages import Accept, AcceptedSlot, FetchSnapshot, LearnRequest, Message
 from replog.paxos.options import PaxosOptions
 from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.replication.acceptor import Acceptor
@@ -63,8 +65,12 @@ def acceptor(turn: Outbox, start: RecoveredState | None = None, options: PaxosOp
 
 
 def sent(turn: Outbox) -> list[Message]:
-    """Return the messages that may be sent before the log write."""
-    return [outbound.message for outbound in turn.sends]
+    """Return the messages that may be sent before the log write, without their stream numbers."""
+    return [unnumbered(outbound.message) for outbound in turn.sends]
+
+
+def unnumbered(message: Message) -> Message:
+    return replace(message, stream=0) if isinstance(message, LearnRequest | FetchSnapshot) else message
 
 
 def sent_after_write(turn: Outbox) -> list[Message]:

@@ -36,7 +36,7 @@ from replog.paxos.replication.proposer import Role
 from replog.paxos.shared.pending_writes import Written
 from replog.paxos.values import Batch, encode_value, stamp_of
 
-from .build import N1, N2, N3, N4, THREE, accept, ballot, checksum, record, recovered
+from .build import N1, N2, N3, N4, THREE, accept, ballot, checksum, record, recovered, unnumbered
 
 
 def checked(options: PaxosOptions | None) -> PaxosOptions:
@@ -566,11 +566,11 @@ def test_a_request_for_compacted_slots_is_answered_with_below_floor() -> None:
     replica = single_replica(recovered(chosen_through=9, compacted_through=4))
     replica.on_message(N2, LearnRequest(Slot(3), Slot(9)))
     replica.on_message(N2, LearnRequest(Slot(5), Slot(99)))
-    replica.on_message(N2, FetchSnapshot(b"image", 70))
+    replica.on_message(N3, FetchSnapshot(b"image", 70))
     effects = replica.take_effects()
     assert [outbound.message for outbound in effects.send] == [BelowFloor(Slot(4), Slot(9))]
     assert [(read.from_slot, read.through) for read in effects.slot_reads] == [(5, 9)]
-    assert [(send.target, send.snapshot, send.position) for send in effects.chunks_to_send] == [(N2, b"image", 70)]
+    assert [(send.target, send.snapshot, send.position) for send in effects.chunks_to_send] == [(N3, b"image", 70)]
     replica.on_slots_read(N2, [record(5, ballot(1))])
     assert [outbound.message for outbound in replica.take_effects().send] == [Learn(Slot(9), (record(5, ballot(1)),))]
 
@@ -580,7 +580,7 @@ def test_a_snapshot_install_advances_chosen_through_and_compaction_point() -> No
     replica = single_replica(recovered(promise=ballot(2), accepted=(record(1, ballot(1)),)))
     replica.on_message(N2, BelowFloor(Slot(40), Slot(60)))
     effects = replica.take_effects()
-    assert [outbound.message for outbound in effects.send] == [FetchSnapshot(b"", 0)]
+    assert [unnumbered(outbound.message) for outbound in effects.send] == [FetchSnapshot(b"", 0)]
     replica.on_message(N2, SnapshotChunk(b"i", Slot(50), 0, checksum(b"d"), True, b"d"))
     assert [piece.is_last for piece in replica.take_effects().chunks_received] == [True]
     replica.on_state_installed(Slot(50))

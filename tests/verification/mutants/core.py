@@ -16,6 +16,7 @@ ELECTION = "paxos/leader/election.py"
 HEARING = "paxos/leader/failure_detector.py"
 PEERS = "paxos/shared/peers.py"
 READS = "paxos/replication/read_index.py"
+READ_ROUNDS = "paxos/replication/read_rounds.py"
 REPLICA = "paxos/replica.py"
 LEADERSHIP = "paxos/leader/leadership.py"
 PROMISES = "paxos/replication/promises.py"
@@ -211,15 +212,15 @@ MUTANTS = (
             Change(
                 READS,
                 "        self._ask(self._local_state.membership.voters)\n\n    def on_confirmed",
-                "        self._outbox.reads.append(ReadReady(self._slot, tuple(self._asked)))\n"
-                "        self._asked = []\n\n    def on_confirmed",
+                "        self._outbox.reads.append(ReadReady(self._slot, tuple(rounds.clear())))\n"
+                "        self.is_waiting = False\n\n    def on_confirmed",
             ),
         ),
     ),
     Mutant(
         "a confirmation round's number is reused",
         18,
-        (Change(READS, "        self._round += 1\n", "        self._round = 1\n"),),
+        (Change(READ_ROUNDS, "self.number += 1", "self.number = 1"),),
     ),
     Mutant(
         "a node starts an election without reaching a quorum",
@@ -748,10 +749,9 @@ MUTANTS = (
         (
             Change(
                 TEACHER,
-                "                    min(message.through, chosen_through),\n",
-                "                    Slot(chosen_through + self._options.accept_ahead_slots_max),\n",
+                "min(window.end - 1, state.chosen_through)",
+                "state.chosen_through + options.accept_ahead_slots_max",
             ),
-            Change(TEACHER, "import BEFORE_LOG\n", "import BEFORE_LOG, Slot\n"),
             Change(
                 TEACHER,
                 "        assert not slots or slots[-1].slot <= self._local_state.chosen_through, slots[-1]  # P8\n",
@@ -899,13 +899,7 @@ MUTANTS = (
     Mutant(
         "a reply from an earlier confirmation round counts",
         18,
-        (
-            Change(
-                READS,
-                "message.ballot != self._ballot or message.round != self._round or not",
-                "message.ballot != self._ballot or not",
-            ),
-        ),
+        (Change(READS, "confirmed[sender] = message.round", "confirmed[sender] = self._rounds.number"),),
     ),
     Mutant(
         "an unstored commit position is lost in an iteration without a write",
@@ -1473,9 +1467,9 @@ MUTANTS = (
         18,
         (
             Change(
-                READS,
-                "        self._waiting.append(read_id)\n",
-                "        (self._asked or self._waiting).append(read_id)\n",
+                READ_ROUNDS,
+                "self.waiting.append(read_id)",
+                "(self.in_flight[-1][1] if self.in_flight else self.waiting).append(read_id)",
             ),
         ),
     ),

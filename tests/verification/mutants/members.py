@@ -246,7 +246,7 @@ MUTANTS = (
     Mutant(
         "a non-voter keeps requesting slots while too many await their fsync",
         0,
-        (Change("paxos/catch_up/requester.py", " or not self._has_capacity:", ":"),),
+        (Change("paxos/catch_up/requester.py", " or not self._has_capacity():", ":"),),
     ),
     Mutant(
         "a node that missed a membership change refuses connections from the new members",

@@ -6,6 +6,7 @@ from .mutation import Change, Mutant
 
 FOLLOWER = "paxos/replication/follower_reads.py"
 LEADER = "paxos/replication/read_index.py"
+READ_ROUNDS = "paxos/replication/read_rounds.py"
 REPLICA = "paxos/replica.py"
 PRIORITY = "paxos/leader/priority.py"
 NODE_READS = "node/clients/reads.py"
@@ -14,8 +15,38 @@ SNAPSHOTS = "apply/execution/snapshots.py"
 LONG_TESTS = ("tests/unit/node/clients/test_long_reads.py",)
 ROLE_TESTS = ("tests/unit/paxos/replication/test_follower_reads.py",)
 PRIORITY_TESTS = ("tests/unit/paxos/leader/test_priority.py",)
+CUT_TESTS = ("tests/unit/sim/test_cut_links.py",)
 
 MUTANTS = (
+    Mutant(
+        "a confirmed round also answers the reads of the later rounds in flight",
+        18,
+        (
+            Change(
+                READ_ROUNDS,
+                "self.in_flight[0][0] <= answered <= self.number",
+                "(finished or self.in_flight[0][0] <= answered <= self.number)",
+            ),
+        ),
+    ),
+    Mutant(
+        "leadership moves to a voter that reaches the same voters",
+        0,
+        (Change(PRIORITY, "own < set(", "own <= set("),),
+        tests=CUT_TESTS,
+    ),
+    Mutant(
+        "priority moves leadership to a voter that reaches fewer",
+        0,
+        (Change(PRIORITY, " if node not in self._distrusted_until", ""),),
+        tests=CUT_TESTS,
+    ),
+    Mutant(
+        "priority moves leadership back as soon as a flapping link heals",
+        0,
+        (Change(PRIORITY, "HEALED_WAITS: Final = 5", "HEALED_WAITS: Final = 0"),),
+        tests=CUT_TESTS,
+    ),
     Mutant(
         "a follower uses its own commit position as the read index",
         17,
@@ -31,7 +62,13 @@ MUTANTS = (
     Mutant(
         "a follower's read joins a request that was already sent",
         18,
-        (Change(FOLLOWER, "self._waiting.append(read_id)", "(self._asked or self._waiting).append(read_id)"),),
+        (
+            Change(
+                READ_ROUNDS,
+                "self.waiting.append(read_id)",
+                "(self.in_flight[-1][1] if self.in_flight else self.waiting).append(read_id)",
+            ),
+        ),
         tests=ROLE_TESTS,
     ),
     Mutant(
@@ -40,9 +77,8 @@ MUTANTS = (
         (
             Change(
                 FOLLOWER,
-                "        elif self._asked and now_s >= self._resend_at_s:\n",
-                "        elif self._asked and now_s >= self._resend_at_s:\n"
-                "            self._asked, self._waiting = self._asked + self._waiting, []\n",
+                "rounds.begin(None, now_s)",
+                "rounds.number -= bool(rounds.in_flight)\n            rounds.begin(None, now_s)",
             ),
         ),
         tests=ROLE_TESTS,
@@ -50,7 +86,7 @@ MUTANTS = (
     Mutant(
         "a follower takes a late reply for its current request",
         18,
-        (Change(FOLLOWER, "message.request == self._request and self._asked", "self._asked"),),
+        (Change(FOLLOWER, "finish(message.request)", "finish(self._rounds.number)"),),
         tests=ROLE_TESTS,
     ),
     Mutant(
@@ -71,7 +107,8 @@ MUTANTS = (
             Change(
                 LEADER,
                 "self._followers_waiting[follower] = message.request",
-                "(self._followers_asked if self.is_waiting else self._followers_waiting)[follower] = message.request",
+                "followers = self._rounds.in_flight[-1][2][1] if self.is_waiting else self._followers_waiting\n"
+                "        followers[follower] = message.request",
             ),
         ),
         tests=ROLE_TESTS,
@@ -128,25 +165,25 @@ MUTANTS = (
     Mutant(
         "leadership moves to a preferred node without a wait",
         0,
-        (Change(PRIORITY, "self._ready_rounds[best] < wait_rounds * self._backoff", "False"),),
+        (Change(PRIORITY, "rounds >= self.wait_rounds", "True"),),
         tests=PRIORITY_TESTS,
     ),
     Mutant(
         "leadership moves between nodes of equal priority",
         0,
-        (Change(PRIORITY, "reply.priority <= election.priority", "reply.priority < election.priority"),),
+        (Change(PRIORITY, "reply.priority > self._election.priority", "reply.priority >= self._election.priority"),),
         tests=PRIORITY_TESTS,
     ),
     Mutant(
         "leadership moves to a preferred node that is behind",
         0,
-        (Change(PRIORITY, " and reply.applied_through >= self._positions[0]", ""),),
+        (Change(PRIORITY, " and reply.applied_through >= position", ""),),
         tests=PRIORITY_TESTS,
     ),
     Mutant(
         "the wait for a preferred node does not grow",
         0,
-        (Change(PRIORITY, "min(2 * self._backoff, BACKOFF_MAX)", "1"),),
+        (Change(PRIORITY, "min(2 * self.wait_rounds,", "min(self.wait_rounds,"),),
         tests=PRIORITY_TESTS,
     ),
 )

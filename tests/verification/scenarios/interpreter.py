@@ -69,7 +69,7 @@ class ScenarioNetwork(Network):
             return []
         if not self.faults.value_bytes_per_s:
             return [self.faults.delay_s]
-        return [self._ordered_delay_s(sender, target, self.faults.delay_s, self.carried_s(message))]
+        return [self._ordered_delay_s(sender, target, self.faults.delay_s, self.carried_s(target, message))]
 
     def say_sent(self, sender: NodeId, target: NodeId, message: Message, *, is_lost: bool) -> None:
         is_held = bool(self.held) and self.held[-1][1] is message and self.held[-1][0] == (sender, target)

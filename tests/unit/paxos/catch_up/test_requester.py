@@ -14,7 +14,7 @@ from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import BelowFloor, FetchSnapshot, HeartbeatReply, Learn, LearnRequest, SnapshotChunk
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.outbox import Outbox
-from tests.unit.paxos.build import N1, N2, N3, ballot, checksum, members, record, recovered, sent
+from tests.unit.paxos.build import N1, N2, N3, ballot, checksum, members, record, recovered, sent, unnumbered
 from tests.unit.paxos.replication.test_learner import LearnerHarness
 
 SLOW = PaxosOptions(resend_interval_s=1.0)
@@ -308,7 +308,7 @@ def test_a_timed_out_transfer_resumes_at_its_position_with_the_same_peer() -> No
     role.say(N3, 60, 40)
     for now_s in (11.0, 19.0, 19.1, 35.0):
         role.ask(now_s)
-    assert [(one.target, one.message) for one in role.turn.sends[4:]] == [
+    assert [(one.target, unnumbered(one.message)) for one in role.turn.sends[4:]] == [
         (N2, FetchSnapshot(b"i", 4)),
         (N3, FetchSnapshot(b"", 0)),
     ]
@@ -382,7 +382,7 @@ def test_a_snapshot_is_requested_again_when_the_senders_connection_closes() -> N
     role.catch_up.on_link_closed(role.peers[N2], 0.5)
     role.ask(0.5)
     role.ask(0.5)
-    assert [(outbound.target, outbound.message) for outbound in role.turn.sends[2:]] == [(N3, FetchSnapshot(b"", 0))]
+    assert [(one.target, unnumbered(one.message)) for one in role.turn.sends[2:]] == [(N3, FetchSnapshot(b"", 0))]
 
 
 def test_a_disconnected_senders_slowness_does_not_extend_the_timeout() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import ANY
+
 import msgspec
 import pytest
 
@@ -382,7 +384,7 @@ def test_an_early_prepare_is_answered_once_its_epoch_is_learned() -> None:
     replica.on_message(N2, Prepare(at_s, Slot(2)))
     effects = replica.take_effects()
     assert ([o.message for o in effects.send if o.target == N2], replica.promise) == (
-        [LearnRequest(Slot(1), Slot(1))],
+        [LearnRequest(Slot(1), Slot(1), ANY)],
         ballot(0, 0),
     )
     change = encode_value(Membership(2, (N1, N2), (), N4))
@@ -400,7 +402,7 @@ def test_a_node_catches_up_from_a_non_member_of_a_later_epoch() -> None:
     """M6: a node catches up from a non-member of a later epoch, so it can return after all its peers were replaced."""
     replica = single_replica(recovered())
     replica.on_message(N5, Heartbeat(1, second_era(1, 5), Slot(1)))
-    assert [o.message for o in replica.take_effects().send if o.target == N5] == [LearnRequest(Slot(1), Slot(1))]
+    assert [o.message for o in replica.take_effects().send if o.target == N5] == [LearnRequest(Slot(1), Slot(1), ANY)]
     replica.on_message(N5, Learn(Slot(1), (record(1, ballot(1, 2), encode_value(Membership(2, (N1, N4, N5)))),)))
     replica.on_written(replica.take_effects().ticket)
     assert replica.membership.voters == (N1, N4, N5)
@@ -411,7 +413,7 @@ def test_a_node_requests_missing_slots_from_a_non_member_candidate() -> None:
     """M6: the candidate may need this node for its quorum, and so cannot lead until this node has caught up."""
     replica = single_replica(recovered())
     replica.on_message(N5, Prepare(second_era(1, 5), Slot(2)))
-    assert [o.message for o in replica.take_effects().send if o.target == N5] == [LearnRequest(Slot(1), Slot(1))]
+    assert [o.message for o in replica.take_effects().send if o.target == N5] == [LearnRequest(Slot(1), Slot(1), ANY)]
 
 
 def test_a_non_member_of_the_same_epoch_is_ignored() -> None:

@@ -36,8 +36,8 @@ def test_a_reply_covers_only_the_reads_that_began_before_its_request() -> None:
     reads.read(1)
     reads.read(2)
     reads.step(N1, 0.0)
-    reads.read(3)
     reads.step(N1, 10.0)
+    reads.read(3)
     first, repeated = sent(outbox)
     assert repeated == first
     reads.on_reply(reply_to(first, 7))
@@ -50,13 +50,29 @@ def test_a_reply_covers_only_the_reads_that_began_before_its_request() -> None:
     assert not reads.is_busy
 
 
+def test_requests_overlap_and_a_reply_covers_the_earlier_ones_too() -> None:
+    reads, outbox = follower()
+    now_s = 0.0
+    for read_id in (1, 2, 3):
+        reads.read(read_id)
+        reads.step(N1, now_s)
+        if read_id > 1:
+            assert len(outbox.sends) == read_id - 1
+            reads.step(N1, now_s := reads.due_s)
+    reads.on_reply(reply_to(sent(outbox)[1], 7))
+    assert outbox.reads == [ReadReady(Slot(7), (1,)), ReadReady(Slot(7), (2,))]
+    reads.step(None, now_s)
+    assert outbox.reads_refused == [3]
+
+
 def test_a_reply_to_an_earlier_process_is_ignored() -> None:
     (before, old_outbox), (after, outbox) = follower(seed=1), follower(seed=2)
     for reads in (before, after):
         reads.read(1)
         reads.step(N1, 0.0)
     after.on_reply(reply_to(sent(old_outbox)[0], 7))
-    assert outbox.reads == []
+    before.on_reply(reply_to(sent(outbox)[0], 7))
+    assert outbox.reads == old_outbox.reads == []
 
 
 @pytest.mark.parametrize(("leader", "is_served"), [(None, True), (N2, True), (N3, True), (N1, False)])

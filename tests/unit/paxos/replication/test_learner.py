@@ -23,7 +23,9 @@ class LearnerHarness:
         self.turn = Outbox(N1)
         self.local_state, self.peers = local_state(start), Peers(N1, start.membership)
         self.learner = Learner(options, start, self.turn, self.local_state, checksum)
-        self.catch_up = CatchUpRequester(options, self.turn, self.local_state, self.peers, checksum, random.Random(1))
+        self.catch_up = CatchUpRequester(
+            options, self.turn, self.local_state, self.peers, checksum, random.Random(1), max
+        )
 
     def advance(self) -> list[int]:
         """Advance the learner, and return all slots released so far."""

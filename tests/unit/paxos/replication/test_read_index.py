@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from random import Random
+
+import pytest
+
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import ReadReady, Refusal
 from replog.paxos.messages import Confirm, Confirmed
@@ -49,6 +53,22 @@ def test_a_read_that_came_later_needs_a_later_round() -> None:
     role.on_confirmed(N1, Confirmed(ballot(1), 2))
     role.on_confirmed(N3, Confirmed(ballot(1), 2))
     assert turn.reads[1:] == [ReadReady(Slot(9), (2,))]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_read_is_released_exactly_when_a_quorum_has_confirmed_its_round_or_a_later_one(seed: int) -> None:
+    """Read number n is alone in round n. Confirmations are lost, repeated and reordered, or name a future round."""
+    (role, turn), random = reads(), Random(seed)
+    delivered = set()
+    for newest in range(1, 40):
+        role.read(newest)
+        role.begin_round(Slot(newest), float(newest))
+        voter, number = random.choice((N1, N2, N3)), random.randint(max(1, newest - 5), newest + 1)
+        role.on_confirmed(voter, Confirmed(ballot(1), number))
+        if number <= newest:
+            delivered.add((voter, number))
+        due = [read for read in range(1, newest + 1) if len({node for node, n in delivered if n >= read}) >= 2]
+        assert turn.reads == [ReadReady(Slot(read), (read,)) for read in due]
 
 
 def test_a_later_ballots_read_index_can_be_lower() -> None:

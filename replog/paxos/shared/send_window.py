@@ -1,0 +1,92 @@
+"""The sliding window for catch-up and snapshots: how much a node may send a peer ahead of that peer's requests.
+
+A *stream* is a run of log slots or snapshot bytes, sent in pieces. Each request names the first position that the
+requester still needs, and so acknowledges all earlier pieces (compare ``Inflights`` in etcd's raft).
+
+Heartbeats share the connection, so the window is delay-based, like that of TCP Vegas. It doubles in each round trip
+while heartbeats do not queue, and then settles where they wait for ``QUEUE_ROUNDS`` of a heartbeat interval. A piece
+is a fixed share of the window, so a slow link gets small pieces.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from typing import Final
+
+from replog.paxos.options import PaxosOptions
+
+from .link_quality import LinkQuality
+
+STREAM_PIECES_MAX: Final = 16
+"""The most unacknowledged pieces, however small they are."""
+QUEUE_ROUNDS: Final = 0.75
+_PIECES_PER_WINDOW: Final = 8
+_SMALLEST_WINDOW_BYTES: Final = 128 * 1024
+_INITIAL_WINDOW_BYTES: Final = 256 * 1024
+
+
+class SendWindow:
+    """The unacknowledged pieces of one stream. They exceed ``peer_in_flight_bytes_max`` by less than one piece.
+
+    Attributes:
+        stream: The requester's number for the stream. With 0, it wants a single piece of full size.
+        snapshot: The snapshot's name, or None for the log.
+        position: The slot or byte at which the next piece begins.
+        end: The first position that is not to be sent.
+    """
+
+    def __init__(
+        self, options: PaxosOptions, link: LinkQuality, stream: int, snapshot: bytes | None, position: int
+    ) -> None:
+        self.stream, self.snapshot, self.position, self.end = stream, snapshot, position, math.inf
+        self._options, self._link = options, link
+        self._pieces: deque[tuple[int, int]] = deque()
+        """The end position and the size of each unacknowledged piece."""
+        self._in_flight_bytes = 0
+        self._limit_bytes = min(_INITIAL_WINDOW_BYTES, options.peer_in_flight_bytes_max)
+        self._unloaded_s = link.distance_s or math.inf
+        """The round trip without this stream's own queueing. Until it is known, one piece at a time is sent."""
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._pieces
+
+    @property
+    def has_room(self) -> bool:
+        """Whether there is a next piece, and it may be sent now."""
+        pieces_max = STREAM_PIECES_MAX if self.stream and self._unloaded_s < math.inf else 1
+        return self.position < self.end and len(self._pieces) < pieces_max and self._in_flight_bytes < self._limit_bytes
+
+    def piece_bytes(self, bytes_max: int) -> int:
+        """Return the size of the next piece, which is at most ``bytes_max``."""
+        share = max(self._limit_bytes, _SMALLEST_WINDOW_BYTES) // _PIECES_PER_WINDOW
+        return min(share, bytes_max) if self.stream else bytes_max
+
+    def on_sent(self, end: int, size: int) -> None:
+        """Record a piece of ``size`` bytes that ends before position ``end``."""
+        self._pieces.append((end, size))
+        self.position = end
+        self._in_flight_bytes += size
+
+    def acknowledge(self, position: int, heartbeat_round: int) -> None:
+        """Record that the peer has everything before ``position``, and resize the window."""
+        before = self._in_flight_bytes
+        while self._pieces and self._pieces[0][0] <= position:
+            self._in_flight_bytes -= self._pieces.popleft()[1]
+        self.position = max(self.position, position)
+        limit_bytes = self._limit_bytes + int(self._gain(heartbeat_round) * (before - self._in_flight_bytes))
+        self._limit_bytes = min(max(limit_bytes, _SMALLEST_WINDOW_BYTES), self._options.peer_in_flight_bytes_max)
+
+    def _gain(self, heartbeat_round: int) -> float:
+        """Return the share by which the window should grow in one round trip. It is negative if heartbeats queue."""
+        if not self._link.round_trips_s:
+            return 1.0
+        link, interval_s = self._link, self._options.heartbeat_interval_s
+        target_s = QUEUE_ROUNDS * interval_s
+        if self._limit_bytes <= _SMALLEST_WINDOW_BYTES:  # other traffic or a new route may have added the delay
+            self._unloaded_s = max(self._unloaded_s, link.distance_s - target_s / 2)
+        self._unloaded_s = min(self._unloaded_s, link.distance_s)
+        round_trip_s = max(link.round_trips_s[-1], (heartbeat_round - link.answered_round - 1) * interval_s)
+        queued_s = round_trip_s - self._unloaded_s
+        return 1.0 if queued_s < target_s / 4 else max(-0.5, (target_s - queued_s) / (round_trip_s + target_s))

@@ -1,0 +1,81 @@
+"""While a link stays cut, leadership moves to a voter that reaches more voters, and stays there."""
+
+from __future__ import annotations
+
+from itertools import combinations
+
+import pytest
+
+from replog.sim.host.options import DiskFaultParameters
+from tests.unit.paxos.build import N1, N2, N3
+
+from .wide_area import WideArea
+
+
+@pytest.mark.parametrize("ways", [[(N1, N3)], [(N3, N1)], [(N1, N3), (N3, N1)]])
+def test_the_voter_in_the_middle_takes_over_despite_priorities(ways) -> None:
+    cluster = WideArea(priorities={1: 2, 3: 1})
+    cluster.start_load(5)
+    for way in ways:
+        cluster.network.cut(*way)
+    cluster.run(3.0)
+    assert [cluster[node].leader for node in (1, 2, 3)] == [2, 2, 2]
+    cluster.run(5.0)
+    assert (cluster.elections, cluster[3].unreached_leader) == (1, None)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 40))])
+def test_five_voters_settle_on_a_leader_that_no_voter_outreaches(seed: int) -> None:
+    cluster = WideArea(seed, voters=5, priorities={1: seed % 3, 4: seed % 2})
+    random = cluster.scheduler.stream("cuts")
+    cuts = {(1, 5), *random.sample(list(combinations(range(1, 6), 2)), random.randrange(5))}
+    reach = {a: {b for b in range(1, 6) if (min(a, b), max(a, b)) not in cuts} for a in range(1, 6)}
+    for link in cuts:
+        cluster.cut(*link)
+    cluster.run(8.0)
+    elections = cluster.elections
+    cluster.run(20.0 if seed else 2.0)
+    assert not any(other > reach[cluster.leader] for other in reach.values())
+    assert cluster.elections == elections
+
+
+def test_a_voter_that_vanishes_and_returns_moves_no_leader() -> None:
+    cluster = WideArea()
+    cluster.cut(3, 1, 2)
+    cluster.run(4.0)
+    cluster.network.heal_all()
+    cluster.run(3.0)
+    assert cluster.elections == 0
+
+
+@pytest.mark.parametrize(("cut_s", "healed_s", "elections"), [(1.0, 0.5, 0), (2.5, 5.0, 1)])
+def test_a_flapping_link_moves_the_leader_once_at_most(cut_s: float, healed_s: float, elections: int) -> None:
+    cluster = WideArea(priorities={1: 1})
+    for _ in range(3):
+        cluster.cut(1, 3)
+        cluster.run(cut_s)
+        cluster.network.heal_all()
+        cluster.run(healed_s)
+    assert cluster.elections == elections
+    cluster.run(15.0, lambda: cluster[1].is_leading)
+    assert cluster[1].is_leading
+
+
+@pytest.mark.parametrize("middle", ["witness", "old", "full"])
+def test_the_node_that_is_cut_off_names_the_leader_if_no_transfer_helps(middle: str) -> None:
+    cluster = WideArea(witnesses=[2] * (middle == "witness"), old=[2] * (middle == "old"))
+    cluster.hosts[N2].faults = DiskFaultParameters(is_full=middle == "full")
+    cluster.start_load(2)
+    cluster.cut(1, 3)
+    cluster.run(4.0)
+    assert [cluster[node].status().unreached_leader for node in (1, 2, 3)] == [None, None, 1]
+    assert cluster.elections == 0
+
+
+@pytest.mark.parametrize(("is_cut", "leader"), [(True, 1), (False, 2)])
+def test_the_other_voters_tell_whom_a_preferred_voter_of_an_older_release_reaches(is_cut: bool, leader: int) -> None:
+    cluster = WideArea(priorities={2: 1}, old=[2])
+    if is_cut:
+        cluster.cut(2, 3)
+    cluster.run(5.0)
+    assert cluster.leader == leader

@@ -1,0 +1,105 @@
+"""A remote voter catches up under continuing load, about as fast as its link's spare capacity allows."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.sim.network import RemoteSite
+from tests.unit.paxos.build import N1, N2, N3
+
+from .wide_area import WideArea
+
+SEEDS = [pytest.param(seed, marks=pytest.mark.long if seed else pytest.mark.slow) for seed in range(8)]
+
+
+def move_away(cluster: WideArea, round_trip_s: float, bytes_per_s: float) -> RemoteSite:
+    site = cluster.network.remote_sites[N3] = RemoteSite(delay_s=round_trip_s / 2, value_bytes_per_s=bytes_per_s)
+    return site
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("cause", ["outage", "burst"])
+def test_a_voter_on_a_half_used_link_catches_up_and_gets_each_slot_once(cause: str, seed: int) -> None:
+    cluster = WideArea(seed)
+    site = move_away(cluster, (0.07, 0.02, 0.15)[seed % 3], 2_500_000)
+    cluster.start_load(100, 12_500)
+    cluster.run(0.5)
+    if cause == "outage":
+        cluster.cut(3, 1, 2)
+        cluster.run(4.0)
+        cluster.network.heal_all()
+    else:
+        cluster.writes.size = 200_000
+        cluster.run(0.5)
+        cluster.writes.size = 12_500
+    missing = sum(len(value) for slot, value in cluster.checker.chosen.items() if slot > cluster[3].chosen_through)
+    limit_s = 1 + 1.3 * missing / (site.value_bytes_per_s / 2)
+    took_s = cluster.run(limit_s + 1, lambda: cluster[3].chosen_through > cluster.checker.chosen_through - 20)
+    assert took_s < limit_s
+    assert site.received_bytes < 1.1 * cluster.chosen_bytes
+    chosen_through = cluster.checker.chosen_through
+    cluster.run(1.0)
+    assert cluster[1].peers[N3].voted_through > chosen_through
+    assert not cluster[1].status().peers[N3].is_link_too_slow
+    assert cluster.elections == 0
+
+
+def leave_behind(cluster: WideArea, size: int) -> None:
+    """Write ``size`` bytes while n3 is cut off."""
+    cluster.cut(3, 1, 2)
+    client = cluster.start_load(100, 50_000)
+    cluster.run(60.0, lambda: cluster.chosen_bytes >= size)
+    client.is_active = False
+    cluster.run(2.0)
+    cluster.network.heal_all()
+
+
+@pytest.mark.parametrize("log_tail_slots", [0, 100_000], ids=["snapshot", "log"])
+@pytest.mark.parametrize(
+    ("round_trip_s", "bytes_per_s"), [(0.02, 1_000_000), pytest.param(0.18, 8_000_000, marks=pytest.mark.slow)]
+)
+def test_a_transfer_fills_the_link_and_lets_heartbeats_pass(round_trip_s, bytes_per_s, log_tail_slots) -> None:
+    cluster = WideArea(log_tail_slots=log_tail_slots)
+    site = move_away(cluster, round_trip_s, bytes_per_s)
+    leave_behind(cluster, 4 * bytes_per_s)
+    cluster.run(5.0, lambda: site.received_bytes > 0)
+    round_trips_s = []
+    while cluster[3].chosen_through < cluster.checker.chosen_through and len(round_trips_s) < 100:
+        cluster.run(0.1)
+        round_trips_s.append(max(cluster[3].status().peers[node].round_trip_s for node in (N1, N2)))
+    assert (cluster.hosts[N3].count["state_transfer"] == 1) == (log_tail_slots == 0)
+    assert len(round_trips_s) * 0.1 < 1.1 * cluster.chosen_bytes / bytes_per_s + 4 * round_trip_s
+    assert site.received_bytes < 1.02 * cluster.chosen_bytes
+    assert max(round_trips_s[20:]) < round_trip_s + 0.2
+
+
+@pytest.mark.parametrize("log_tail_slots", [0, 100_000], ids=["snapshot", "log"])
+@pytest.mark.parametrize("old", [(3,), (1, 2)])
+def test_a_transfer_from_or_to_an_older_release_sends_nothing_twice(old, log_tail_slots) -> None:
+    cluster = WideArea(old=old, log_tail_slots=log_tail_slots)
+    site = move_away(cluster, 0.07, 5_000_000)
+    leave_behind(cluster, 3_000_000)
+    cluster.run(2.5)
+    assert cluster[3].chosen_through == cluster.checker.chosen_through
+    assert site.received_bytes < 1.02 * cluster.chosen_bytes
+
+
+@pytest.mark.slow
+def test_a_link_that_cannot_carry_the_load_is_reported_and_moves_no_leader() -> None:
+    cluster = WideArea()
+    move_away(cluster, 0.07, 200_000)
+    cluster.start_load(20, 25_000)
+    cluster.run(12.0)
+    for _ in range(10):
+        cluster.run(1.0)
+        assert [peer.is_link_too_slow for peer in cluster[1].status().peers.values()] == [False, True]
+    assert cluster.elections == 0
+
+
+def test_a_round_trip_is_measured_even_if_it_is_too_long_for_an_election() -> None:
+    cluster = WideArea()
+    move_away(cluster, 0.6, 10**9)
+    cluster.run(5.0)
+    peer = cluster[1].status().peers[N3]
+    assert (peer.distance_s, peer.reaches) == (pytest.approx(0.6, abs=0.01), (1, 2, 3))
+    assert cluster.elections == 0

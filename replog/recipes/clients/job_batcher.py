@@ -2,7 +2,8 @@
 
 It works like a group commit, and has no task and no timer. A worker that finds no command of its kind in flight becomes
 the *sender*: it sends one command for all workers that wait, and hands out the replies. The two kinds are asking for a
-job and finishing one, so two workers that take turns never wait for each other.
+job and finishing one, so two workers that take turns never wait for each other. The longer the round trip, the more
+commands of a kind may be in flight, so a distant worker does not wait for another's round trip.
 
 Each worker still has its own lease and its own retries. If a batch is in doubt, or its sender is cancelled, each worker
 gets the error that its own command would have had. If the cluster refuses a batch, each sends its own command.
@@ -12,13 +13,15 @@ first, and more while the replies are quick, like TCP's slow start. The remainin
 
 A crash costs an attempt of each job that is on its way to the process. Jobs whose leases have run out together are also
 next to each other in line, so the same crash would hit them again. When such a job gets its last attempt, the other
-workers therefore wait a moment before they ask (a *quarantine*).
+workers therefore wait a moment before they ask (a *quarantine*). If other requests for a job were already in flight,
+the worker gives that job back unstarted, and such requests go one at a time for a while.
 """
 
 from __future__ import annotations
 
 import math
 import threading
+from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
@@ -47,7 +50,12 @@ CALLS_MAX: Final = 100
 """The most calls in one batch."""
 FIRST_HANDLERS_MAX: Final = 2
 HANDLERS_S_MAX: Final = 0.1
-"""How long a batch with handlers should take, including its round trip."""
+"""How long a batch with handlers should take beyond the round trip."""
+SENDER_SPACING_S: Final = 0.002
+"""One batch of a kind may be in flight for each such part of the round trip."""
+ROUND_TRIP_SAMPLES: Final = 128
+SERIAL_ASKS_S: Final = 10.0
+"""How long after a quarantine the requests for a job go one at a time."""
 UNBATCHED_S: Final = 60.0
 """How long the workers send their own commands after a batch has failed, as each does below cluster version 13."""
 QUARANTINE_S_MAX: Final = 0.1
@@ -72,6 +80,7 @@ class JobCall:
         finished: The id and the attempt of the job to acknowledge.
         flag: Wakes the worker, when its batch has ended or it may become the sender.
         outcome: What the batch has given, once ``has_ended``. With None, the worker must send its own command.
+        must_withdraw: Whether the worker has got a suspect that it must give back.
     """
 
     encode: Callable[[], bytes]
@@ -83,6 +92,7 @@ class JobCall:
     flag: Stop | None = None
     has_ended: bool = False
     outcome: BatchReply | ReplogError | None = None
+    must_withdraw: bool = False
 
     @property
     def kind(self) -> str:
@@ -105,11 +115,15 @@ class JobBatcher:
         self.worker_count = 0
         self._lock = threading.RLock()
         self._waiting: dict[JobCall, None] = {}
-        self._senders: dict[str, JobCall] = {}
-        """For each kind of call that is in flight, the call whose worker sends it."""
+        self._senders: dict[str, set[JobCall]] = {"ask": set(), "finish": set()}
+        """For each kind of call, the calls whose workers have one of that kind in flight."""
+        self._reply_times_s: deque[float] = deque(maxlen=ROUND_TRIP_SAMPLES)
+        self._round_trip_s, self._senders_max = 0.0, 1
+        self._do_asks_overlap = False
+        """Whether the latest request for a job was sent while another one was in flight."""
         self._collector: JobCall | None = None
         """The sender that has not chosen its batch yet. Calls of both kinds can still join it."""
-        self._unbatched_until_s = -math.inf
+        self._unbatched_until_s = self._serial_until_s = -math.inf
         self._handlers_max = FIRST_HANDLERS_MAX
         self._quarantine_until_s: float | None = None
 
@@ -121,13 +135,20 @@ class JobBatcher:
                 if self.worker_count > 1:
                     yield Wait(None, until_s)
                 self._collect(call, batch)
-                if len(batch) == 1:
-                    return (yield from self._send_alone(call, until_s))
-                yield from self._send_batch(batch, until_s)
+                if len(batch) > 1:
+                    yield from self._send_batch(batch, until_s)
+                elif (reply := (yield from self._send_alone(call, until_s))) is not None:
+                    return reply
         finally:
             self._leave(call, batch)
         if isinstance(call.outcome, ReplogError):
             raise call.outcome
+        if call.must_withdraw:
+            try:
+                yield Send(method_of(self._queue.withdraw).encode_call((call.takers[0],), {}), until_s)
+            except ReplogError:
+                raise _unanswered() from None  # the worker may still have the job
+            return BatchReply(False, [])
         return call.outcome or (yield Send(call.encode(), until_s))
 
     def _wait_for_turn(self, call: JobCall, until_s: float) -> Steps[bool]:
@@ -148,7 +169,8 @@ class JobBatcher:
                 if self._quarantine_until_s is not None and now_s >= self._quarantine_until_s:
                     self._quarantine_until_s = None
                 if is_unsent and self._collector is None and self._may_send(call):
-                    self._collector = self._senders[call.kind] = call
+                    self._collector = call
+                    self._add_sender(call.kind, call)
                     return True
                 call.flag, wake_at_s = Stop(), min(until_s, self._quarantine_until_s or math.inf)
             yield Wait(call.flag, wake_at_s)
@@ -157,7 +179,15 @@ class JobBatcher:
         """Return whether a call may go in the batch of ``sender``, or without one, begin a batch."""
         if call.finished is None and self._quarantine_until_s is not None:
             return False
-        return self._senders.get(call.kind, sender) is sender
+        if not (senders := self._senders[call.kind]) or sender in senders:
+            return True
+        is_serial = call.finished is None and self._now_s() < self._serial_until_s
+        return len(senders) < self._senders_max and not is_serial
+
+    def _add_sender(self, kind: str, sender: JobCall) -> None:
+        if kind == "ask" and sender not in self._senders[kind]:
+            self._do_asks_overlap = bool(self._senders[kind])
+        self._senders[kind].add(sender)
 
     def _collect(self, sender: JobCall, batch: list[JobCall]) -> None:
         """Move the sender's call, and the waiting calls that can go with it, to ``batch``."""
@@ -166,20 +196,23 @@ class JobBatcher:
             batch.append(sender)
             for call in list(islice(self._waiting, CALLS_MAX - 1)):
                 if call.result_since == sender.result_since and self._may_send(call, sender):
-                    self._senders[call.kind] = sender
+                    self._add_sender(call.kind, sender)
                     batch.append(call)
                     del self._waiting[call]
             self._collector = None
             self._wake_senders()
 
-    def _send_alone(self, call: JobCall, until_s: float) -> Steps[bytes | BatchReply]:
-        """Send the call's own command."""
+    def _send_alone(self, call: JobCall, until_s: float) -> Steps[bytes | None]:
+        """Send the call's own command. Return its reply, or set the call's ``outcome``."""
+        sent_at_s = self._now_s()
         reply: bytes = yield Send(call.encode(), until_s)
+        self._note_reply(self._now_s() - sent_at_s, may_run_handlers=call.finished is not None)
         if call.finished is not None or is_rejection(reply):
             return reply
         grants = [grant] if (grant := method_of(self._queue.next).decode_reply(reply)) else []
-        self._quarantine_suspect(grants)
-        return BatchReply(False, grants)
+        self._quarantine_suspect(grants, [call])
+        call.outcome = BatchReply(False, grants)
+        return None
 
     def _send_batch(self, batch: list[JobCall], until_s: float) -> Steps[None]:
         """Send the calls as one command, and set the ``outcome`` of each."""
@@ -202,20 +235,33 @@ class JobBatcher:
         except ReplogError as error:
             _set_outcomes(batch, error)
         else:
-            self._quarantine_suspect(grants)
+            self._quarantine_suspect(grants, asking)
+            self._note_reply(took_s := self._now_s() - sent_at_s, may_run_handlers=bool(ended))
             if ended:
-                self._adapt_handlers_max(len(ended), self._now_s() - sent_at_s)
+                self._adapt_handlers_max(len(ended), took_s - self._round_trip_s)
             remaining = iter(grants)
             for call, is_ended in zip(asking + finishing, [False] * len(asking) + ended, strict=False):
                 call.outcome = BatchReply(is_ended, list(islice(remaining, len(call.takers))))
             _set_outcomes(finishing[len(ended) :], None)
+
+    def _note_reply(self, took_s: float, *, may_run_handlers: bool) -> None:
+        """Estimate the round trip as the quickest recent reply. The time of handlers must not raise it.
+
+        If most replies take much longer, a processor is the limit, and few large batches are the quickest.
+        """
+        with self._lock:
+            self._reply_times_s.append(took_s)
+            times_s = sorted(self._reply_times_s)
+            self._round_trip_s = min(self._round_trip_s, took_s) if may_run_handlers else times_s[0]
+            queueing_s = times_s[(len(times_s) - 1) // 2] - times_s[0]
+            self._senders_max = int((times_s[0] - 2 * queueing_s) / SENDER_SPACING_S)
 
     def _adapt_handlers_max(self, count: int, took_s: float) -> None:
         """Set the limit from a batch that has finished ``count`` jobs. It grows to at most twice that count."""
         fitting = int(count * HANDLERS_S_MAX / max(took_s, HANDLERS_S_MAX / 2))
         self._handlers_max = max(fitting, 1 if took_s > HANDLERS_S_MAX else self._handlers_max)
 
-    def _quarantine_suspect(self, grants: list[Grant]) -> None:
+    def _quarantine_suspect(self, grants: list[Grant], asking: list[JobCall]) -> None:
         """Begin a quarantine if a reply has a suspect on its last attempt. A suspect is the only job of its reply."""
         if len(grants) != 1 or grants[0].attempt == 1 or self.worker_count == 1:
             return
@@ -224,6 +270,9 @@ class JobBatcher:
             length_s = min(QUARANTINE_S_MAX, QUARANTINE_SHARE_MAX * grants[0].term.length.total_seconds())
             with self._lock:
                 self._quarantine_until_s = self._now_s() + length_s
+                self._serial_until_s = self._now_s() + SERIAL_ASKS_S
+                if asking:
+                    asking[0].must_withdraw = self._do_asks_overlap
                 for call in self._waiting:
                     call.wake()  # it must learn when the quarantine ends
 
@@ -233,7 +282,8 @@ class JobBatcher:
             return
         with self._lock:
             self._waiting.pop(call, None)
-            self._senders = {kind: sender for kind, sender in self._senders.items() if sender is not call}
+            for senders in self._senders.values():
+                senders.discard(call)
             if self._collector is call:
                 self._collector = None
             for one in batch:

@@ -263,7 +263,8 @@ class Twice(replog.Service):
 
 
 @both_libraries
-def test_no_job_is_on_its_way_when_a_suspect_begins_its_last_attempt(library: str) -> None:
+@pytest.mark.parametrize("is_distant", [False, True])
+def test_no_job_is_on_its_way_when_a_suspect_begins_its_last_attempt(library: str, is_distant: bool) -> None:
     async def body(client: SandboxClient, _: object) -> None:
         async def work(delay_s: float) -> None:
             await anyio.sleep(delay_s)
@@ -273,14 +274,18 @@ def test_no_job_is_on_its_way_when_a_suspect_begins_its_last_attempt(library: st
                 unstarted = {one.id for one in client.app.call(Twice.mail.scan, "taken")} - set(started)
             assert not unstarted
 
-        fill(client.app, 3)
+        fill(client.app, 3 + is_distant)
+        if is_distant:  # the client learns its round trip, so its requests overlap
+            client.latency_s = 0.01
+            async with await anext(Twice.mail.jobs(client)):
+                pass
         client.app.call(Twice.mail._finish_and_take, [], [(taker, "") for taker in "abcd"], [], [], 0)
         client.app.advance(LEASE)
         client.latency_s, started = 0.01, list[int]()
         async with anyio.create_task_group() as group:
             for number in range(4):
                 group.start_soon(work, number * client.latency_s * 0.9)
-        assert started == [1, 2, 3, 4]
+        assert started == [id + is_distant for id in (1, 2, 3, 4)]
 
     run(library, body, lambda _: Sandbox(Twice()))
 
@@ -372,3 +377,36 @@ def test_a_result_need_not_allow_a_copy() -> None:
     with next(Counts.mail.jobs(app)) as job:
         job.result = MappingProxyType({"a": 1})
     assert not app.call(Counts.mail.scan)
+
+
+@pytest.mark.parametrize(("latency_s", "is_shared"), [(0.001, True), (0.02, False), (0.3, False)])
+def test_only_nearby_workers_wait_for_another_workers_command(latency_s: float, is_shared: bool) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(client.app, 9)
+        client.latency_s = latency_s
+        await run_workers(client, 1)
+        async with anyio.create_task_group() as group:
+            for _ in range(8):
+                group.start_soon(run_workers, client, 1)
+                await anyio.sleep(latency_s / 9.5)
+        assert (BATCH in client.sent) == is_shared
+
+    run("trio", body)
+
+
+def test_distance_does_not_count_as_the_time_of_handlers() -> None:
+    async def finish(job: Any) -> None:
+        async with job:
+            job.result = 1
+
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(client.app, 24)
+        for _ in range(3):
+            jobs = [await anext(Sums.mail.jobs(client)) for _ in range(8)]
+            client.sent = []
+            async with anyio.create_task_group() as group:
+                for job in jobs:
+                    group.start_soon(finish, job)
+        assert client.sent == [BATCH]
+
+    run("asyncio", body, lambda _: Sandbox(Sums()))

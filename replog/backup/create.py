@@ -25,6 +25,7 @@ from replog.client.admin.requests import (
     ask_acknowledged,
     ask_cluster,
     ask_compatibility,
+    ask_leader_slot,
     ask_status,
     ask_statuses,
     report_backup_progress,
@@ -147,20 +148,22 @@ async def take_backup(
         _check_comparable(candidates[0][1], statuses)
     writer = BackupWriter(partial_of(target))
     try:
-        acknowledged = await acknowledged_through(endpoints, candidates[0][1].cluster_id, tls) if is_compared else 0
+        acknowledged = await ask_leader_slot(statuses, tls) if is_compared else 0
+        if acknowledged is None:
+            acknowledged = await acknowledged_through(endpoints, candidates[0][1].cluster_id, tls)
         address, source = await _first_ready(candidates, acknowledged, tls)
         at_least = max(source.applied_through, acknowledged)
         sized = partial(_report_progress, progress, source.state_bytes)
         if directory is None:
-            snapshot = await _read(StateReader(address, at_least=at_least, tls=tls), writer, sized)
+            reader = StateReader(address, at_least=at_least, tls=tls)
+            snapshot, terms = await _read(reader, writer, sized), reader.terms
         else:
             snapshot = await copy_state(directory, writer, at_least=at_least, progress=sized)
+            terms = await ask_compatibility(address, tls=tls)
         meta = decode_meta(writer.records().get(META_KEY))
         if is_compared:
             await _wait_until_shared(address, source, meta, tls)
-        facts = _facts_of(
-            source, meta, snapshot, await ask_compatibility(address, tls=tls), writer, is_compared=is_compared
-        )
+        facts = _facts_of(source, meta, snapshot, terms, writer, is_compared=is_compared)
         path = place_of(target, facts.made_at_ms, facts.slot)
         await anyio.to_thread.run_sync(writer.finish, facts, path)
     finally:
@@ -317,7 +320,7 @@ async def _wait_until_shared(address: str, source: NodeStatus, meta: Meta, tls: 
     """
     with anyio.move_on_after(COMPARE_TIMEOUT_S):
         while True:
-            statuses = await ask_statuses([address], tls=tls)
+            statuses = await ask_statuses([address, *source.members.values()], tls=tls)
             own = statuses.get(address)
             if own is not None:
                 if own.is_contradicted or own.counters.get("chunks_stored") != source.counters.get("chunks_stored"):

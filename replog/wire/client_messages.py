@@ -380,6 +380,7 @@ class StatePiece(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=54)
             start of a new one.
         applied_through: The last slot that the snapshot includes.
         position: The offset of the chunk's first byte.
+        asks_max: How many requests the node queues for a client. Beyond that, it drops the oldest.
     """
 
     snapshot: bytes
@@ -387,6 +388,7 @@ class StatePiece(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=54)
     position: int
     is_last: bool
     data: bytes
+    asks_max: int = 2
 
 
 NodeMessage = (

@@ -226,7 +226,7 @@ async def ask_position(at_least: int, members: Iterable[str], cluster_id: str, *
     """
     own = await _ask_own(members, cluster_id, tls)
     applied_through = max((status.applied_through for status in own.values()), default=0)
-    return applied_through if applied_through >= at_least else await _acknowledged(own, tls)
+    return applied_through if applied_through >= at_least else await ask_leader_slot(own, tls)
 
 
 async def ask_acknowledged(members: Iterable[str], cluster_id: str, *, tls: TlsChoice = None) -> int | None:
@@ -240,7 +240,7 @@ async def ask_acknowledged(members: Iterable[str], cluster_id: str, *, tls: TlsC
         cluster_id: The cluster id in hex. Nodes of other clusters are skipped.
         tls: TLS credentials, as for ``connect``.
     """
-    return await _acknowledged(await _ask_own(members, cluster_id, tls), tls)
+    return await ask_leader_slot(await _ask_own(members, cluster_id, tls), tls)
 
 
 async def _ask_own(members: Iterable[str], cluster_id: str, tls: TlsChoice) -> dict[str, NodeStatus]:
@@ -248,7 +248,7 @@ async def _ask_own(members: Iterable[str], cluster_id: str, tls: TlsChoice) -> d
     return {address: status for address, status in statuses.items() if status.cluster_id == cluster_id}
 
 
-async def _acknowledged(statuses: Mapping[str, NodeStatus], tls: TlsChoice) -> int | None:
+async def ask_leader_slot(statuses: Mapping[str, NodeStatus], tls: TlsChoice) -> int | None:
     """Return the leader's applied slot from an empty linearizable read, which does not invoke the state machine."""
     for address, status in statuses.items():
         if status.role == "leader":

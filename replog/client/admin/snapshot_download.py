@@ -1,11 +1,12 @@
 """Download a snapshot of a running node's state, in the backup format, over a dedicated connection.
 
-Two chunk requests are kept in flight, so that the node prepares one chunk while the other is transferred. After a lost
-connection, the download resumes if the node still has the snapshot open.
+A window of chunk requests is kept in flight. After a lost connection, the download resumes if the node still has the
+snapshot open.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncGenerator
 
 import anyio
@@ -17,14 +18,15 @@ from replog.net.tls.credentials import TlsChoice, credentials_of
 from replog.wire.client_messages import NOT_ALLOWED, FetchState, RequestRefused, StatePiece
 from replog.wire.codec import ONE_SHOT_CLIENT_NAME, FrameError, Kind, decode_payload, encode_frame
 from replog.wire.connection_byte_counters import HANGS
+from replog.wire.flow_control import FlowControl
 
 _ASK_AGAIN_S = 1.0
 """A chunk request is repeated after this long, because a node that is short of resources drops it."""
 _PAUSE_S = 0.2
 NEWER_S = 60.0
 """How long to wait for a node to flush its applied state to disk. That normally takes about a second."""
-_AHEAD = 2
-"""The number of chunk requests in flight, which is as many as a node queues per client."""
+_AHEAD_MIN = 2
+"""With this many requests in flight, the node prepares one chunk while the other is transferred."""
 _LINK_ERRORS = (OSError, TimeoutError, LinkClosed, FrameError)
 
 
@@ -46,8 +48,11 @@ class StateReader:
         self.snapshot = b""
         """The id of the snapshot that is being downloaded."""
         self._position = 0
-        self._requested_to = 0
-        """The end offset of the last requested chunk, assuming that all chunks are as large as the latest one."""
+        self.terms: dict[str, str] = {}
+        """The node's compatibility parameters."""
+        self._asked: dict[int, tuple[int, float]] = {}
+        """For the position of each requested chunk: how many requests were in flight with it, and when it was sent."""
+        self._unread: deque[object] = deque()
         self._began_s = self._received_at_s = 0.0
 
     async def pieces(self) -> AsyncGenerator[StatePiece, None]:
@@ -61,13 +66,15 @@ class StateReader:
         self._began_s = self._received_at_s = anyio.current_time()
         while True:
             try:
-                link, _welcome = await dial(self._address, b"", ONE_SHOT_CLIENT_NAME, credentials=self._credentials)
+                link, welcome = await dial(self._address, b"", ONE_SHOT_CLIENT_NAME, credentials=self._credentials)
+                self.terms, window = dict(welcome.terms), FlowControl(0, link.round_trip_s)
+                self._unread.clear()
                 try:
                     self._request_next(link)
                     while True:
                         piece = await self._next(link)
                         if not piece.is_last:
-                            self._request_ahead(link, len(piece.data))
+                            self._request_ahead(link, window, piece)
                         yield piece
                         if piece.is_last:
                             return
@@ -83,35 +90,39 @@ class StateReader:
 
     def _request_next(self, link: Link) -> None:
         """Request only the next missing snapshot chunk. Further chunks are requested once the chunk size is known."""
-        self._requested_to = 0
+        self._asked.clear()
         self._write(link, self._position)
 
-    def _request_ahead(self, link: Link, size: int) -> None:
-        """Pipeline the download by requesting upcoming snapshot chunks, assuming that each has ``size`` bytes."""
-        self._requested_to = max(self._requested_to, self._position)
-        while self._requested_to < self._position + _AHEAD * size:
-            self._write(link, self._requested_to)
-            self._requested_to += size
+    def _request_ahead(self, link: Link, window: FlowControl, piece: StatePiece) -> None:
+        """Request the chunks after ``piece``, assuming that each is as large."""
+        window.piece_bytes = size = len(piece.data)
+        if asked := self._asked.pop(piece.position, None):
+            window.on_answered(asked[0], anyio.current_time() - asked[1])
+        for ahead in range(max(_AHEAD_MIN, min(window.width, piece.asks_max))):
+            if (position := self._position + ahead * size) not in self._asked:
+                self._write(link, position)
 
     def _write(self, link: Link, position: int) -> None:
+        self._asked[position] = len(self._asked) + 1, anyio.current_time()
         link.write(encode_frame(Kind.CLIENT, [FetchState(self.snapshot, position)]))
 
     async def _next(self, link: Link) -> StatePiece:
         """Wait for the next chunk, or for the first chunk of a different snapshot."""
         while True:
+            while self._unread:
+                if isinstance(message := self._unread.popleft(), RequestRefused):
+                    error = NotAllowed if message.code == NOT_ALLOWED else Refused
+                    raise error(f"{self._address} refused the snapshot download: {message.reason}")
+                if not isinstance(message, StatePiece):
+                    continue
+                if message.applied_through < self._at_least:
+                    await self._request_newer(link, message)
+                elif self._accept(message):
+                    return message
             received_bytes = link.bytes_received
             with anyio.move_on_after(_ASK_AGAIN_S):
                 for _, payload in await link.receive():
-                    for message in decode_payload(Kind.NODE, payload, list):
-                        if isinstance(message, RequestRefused):
-                            error = NotAllowed if message.code == NOT_ALLOWED else Refused
-                            raise error(f"{self._address} refused the snapshot download: {message.reason}")
-                        if not isinstance(message, StatePiece):
-                            continue
-                        if message.applied_through < self._at_least:
-                            await self._request_newer(link, message)
-                        elif self._accept(message):
-                            return message
+                    self._unread += decode_payload(Kind.NODE, payload, list)
                 continue
             if link.is_inside_frame and link.bytes_received > received_bytes:
                 # The chunk is arriving. A repeated request would only slow the link down.
@@ -134,7 +145,7 @@ class StateReader:
         """
         is_other = piece.snapshot != self.snapshot
         if is_other:
-            self._requested_to = 0
+            self._asked.clear()
         if piece.position != (0 if is_other else self._position):
             return False
         self.snapshot, self._position = piece.snapshot, piece.position + len(piece.data)

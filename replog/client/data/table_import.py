@@ -43,8 +43,8 @@ if TYPE_CHECKING:
 
 FINDINGS_KEPT_MAX: Final = 20
 _ADVICE_KEPT_MAX: Final = 1000
-_QUERY_RECORDS_MAX: Final = 2000
-"""The leader runs such a query in time slices, between which it serves other clients."""
+_QUERY_RECORDS_MAX: Final = 500
+"""With few records in a query, the client, the link and the leader can work on different ones at the same time."""
 _BATCH_ROWS_MAX: Final = 500
 _BATCH_COST_S: Final = 0.025
 """A node does nothing else while it applies a batch. So a batch ends when checking its rows took this long."""

@@ -51,7 +51,7 @@ from replog.wire.client_messages import StatePiece
 from .compaction import CompactionSchedule
 from .log_retention import LogRetention
 from .open_snapshots import OpenSnapshots
-from .snapshot_requests import SAVERS_MAX, SnapshotRequests
+from .snapshot_requests import SAVER_ASKS_MAX, SAVERS_MAX, SnapshotRequests
 from .space_guard import SpaceGuard
 from .witnesses import floor_chunk
 
@@ -485,7 +485,7 @@ class StateJobs:
             if is_last:
                 self._retention.on_state_sent(target, through, self._turn_now_s())
         else:
-            self._send_to_client(target, StatePiece(name, through, position, is_last, data), len(data))
+            self._send_to_client(target, StatePiece(name, through, position, is_last, data, SAVER_ASKS_MAX), len(data))
 
     def close(self) -> None:
         """Close the open snapshots. Call this only after the last job has finished."""

@@ -11,8 +11,8 @@ from replog.paxos.effects import SendChunk
 
 SAVERS_MAX: Final = 4
 """The maximum number of waiting backup clients. One more evicts the client that has waited longest."""
-SAVER_ASKS_MAX: Final = 2
-"""The maximum number of queued requests per client. Two allow pipelining; a peer requests one chunk at a time."""
+SAVER_ASKS_MAX: Final = 8
+"""The maximum number of queued requests per client. A distant client keeps this many in flight."""
 
 
 class SnapshotRequests:

@@ -13,6 +13,7 @@ from replog.paxos.ballot import NodeId, Slot
 from replog.wire.client_messages import FetchState, StatePiece
 from replog.wire.codec import FrameSplitter, Kind, Welcome, decode_payload, encode_frame
 from tests.loop_clock import pass_time
+from tests.unit.client.scripted_nodes import ScriptedConnection, scripted_nodes
 
 PIECE = StatePiece(b"snapshot", Slot(7), 0, True, bytes(1000))
 
@@ -47,3 +48,25 @@ async def test_a_slowly_arriving_chunk_is_not_requested_again(monkeypatch: pytes
         pieces = [piece async for piece in StateReader(f"{host}:{port}", timeout_s=0.5).pieces()]
         nursery.cancel_scope.cancel()
     assert (pieces, asked) == ([PIECE], [FetchState(b"", 0)])
+
+
+@pytest.mark.parametrize("asks_max", [2, 8])
+async def test_a_distant_client_requests_each_chunk_once_and_as_many_as_the_node_queues(asks_max: int) -> None:
+    rounds: list[list[int]] = []
+
+    async def distant(connection: ScriptedConnection) -> None:
+        await pass_time(0.2)
+        connection.welcome()
+        while True:
+            asked = await connection.receive()
+            with trio.move_on_after(0.02):
+                while True:
+                    asked += await connection.receive()
+            await pass_time(0.15)
+            rounds.append([one.position for one in asked])
+            connection.send(*(StatePiece(b"id", Slot(7), at, at >= 23, bytes([at]), asks_max) for at in rounds[-1]))
+
+    async with scripted_nodes(distant) as (node,):
+        assert b"".join([piece.data async for piece in StateReader(node.address).pieces()]) == bytes(range(24))
+    positions = [position for one in rounds for position in one]
+    assert (positions, max(map(len, rounds))) == (list(range(len(positions))), asks_max)

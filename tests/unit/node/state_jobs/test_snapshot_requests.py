@@ -32,7 +32,8 @@ def test_a_requesters_second_request_waits_behind_other_requesters() -> None:
     assert taken(askers) == [("a", 0), (PEER, 5), ("a", 10)]
 
 
-def test_newer_requests_replace_a_requesters_older_ones() -> None:
+def test_newer_requests_replace_a_requesters_older_ones(monkeypatch: Any) -> None:
+    monkeypatch.setattr("replog.node.state_jobs.snapshot_requests.SAVER_ASKS_MAX", 2)
     askers = SnapshotRequests()
     for position in (0, 10, 10, 20):
         askers.add(SendPiece(saver("a"), b"s", position))

@@ -37,6 +37,7 @@ _LOADS = {
     "256/1": ("256 callers, 1 connection", LoadPlan(outstanding=256, connections=1)),
     "orders": ("shop orders, 256 callers, 1 connection", LoadPlan(outstanding=256, connections=1, work="order")),
     "many": ("submit_many of 256", LoadPlan(outstanding=4, connections=1, work="submit_many", batch=256)),
+    "reads": ("reads, 64 callers, 16 connections", LoadPlan(outstanding=64, connections=16, work="linearizable")),
     "jobs": ("jobs, 16 workers on 1 client", LoadPlan(outstanding=32, connections=1, work="job_shared")),
     "save": ("saves, 64 callers", LoadPlan(outstanding=64, connections=1, work="save", keys=10_000)),
     "page": ("pages, 4 callers", LoadPlan(outstanding=4, connections=1, work="page", keys=10_000)),
@@ -74,7 +75,7 @@ def against(
         checkout: Directory with another version of this project: a clone or a `git worktree`.
         loads: The workloads: 1, 64/16, 256/16 and 256/1 are puts, as callers/connections. orders is shop orders at
             256/1, and many is submit_many of 256 puts. jobs, save, page and count are the rows jobs-shared, save-64,
-            page and count of `apps`, and need release 0.4.
+            page and count of `apps`, and need release 0.4. reads is linearizable reads at 64/16.
         instances: Number of times both clusters are recreated. The rounds are divided among the instances.
     """
     roots = {_THIS: Path(replog.__file__).parent.parent, _OTHER: checkout}

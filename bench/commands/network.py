@@ -151,6 +151,9 @@ async def _measure(
             else:
                 ratio = {"baseline": TRIALS[row].baseline, "to_baseline": times["seconds"] / times["baseline_s"]}
                 found.append({"row": row, "system": name, "round": number, **times, **ratio})
+                if times["elections"]:
+                    failures.append(f"{title}: the cluster held an election")
+                    note(f"failed: {failures[-1]}")
 
 
 async def _prepare(folder: Path, *, has_etcd: bool) -> None:

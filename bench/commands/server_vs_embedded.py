@@ -17,6 +17,7 @@ from bench.report.result_file import result_file
 from bench.report.tables import print_facts
 from bench.run_options import Count, Names, RunOptions, check_names, with_own_defaults
 from bench.scenarios.host_costs import measure_busy_host, measure_memory
+from replog.cli_kit import note
 
 from .compare_versions import compare_with_last
 
@@ -78,6 +79,9 @@ def _measure_rows(rows: Sequence[str], instances: int, store_mb: int, options: R
                     found += trio.run(measure_busy_host, folder, len(rounds), options)
                 if "memory" in rows:
                     found.append(trio.run(measure_memory, folder, store_mb))
+        if elections := sum(fact.get("elections", 0) for fact in found):
+            failures.append(f"the cluster held an election in {elections} of the rounds of busy-host")
+            note(f"failed: {failures[-1]}")
         settings = options.settings(rows=rows, instances=instances, store_mb=store_mb)
         with result_file(
             "hosting", results=options.results, data=folder, settings=settings, facts=found, failures=failures

@@ -36,6 +36,7 @@ class Deployment(abc.ABC):
         self.folder = folder
         self._places = {f"n{number}": region for number, region in enumerate(places, 1)}
         self._children: dict[str, Child] = {}
+        self.expected_term: object = None
 
     def address(self, node: str, base_port: int = 7100) -> str:
         return f"{self._places[node].ip}:{base_port + int(node[1:])}"
@@ -59,7 +60,7 @@ class Deployment(abc.ABC):
 
     @abc.abstractmethod
     async def term(self) -> object:
-        """Return a value that every election changes."""
+        """Return a value that every election changes. A new member may change it too."""
 
     @abc.abstractmethod
     async def join(self, node: str, region: Region) -> None:

@@ -58,14 +58,13 @@ async def _busy_round(cluster: ReplogCluster, client: replog.Client, seconds: fl
         if leader not in cluster.servers:
             raise ChildFailed("the leader's host ended while it computed")
         await trio.sleep(_POLL_S)
-    if (await client.status()).ballot != ballot:
-        raise WrongResult("the cluster held an election while the leader's host was measured")
     return {
         "row": "busy-host",
         "idle_p50_ms": idle_ms,
         "busy_p50_ms": busy_ms,
         "busy_to_idle": busy_ms / idle_ms,
         "thread_speed": float(beside_per_s) / alone_per_s,
+        "elections": int((await client.status()).ballot != ballot),
     }
 
 

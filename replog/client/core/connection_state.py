@@ -155,6 +155,7 @@ class Connection:
         """Handle a "not leader" reply. Return True to reconnect to the leader, or False to stay with this node."""
         if not message.leader:  # ``HALTED`` follows if the halt goes on
             self._is_halted = False
+        self._endpoints.note_leader(self.address, message.address)
         if message.leader and message.leader == self._node:
             self._move(Event.LEADS)
             return False
@@ -239,10 +240,13 @@ class Connection:
 
     def situation(self) -> str:
         """Describe the state of the connection, for a timeout error message."""
+        is_served = self.state is Phase.SERVED and self._was_useful
+        if not (is_served or self._is_halted) and (cut := self._endpoints.cut_link()):
+            return cut
         if not self.is_linked:
             return self._endpoints.situation() + f" {_HALT_ADVICE}" * self._is_halted
         if self._is_halted:
             return f"Connected to {self.address}. {_HALT_ADVICE}"
         if self.state is Phase.SERVED:
             return f"Connected to {self.address}, which has not answered yet."
-        return f"Connected to {self.address}, which waits for a leader to be elected."
+        return f"Connected to {self.address}, which waits for a leader to be elected or to become reachable."

@@ -35,6 +35,8 @@ class Endpoints:
         self._answered: set[str] = set()
         self._failed_at_s: dict[str, float] = {}
         self._failed_in_a_row: set[str] = set()
+        self._follower = self._leader = ""
+        """The last node to name a leader, and that leader until the client reaches it or the node takes it back."""
 
     @property
     def has_preferred(self) -> bool:
@@ -77,6 +79,8 @@ class Endpoints:
         """
         self._problems.pop(address, None)
         self._answered.add(address)
+        if address == self._leader:
+            self._leader = ""
         if self._failed_in_a_row.issuperset(self.addresses):
             self._failed_at_s.clear()
         self._failed_in_a_row.clear()
@@ -90,6 +94,21 @@ class Endpoints:
         self._problems[address] = problem
         self._failed_at_s[address] = now_s
         self._failed_in_a_row.add(address)
+        self.note_leader(address, "")
+
+    def note_leader(self, address: str, leader: str) -> None:
+        """Record which address leads according to the node at ``address``; "" if it knows no leader."""
+        if leader or address == self._follower:
+            self._follower, self._leader = address, leader
+
+    def cut_link(self) -> str:
+        """Describe a leader that another node follows and that this client cannot reach, or return ""."""
+        if self._leader == self._follower or self._leader not in self._problems:
+            return ""
+        return (
+            f"{self._follower} follows the leader at {self._leader}, which cannot be reached from here "
+            f"({self._problems[self._leader]}): check the network link between this host and the leader."
+        )
 
     def failed_lately(self, address: str, now_s: float) -> bool:
         failed_at_s = self._failed_at_s.get(address)

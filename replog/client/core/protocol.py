@@ -262,7 +262,7 @@ class ClientProtocol:
         if self.reads.is_held(self.session.answered_below):
             return (
                 "The read waited for an earlier command of this client that timed out or was cancelled and has no "
-                "reply yet."
+                f"reply yet. {self.connection.situation()}"
             )
         return self.connection.situation()
 

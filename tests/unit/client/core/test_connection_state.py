@@ -367,3 +367,29 @@ def test_a_timeout_names_a_halt_until_a_node_serves_the_client_again(connection:
     assert "elected" not in connection.situation()
     connection.on_lost(None, 0.0)
     assert "halted" in connection.situation()
+
+
+@pytest.mark.parametrize("end", ["the leader answers", "the follower fails", "the follower loses it too"])
+def test_a_timeout_names_the_link_to_a_leader_that_only_another_node_reaches(connection: Connection, end: str) -> None:
+    """A leads, B follows it, and C shares the client's site."""
+
+    def visit(address: str, leader: str | None) -> str:
+        connection._endpoints.prefer(address)
+        connection.dial(0.0)
+        if leader is None:
+            connection.on_unreached("timed out", 0.0)
+        else:
+            connection.on_greeted(2, 0.0)
+            connection.on_not_leader(NotLeader(NodeId(bool(leader)), leader), 0.0)
+        situation = connection.situation()
+        if connection.is_linked:
+            connection.on_lost(None, 0.0)
+        connection.on_rested()
+        return situation
+
+    visit(B, A)
+    for situation in (visit(A, None), visit(C, ""), visit(B, A)):
+        assert f"{B} follows the leader at {A}, which cannot be reached from here (timed out)" in situation
+        assert "elect" not in situation
+    visit(A if end == "the leader answers" else B, None if end == "the follower fails" else "")
+    assert "follows" not in visit(A, None)

@@ -47,8 +47,9 @@ def append(
         say = note
         if isinstance(cause := cause_of(error), ReplogError) and (appended.records or appended.unknown_lines):
             cause.exit_code = ExitCode.OUTCOME_UNKNOWN  # the other codes promise that nothing has changed
+            tail = f"replog log tail {name}" + f" --after {appended.last_position}" * bool(appended.records)
             cause.add_note(
-                f"when the cluster has a leader, look for line {appended.lines + 1} with `replog log tail {name}`."
+                f"when the cluster has a leader, look for the unconfirmed lines with `{tail}`."
                 if appended.unknown_lines
                 else f"fix that, and append only the rest, which `tail -n +{appended.lines + 1} FILE` prints."
             )

@@ -26,6 +26,14 @@ Prefix = Annotated[bytes, Meta(max_length=KEY_BYTES_MAX)]
 Digest = Annotated[bytes, Meta(max_length=16)]
 
 
+def common_prefix(prefixes: tuple[bytes, ...]) -> bytes:
+    """Return the longest prefix of all these prefixes."""
+    shared, last = min(prefixes, default=b""), max(prefixes, default=b"")
+    while not last.startswith(shared):
+        shared = shared[:-1]
+    return shared
+
+
 class WatchStart(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=35):
     """Starts a watch of the keys with ``prefix``, and asks for its first ``WatchChanges``.
 

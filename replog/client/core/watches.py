@@ -29,6 +29,7 @@ from replog.wire.watch_messages import (
     WatchNext,
     WatchProgress,
     WatchStart,
+    common_prefix,
 )
 
 from .reads import refused
@@ -102,10 +103,7 @@ class WatchState(Parked):
     @classmethod
     def of(cls, prefixes: tuple[bytes, ...], slot: int, digest: bytes) -> WatchState:
         """Create a watch of one or more prefixes, which are sorted and do not overlap."""
-        shared, last = min(prefixes, default=b""), max(prefixes, default=b"")
-        while not last.startswith(shared):
-            shared = shared[:-1]
-        watch = cls(shared, slot, digest)
+        watch = cls(common_prefix(prefixes), slot, digest)
         watch.parts = prefixes if len(prefixes) > 1 else ()
         return watch
 

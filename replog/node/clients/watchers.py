@@ -19,7 +19,6 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Callable, Iterable
-from os.path import commonprefix
 from typing import Final
 
 import attrs
@@ -35,7 +34,14 @@ from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size
 from replog.wire.client_messages import RequestRefused
 from replog.wire.flow_control import FlowControl
-from replog.wire.watch_messages import SNAPSHOT_EXPIRED, TOO_MANY_WATCHERS, WatchChanges, WatchProgress, WatchStart
+from replog.wire.watch_messages import (
+    SNAPSHOT_EXPIRED,
+    TOO_MANY_WATCHERS,
+    WatchChanges,
+    WatchProgress,
+    WatchStart,
+    common_prefix,
+)
 
 from .change_retention import ChangeRetention
 from .position import NodePosition
@@ -231,7 +237,7 @@ class Watchers:
             )
             if message.tail:
                 watcher.tail, watcher.parts = message.tail, (message.prefix,)
-                watcher.prefix = commonprefix([message.prefix, message.tail]) or b""  # noqa: RUF071 - keys, not paths
+                watcher.prefix = common_prefix((message.prefix, message.tail))
             if message.is_export:
                 self._exports.add(watcher)
             self._by_link.setdefault(link, {})[message.watch] = watcher

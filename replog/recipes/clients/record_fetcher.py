@@ -7,7 +7,9 @@ At the end of the log, an embedded reader waits for its own replica. Any other r
 leader sends it the new records. So does an embedded reader while its replica is cut off or behind.
 
 A stale page or a watch never causes an error about the log. If either fails to give the next record, a linearizable
-page decides why. No node sends a record before its slot is verified (V3), so a deploy cannot take one back.
+page decides why. No node sends a record before its slot is verified (V3), so a deploy cannot take one back. A node
+that has lost power may not know of the newest certificate yet (V11). So a stale page counts only if the client has not
+reconnected since the last linearizable page, and the node has that page's slot.
 """
 
 from __future__ import annotations
@@ -54,6 +56,7 @@ class RecordFetcher(Generic[ValueT]):
         self._after, self._position = after, position_of(log.name, after)
         self._last = self._slot = 0
         """The highest position that the log is known to have, and the slot that the last page was read at."""
+        self._confirmed_slot = self._confirmed_reconnects = 0
         self._needs_quorum, self._is_closed = True, False
         self._pages: deque[tuple[int, list[bytes]]] = deque()
         """The rows that are not decoded yet, with the position before them."""
@@ -113,6 +116,7 @@ class RecordFetcher(Generic[ValueT]):
         self._local = self._client._watch_locally(self._log.last_key)
         calls = self._calls().with_options(consistency="linearizable")
         (self._last, rows), self._slot = await calls.call_with_slot(self._log.page, self._after)
+        self._confirmed_slot, self._confirmed_reconnects = self._slot, self._client.reconnects
         self._pages.clear()
         if rows and not self._is_closed:
             self._decode(rows)
@@ -145,6 +149,8 @@ class RecordFetcher(Generic[ValueT]):
 
     async def _page_after(self, calls: ClientView, after: int | str) -> tuple[int, list[bytes]]:
         (last, rows), self._slot = await calls.call_with_slot(self._log.page, after)
+        if self._slot < self._confirmed_slot or self._client.reconnects != self._confirmed_reconnects:
+            self._needs_quorum = True  # which drops the pages
         self._last = max(self._last, last)
         return position_of(self._log.name, after), rows
 

@@ -17,6 +17,7 @@ from replog.node.interface.events import PeerArriving, PeerMessages
 from replog.recipes import HistoryReplaced, Trimmed
 from replog.recipes.clients import checkpoint_transfer
 from replog.recipes.parts import log
+from replog.sandbox_io.async_client import AsyncSandboxClient
 from tests.unit.node.in_process_cluster import DEADLINE_S, eventually, running_cluster
 
 from .log_fixtures import FastSandbox, Journal, Journal2, ListStore, Message, Note
@@ -114,6 +115,25 @@ async def test_pages_whose_ends_have_moved_leave_no_gap_and_repeat_nothing(monke
     monkeypatch.setattr(sandbox, "query", query_with_other_pages)
     reader = NOTES.follow(sandbox.async_client())
     assert [(await anext(reader)).value for _ in notes] == notes
+
+
+@pytest.mark.parametrize("is_reconnected", [False, True])
+async def test_a_node_that_no_quorum_has_confirmed_gives_a_reader_no_record(monkeypatch, is_reconnected):
+    monkeypatch.setattr(log, "READ_RECORDS_MAX", 1)
+    certified, refuted = FastSandbox(Journal()), FastSandbox(Journal())
+    certified.call(NOTES.extend, [Note("a"), Note("certified")])
+    refuted.call(NOTES.extend, [Note("a"), Note("taken back")])
+    (refuted if is_reconnected else certified).call(Journal.blobs.append, b"a later slot")
+
+    class TwoNodes(AsyncSandboxClient):
+        reconnects = 0
+
+        async def read(self, request, consistency, **_):
+            self.reconnects += is_reconnected
+            return (refuted if consistency == "stale" else certified).read(request)
+
+    reader = NOTES.follow(TwoNodes(certified))
+    assert [(await anext(reader)).value.text for _ in range(2)] == ["a", "certified"]
 
 
 async def test_a_waiting_reader_notices_that_all_disks_were_rolled_back(tmp_path):

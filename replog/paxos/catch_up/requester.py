@@ -31,8 +31,10 @@ log. Applying a million commands takes a minute, while their snapshot arrives in
 """
 _LEADER_QUEUE_ROUNDS_MAX: Final = 50
 """A voter waits for the Accepts in a slow leader's connection only while they take at most this many rounds."""
-_EQUALLY_NEAR_S: Final = 0.03
-"""Sources count as equally near if their round trips differ by less than this."""
+_NEAR_S: Final = 0.015
+"""A round trip, or a difference between two, that does not matter for the choice of a source."""
+_SOURCE_TRIAL_S: Final = 5.0
+"""A node that has fallen further behind in this time tries another source, whose link may be faster."""
 
 
 class _PendingRequest(NamedTuple):
@@ -78,6 +80,7 @@ class CatchUpRequester:
         self._source: Peer | None = None
         self._stream_through = BEFORE_LOG
         """The last slot that ``_source`` may be sending. Until it has arrived, no other peer is asked."""
+        self._trial_end_s, self._trial_lag_slots = 0.0, 0
         self._unwritten_bytes = 0
         """The bytes received since all received slots were last durable."""
         self._retry_at_s = 0.0
@@ -309,10 +312,7 @@ class CatchUpRequester:
             if sources := [peer for peer in ahead if not peer.is_witness]:
                 self._begin_transfer(sources, now_s)
             return bool(sources)
-        peer, is_repair = self._source, slot < self.next_wanted
-        if peer is None or peer not in fresh or is_repair or slot > self._stream_through:
-            peer = self._source = self._best_source(fresh)
-            self._stream += 1
+        peer, is_repair = self._source_for(slot, fresh, now_s), slot < self.next_wanted
         through = min(through, peer.chosen_through)
         self._stream_through = BEFORE_LOG if is_repair else through
         self._request = _PendingRequest(peer, slot)
@@ -321,12 +321,30 @@ class CatchUpRequester:
         self._outbox.send(peer.node, LearnRequest(slot, through, 0 if is_repair else self._stream))
         return True
 
+    def _source_for(self, slot: Slot, peers: list[Peer], now_s: float) -> Peer:
+        """Return the peer to ask for ``slot``. Start a new stream, unless the current one has it and gains ground."""
+        source, lag_slots = self._source, self._goal - slot
+        if source is None or source not in peers or not self.next_wanted <= slot <= self._stream_through:
+            source = self._best_source(peers)
+            self._stream += 1
+        elif now_s < self._trial_end_s:
+            return source
+        elif lag_slots > self._trial_lag_slots and len(peers) > 1:
+            source = self._best_source([peer for peer in peers if peer is not source])
+            self._stream += 1
+        self._source, self._trial_end_s, self._trial_lag_slots = source, now_s + _SOURCE_TRIAL_S, lag_slots
+        return source
+
     def _best_source(self, peers: list[Peer]) -> Peer:
-        """Prefer a live peer, then a near one, then a follower, and then the last source, whose TCP window is open."""
+        """Prefer a live peer, then a near one, then a follower, and then the last source.
+
+        A distant voter prefers the leader to a follower, because TCP takes seconds to speed up an idle connection.
+        """
         peers = [peer for peer in peers if peer.is_reached] or peers
-        near_s = min(peer.link.distance_s for peer in peers) + _EQUALLY_NEAR_S
-        peers = [peer for peer in peers if peer.link.distance_s < near_s]
-        peers = [peer for peer in peers if not (peer.reply and peer.reply.is_leading)] or peers
+        nearest_s = min(peer.link.shortest_s for peer in peers)
+        peers = [peer for peer in peers if peer.link.shortest_s <= nearest_s + _NEAR_S]
+        wants_leader = nearest_s > _NEAR_S and self._local_state.is_voting
+        peers = [peer for peer in peers if peer.reply and peer.reply.is_leading == wants_leader] or peers
         return self._random.choice([peer for peer in peers if peer is self._source] or peers)
 
     # --- snapshot transfer: the core tracks offsets, and the driver reads and stores the bytes ---

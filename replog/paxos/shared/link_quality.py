@@ -23,6 +23,8 @@ class LinkQuality:
 
     def __init__(self) -> None:
         self.round_trips_s: deque[float] = deque(maxlen=_ROUND_TRIPS_KEPT)
+        self.shortest_s = math.inf
+        """The shortest round trip since the connection opened, which excludes lasting queues too."""
         self.answered_round = 0
         """The newest round whose heartbeat the peer has answered."""
         self.heard_round = -math.inf
@@ -46,6 +48,7 @@ class LinkQuality:
     def on_reply(self, reply: HeartbeatReply, round_heard: int, round_trip_s: float) -> None:
         self.answered_round, self.heard_round, self.reaches = reply.round, round_heard, reply.reaches
         self.round_trips_s.append(round_trip_s)
+        self.shortest_s = min(self.shortest_s, round_trip_s)
 
     def track_lag(self, reply: HeartbeatReply, chosen_through: Slot, now_s: float) -> None:
         """Compare the peer's commit position with this node's, once per period. A slow disk is not the link's fault."""

@@ -14,7 +14,7 @@ from replog.paxos.shared.link_quality import LinkQuality
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer
 from replog.paxos.shared.send_window import STREAM_PIECES_MAX, SendWindow
-from tests.unit.paxos.build import N1, N2, acceptor, ballot, checksum, local_state, record, recovered, sent
+from tests.unit.paxos.build import N1, N2, N3, acceptor, ballot, checksum, local_state, record, recovered, sent
 from tests.unit.paxos.replication.test_learner import LearnerHarness
 
 SIZE = 200
@@ -122,6 +122,19 @@ def test_the_window_grows_to_its_limit_shrinks_under_delay_and_recovers_if_the_d
     assert bytes_after(8, 0.01) == options.peer_in_flight_bytes_max
     assert bytes_after(15, 0.25) == 128 * 1024
     assert bytes_after(70, 0.25) == options.peer_in_flight_bytes_max
+
+
+@pytest.mark.parametrize(("chosen_per_s", "sources"), [(1, [N2] * 8), (3, [N2] * 5 + [N3] * 3)])
+def test_the_nearest_source_is_kept_unless_the_receiver_loses_ground(chosen_per_s: int, sources: list[int]) -> None:
+    role = LearnerHarness()
+    role.peers[N2].link.shortest_s, role.peers[N3].link.shortest_s = 0.001, 0.1
+    for second in range(8):
+        for node in (N2, N3):
+            role.say(node, 50 + second * chosen_per_s, 0)
+        role.ask(float(second))
+        piece = (record(2 * second + offset, ballot(1)) for offset in (1, 2))
+        role.learn(role.turn.sends[-1].target, *piece, chosen_through=50)
+    assert [outbound.target for outbound in role.turn.sends] == sources
 
 
 def test_a_receiver_stops_requesting_while_too_many_bytes_await_their_fsync() -> None:

@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import anyio
 
 from replog.errors import leaves
 from replog.wire.flow_control import FlowControl
+
+_FAR_S: Final = 0.02
+_FIRST_BYTES: Final = 2**18
 
 _Item = TypeVar("_Item")
 _Result = TypeVar("_Result")
@@ -25,6 +28,11 @@ class Window(FlowControl):
         result = await request
         self.round_trip_s = anyio.current_time() - began_s
         return result
+
+    def widen_for(self, first_bytes: int) -> None:
+        """Begin a distant transfer with several pieces if they are small, which shortens TCP's slow start."""
+        if self.round_trip_s > _FAR_S:
+            self.width = max(self.width, min(self._width_max, _FIRST_BYTES // max(1, first_bytes)))
 
     async def timed(self, pieces: int, request: Awaitable[_Result]) -> _Result:
         """Await a request, such as a ``submit_many`` of several pieces, and pass its time to ``on_answered``."""

@@ -43,5 +43,5 @@ class FlowControl:
             return
         target_s = self.round_trip_s + _DELAY_ROUND_TRIPS * (self.round_trip_s - NEARBY_S)
         factor = min(target_s, _FLIGHT_S_MAX) / took_s
-        width = (max if factor >= 1 else min)(self.width, round(pieces * factor))
+        width = max(round(pieces * factor), self.width if factor >= 1 else 1)
         self.width = max(1, min(width, self._width_max, BULK_BYTES_MAX // max(1, self.piece_bytes)))

@@ -13,6 +13,7 @@ from __future__ import annotations
 import bisect
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, Final, Literal
 
 import anyio.to_thread
@@ -229,7 +230,10 @@ class TableImport:
                 progress(count := count + answer.count)
 
         await self._window.measure(self._ask(reader, empty))  # the columns and the prefix must fit without a record too
-        await self._window.run(ask, self._chunks(records, self._bytes_left(empty)), keep)
+        chunks = self._chunks(records, self._bytes_left(empty))
+        if first := next(chunks, None):
+            self._window.widen_for(len(msgspec.msgpack.encode(first)))
+            await self._window.run(ask, chain([first], chunks), keep)
         marks.finish(self.report.invalid)
         await anyio.to_thread.run_sync(self._compare_lines, columns)  # sorting must not hold up the heartbeats
 

@@ -59,6 +59,7 @@ async def snapshot_pages(
         info: TableInfo | None = None
         async with client.watch(await window.measure(reader.stored_prefix(table, prefix)), timeout=timeout_s) as watch:
             watch._state.is_export = True
+            window.widen_for(_QUERY_BYTES)
             async for batch in watch:
                 if batch.reset and await reader.is_service():
                     info = await reader.table(table)  # only now, so that its version is at least that of the snapshot

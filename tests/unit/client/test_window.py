@@ -82,3 +82,10 @@ def test_results_and_the_first_error_come_in_order(backend, seed):
         anyio.run(window.run, call, range(30), taken.append, backend=backend)
     assert [*taken, *raised.value.args] == list(range(min(failing) + 1))
     assert not running
+
+
+def test_a_burst_that_is_slightly_late_does_not_close_the_window():
+    (window := Window(PIECE, 0.15)).widen_for(PIECE // 8)
+    for pieces in range(1, window.width + 1):
+        window.on_answered(pieces, 0.5)
+    assert window.width == 7

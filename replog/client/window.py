@@ -13,7 +13,7 @@ from replog.errors import leaves
 from replog.wire.flow_control import FlowControl
 
 _FAR_S: Final = 0.02
-_FIRST_BYTES: Final = 2**18
+_FIRST_BYTES: Final = 2**17
 
 _Item = TypeVar("_Item")
 _Result = TypeVar("_Result")
@@ -29,9 +29,13 @@ class Window(FlowControl):
         self.round_trip_s = anyio.current_time() - began_s
         return result
 
+    @property
+    def is_distant(self) -> bool:
+        return self.round_trip_s > _FAR_S
+
     def widen_for(self, first_bytes: int) -> None:
         """Begin a distant transfer with several pieces if they are small, which shortens TCP's slow start."""
-        if self.round_trip_s > _FAR_S:
+        if self.is_distant:
             self.width = max(self.width, min(self._width_max, _FIRST_BYTES // max(1, first_bytes)))
 
     async def timed(self, pieces: int, request: Awaitable[_Result]) -> _Result:

@@ -44,14 +44,17 @@ if TYPE_CHECKING:
 
 FINDINGS_KEPT_MAX: Final = 20
 _ADVICE_KEPT_MAX: Final = 1000
-_QUERY_RECORDS_MAX: Final = 500
-"""With few records in a query, the client, the link and the leader can work on different ones at the same time."""
+_QUERY_RECORDS_MAX: Final = 2000
+"""The leader runs such a query in time slices, between which it serves other clients."""
+_DISTANT_QUERY_S: Final = 0.004
+_DISTANT_FIRST_RECORDS: Final = 80
+"""A distant client sends many queries that need no time slices, so that the link and the leader work at once."""
 _BATCH_ROWS_MAX: Final = 500
 _BATCH_COST_S: Final = 0.025
 """A node does nothing else while it applies a batch. So a batch ends when checking its rows took this long."""
 _REQUEST_BYTES: Final = 256 * 1024
 _IN_FLIGHT_MAX: Final = 8
-"""The most queries or batches in flight. The commands of other clients may have to wait for all of these batches."""
+"""The most batches in flight. The commands of other clients may have to wait for all of them."""
 _FRAMING_BYTES: Final = 32
 """More than the encoding adds to a row of a batch, with its etag, or to a whole request."""
 _NOT_APPLIED: Final = (CommandFailed, CommandTooLarge, NotAllowed, Overloaded, StorageFull, Unavailable)
@@ -211,7 +214,10 @@ class TableImport:
             options.is_verbatim,
             defers_marks=True,
         )
-        marks = _DecimalMarkCheck()
+        marks, window, distant_records = _DecimalMarkCheck(), Window(_REQUEST_BYTES), _DISTANT_FIRST_RECORDS
+
+        def records_max() -> int:
+            return min(_QUERY_RECORDS_MAX, distant_records) if window.is_distant else _QUERY_RECORDS_MAX
 
         async def ask(chunk: list[tuple[int, Content]]) -> list[tuple[list[int], CheckedRecords]]:
             answers = []
@@ -223,17 +229,21 @@ class TableImport:
             return answers
 
         def keep(answers: list[tuple[list[int], CheckedRecords]]) -> None:
-            nonlocal count
+            nonlocal count, distant_records
             for lines, answer in answers:
                 self._keep(lines, answer)
                 marks.see(lines, answer.marks)
                 progress(count := count + answer.count)
+                if costs_s := sorted(one.cost_s for one in answer.rows if one.cost_s):
+                    distant_records = 1 + int(_DISTANT_QUERY_S / costs_s[len(costs_s) // 2])
 
-        await self._window.measure(self._ask(reader, empty))  # the columns and the prefix must fit without a record too
-        chunks = self._chunks(records, self._bytes_left(empty))
+        await window.measure(self._ask(reader, empty))  # the columns and the prefix must fit without a record too
+        chunks = self._chunks(records, self._bytes_left(empty), records_max)
         if first := next(chunks, None):
-            self._window.widen_for(len(msgspec.msgpack.encode(first)))
-            await self._window.run(ask, chain([first], chunks), keep)
+            window.widen_for(len(msgspec.msgpack.encode(first)))
+            await window.run(ask, chain([first], chunks), keep)
+        self._window.round_trip_s = window.round_trip_s
+        self._window.width = min(_IN_FLIGHT_MAX, 1 + window.width // 4)  # a batch is as large as several queries
         marks.finish(self.report.invalid)
         await anyio.to_thread.run_sync(self._compare_lines, columns)  # sorting must not hold up the heartbeats
 
@@ -249,14 +259,16 @@ class TableImport:
     def _bytes_left(self, empty_request: object) -> int:
         return self.command_bytes_max - len(msgspec.msgpack.encode(empty_request)) - _FRAMING_BYTES
 
-    def _chunks(self, records: Iterable[tuple[int, Content]], bytes_max: int) -> Iterator[list[tuple[int, Content]]]:
+    def _chunks(
+        self, records: Iterable[tuple[int, Content]], bytes_max: int, records_max: Callable[[], int]
+    ) -> Iterator[list[tuple[int, Content]]]:
         chunk: list[tuple[int, Content]] = []
         total = 0
         for line, content in records:
             if (size := len(msgspec.msgpack.encode(content))) > bytes_max:
                 self._refuse_size(line)
                 continue
-            if chunk and (len(chunk) == _QUERY_RECORDS_MAX or total + size > min(bytes_max, _REQUEST_BYTES)):
+            if chunk and (len(chunk) >= records_max() or total + size > min(bytes_max, _REQUEST_BYTES)):
                 yield chunk
                 chunk, total = [], 0
             chunk.append((line, content))

@@ -85,7 +85,7 @@ def test_results_and_the_first_error_come_in_order(backend, seed):
 
 
 def test_a_burst_that_is_slightly_late_does_not_close_the_window():
-    (window := Window(PIECE, 0.15)).widen_for(PIECE // 8)
+    (window := Window(PIECE, 0.15)).widen_for(PIECE // 16)
     for pieces in range(1, window.width + 1):
         window.on_answered(pieces, 0.5)
     assert window.width == 7

@@ -32,6 +32,8 @@ class TrackedRow:
         self.value: bytes | None = b""
         self.changed_slot = 0
         """The row has had ``value`` since this slot or an earlier one."""
+        self.is_wake_queued = False
+        """At most one ``wake`` is queued, however long the program blocks its event loop."""
         self._waiters: set[Parked] = set()
 
     async def wait(self, slot: int) -> None:
@@ -48,6 +50,7 @@ class TrackedRow:
                 self.is_current = False
 
     def wake(self) -> None:
+        self.is_wake_queued = False
         for waiter in self._waiters:
             self._loop.wake(waiter)
 
@@ -91,7 +94,9 @@ class LocalRows:
     def _after_turn(self) -> None:
         if rows := [row for tracked in self._tracked if (row := tracked())]:
             for row in self._node.guarded(self._update, rows) or ():
-                self._bridge.to_program(row.wake)  # after the node's lock is released, which the reader needs
+                if not row.is_wake_queued:
+                    row.is_wake_queued = True
+                    self._bridge.to_program(row.wake)  # after the node's lock is released, which the reader needs
         else:
             self._node.after_turn = None
             self._node.put(CommitsAwaited(is_awaited=False))

@@ -33,6 +33,8 @@ from .refusals import REASONS
 
 ANSWERS_BYTES_MAX = 4 * 2**20
 """The limit on unsent answers for one connection. Further queries run once the client has read them (backpressure)."""
+_ANSWERS_BYTES_MIN = 2**16
+"""A small send buffer lowers that limit to half of its size, but not below this."""
 ANSWERS_A_TURN_BYTES = 8 * 2**20
 """The limit on answers produced in one driver iteration, before they are sent or counted against ``net.memory_budget``.
 """
@@ -324,7 +326,8 @@ class ClientReads:
         return is_more or any(not link.unsent_bytes for link in self._held)
 
     def _free_bytes(self, link: ClientLink) -> int:
-        return ANSWERS_BYTES_MAX - link.unsent_bytes - self._answer_bytes.get(link, 0)
+        half = max(link.write_buffer_bytes_max // 2, _ANSWERS_BYTES_MIN)  # a full buffer closes the connection
+        return min(ANSWERS_BYTES_MAX, half) - link.unsent_bytes - self._answer_bytes.get(link, 0)
 
     def _hold(self, read: _PendingRead) -> None:
         """Park a read until its client's connection has buffer space for the answer. Partly answered reads resume
@@ -361,7 +364,7 @@ class ClientReads:
             read.answered = len(message.requests)
             self._send_elsewhere(link, message.first_id + first, read.answered - first)
             return 0
-        free_bytes = self._free_bytes(link)
+        free_bytes = free_before = self._free_bytes(link)
         answers: list[bytes] = []
         failed: list[int] = []
         is_long = False
@@ -382,7 +385,7 @@ class ClientReads:
         read.answered += len(answers) + is_long
         if not answers and message.requests:
             return 0
-        self._answer_bytes[link] = ANSWERS_BYTES_MAX - link.unsent_bytes - free_bytes
+        self._answer_bytes[link] = self._answer_bytes.get(link, 0) + free_before - free_bytes
         response = QueryAnswers(message.first_id + first, self._position.applied_through, answers, failed)
         return self._deliver(link, response, read.received_at_s)
 

@@ -261,3 +261,31 @@ async def test_readers_agree_with_a_list_through_faults(tmp_path, monkeypatch, s
                 for part in range(3):
                     await append(*(f"{step}.{part}.{index}" for index in range(chance.choice((1, 1, 2, 11)))))
         await append("end")
+
+
+@pytest.mark.parametrize("sent", [[None], [None, None, None], [1, 3, None], [3, None], [1, 2, 3, None]])
+async def test_a_batch_that_lacks_or_repeats_rows_gives_the_right_records(sent):
+    """None stands for the row with the last position, which is all that a node of release 0.5 sends."""
+    sandbox, requests = FastSandbox(Journal()), NOTES._requests()
+    sandbox.call(NOTES.append, Note("a"))
+
+    class OneBatch(AsyncSandboxClient):
+        async def watch(self, *_, **__):
+            sandbox.call(NOTES.extend, [Note("b"), Note("c")])
+            rows, keys = dict(sandbox.rows(b"")), [requests.key_of(at) if at else requests.last_key for at in sent]
+            changes = [replog.Change(key, rows[key]) for key in keys]
+            yield replog.WatchBatch(changes=changes, reset=False, is_complete=True, slot=0, cursor="")
+            pytest.fail("the reader waits although the log has more records")
+
+    async with NOTES.follow(OneBatch(sandbox)) as reader:
+        assert [(await anext(reader)).value.text for _ in range(3)] == list("abc")
+
+
+async def test_the_pages_of_a_distant_reader_do_not_overflow_a_small_send_buffer(tmp_path, monkeypatch):
+    monkeypatch.setattr(Window, "on_answered", lambda window, *_: setattr(window, "width", 8))
+    monkeypatch.setattr("replog.client.core.reads.REQUESTS_MAX", 1)  # as when the pages are asked for one by one
+    options = {"transport": {"client_buffer_bytes_max": 2**20}, "node": {"turn_s_max": 10}}
+    async with journal(tmp_path, count=1, **options) as (_, client), Journal.blobs.follow(client) as reader:
+        for _ in range(5):
+            await client.call(Journal.blobs.extend, [bytes(2**18)] * 2)
+        assert [(await anext(reader)).position for _ in range(10)] == list(range(1, 11))

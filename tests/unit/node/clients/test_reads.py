@@ -21,7 +21,7 @@ class Link:
 
     def __init__(self, number: int) -> None:
         self.number = number
-        self.unsent_bytes = 0
+        self.unsent_bytes, self.write_buffer_bytes_max = 0, 2**26
 
 
 class FakeConnections:

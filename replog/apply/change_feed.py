@@ -164,11 +164,14 @@ class ChangeFeed:
     def appended(self, writes: list[Write], prefix: Prefixes, tail: bytes, above: bytes) -> list[Write]:
         """Return the rows that extend the table ``tail`` beyond the key ``above``, and the last write with ``prefix``.
 
-        Without such a write, nothing was appended. So a trim or a migration of the table yields nothing.
+        Without such a write, nothing was appended. So a trim or a migration of the table yields nothing. A deletion
+        with ``prefix`` is returned alone: the log was dropped, and later rows belong to another log of the same name.
         """
         rows, last = [], None
         for write in writes:
             if (key := write[0]).startswith(prefix):
+                if write[1] is None:
+                    return [write]
                 last = write
             elif key > above and write[1] is not None and key.startswith(tail):
                 rows.append(write)

@@ -58,6 +58,8 @@ EXPORT_PAUSE_S_MAX: Final = 300.0
 """How long an export may take for one page. It has no limit for all of them."""
 TURN_BYTES: Final = 4 * 2**20
 """No further batch is produced in a turn that has produced this many bytes."""
+TAIL_BYTES_MAX: Final = 2 * 2**20
+"""A larger batch of a log has only the last position, and the reader fetches the records in pages."""
 _BATCHES_PER_PAGE: Final = 4
 """This many small batches take the place of one page in a window."""
 EARLY_BATCHES_MAX: Final = 4
@@ -459,7 +461,7 @@ class Watchers:
             elif (log := (watcher.parts, watcher.tail)) in tails:
                 writes = tails[log]
             else:
-                writes = tails[log] = self._feed.appended(shared, *log, watcher.tail_end)
+                writes = tails[log] = self._tail_of(watcher, shared)
             if not writes:
                 continue
             if watcher.link.unsent_bytes or self._turn_bytes >= bytes_end:
@@ -476,6 +478,12 @@ class Watchers:
             self._groups.advance(group, position)
             self._is_progress_unreported = True
         return count
+
+    def _tail_of(self, watcher: _Watcher, writes: list[Write]) -> list[Write]:
+        """Return the batch for the reader of a log. The send buffer must have room for those of several readers."""
+        writes = self._feed.appended(writes, watcher.parts, watcher.tail, watcher.tail_end)
+        bytes_max = min(TAIL_BYTES_MAX, watcher.link.write_buffer_bytes_max // 16)
+        return writes if _size_of(writes) <= bytes_max else writes[-1:]
 
     def _send_progress(self, now_s: float) -> None:
         if now_s < self._progress_at_s:

@@ -220,3 +220,14 @@ def test_early_batches_wait_and_only_those_of_one_kind_are_joined(is_export: boo
         client.consume()
     assert taken == ([(1, 5), (2, 5)] if is_export else [(1, 5)] * 3) + [(3, 10)]
     assert (client.sent(), client.watch.current_slot) == ([WatchNext(1)] * 6, 11)
+
+
+def test_the_batches_of_a_tail_are_not_joined_because_each_ends_with_its_last_position() -> None:
+    client = WatchHarness()
+    client.watch.tail = b"rows"
+    client.sent()
+    batches = [WatchChanges(1, [(b"rows", b""), (b"p", b"")], slot, DIGEST) for slot in (5, 6, 7)]
+    client.hear(*batches)
+    for batch in batches:
+        assert client.watch.batch == batch
+        client.consume()

@@ -443,3 +443,28 @@ def test_a_tail_has_no_snapshot_and_gets_only_the_appended_rows() -> None:
     assert harness.take(3).changes == [(b"a.zzzz/1", b"z"), (b"a.last/", b"3")]
     harness.write(script(("a.rows/3", "migrated")), script(("a.rows/4", "x"), ("a.last/", "4")))
     assert harness.ask(WatchNext(2)).changes == [(b"a.rows/4", b"x"), (b"a.last/", b"4")]
+
+
+def following_a_tail() -> WatchHarness:
+    harness = WatchHarness(1)
+    harness.write(script(("a.rows/1", "x"), ("a.last/", "1")))
+    harness.ask(WatchStart(1, b"a.last/", tail=b"a.rows/"))
+    return harness
+
+
+def test_a_tail_does_not_continue_a_dropped_log_with_a_new_one_of_its_name() -> None:
+    harness = following_a_tail()
+    harness.write(script(("a.rows/1", None), ("a.last/", None)))
+    harness.write(script(("a.rows/1", "other"), ("a.rows/2", "other"), ("a.last/", "2")))
+    assert harness.ask(WatchNext(1)).changes == [(b"a.last/", None)]
+
+
+@pytest.mark.parametrize(("buffer_bytes", "rows"), [(2**30, 5), (2**20, 2)])
+def test_a_tail_leaves_a_large_batch_to_the_readers_pages(buffer_bytes: int, rows: int, monkeypatch: Any) -> None:
+    monkeypatch.setattr(watchers, "TAIL_BYTES_MAX", 2**18)
+    harness = following_a_tail()
+    harness.leader.link.write_buffer_bytes_max = buffer_bytes
+    harness.write(script(*((f"a.rows/2{at:02}", "x" * 2**16) for at in range(rows)), ("a.last/", "2")))
+    assert [key for key, _ in harness.ask(WatchNext(1)).changes] == [b"a.last/"]
+    harness.write(script(("a.rows/3", "x"), ("a.last/", "3")))
+    assert harness.ask(WatchNext(1)).changes == [(b"a.rows/3", b"x"), (b"a.last/", b"3")]

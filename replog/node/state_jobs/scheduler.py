@@ -62,6 +62,10 @@ PAUSE_S_MAX: Final = 2.0
 """The limits of that pause, in flush intervals and in seconds. They bound the replay after a crash."""
 CHEAP_FLUSH_KEYS: Final = 256
 """A flush of at most this many keys writes little, however long its fsync takes, so it does not lengthen the pause."""
+_SENDING_PER_FLUSH_TIME: Final = 0.5
+"""If the write buffer has filled up during a flush, snapshot chunks go first for this share of that flush's duration.
+Otherwise a bulk writer would starve backups and lagging peers.
+"""
 
 
 def flush_pause_s(interval_s: float, took_s: float, keys: int) -> float:
@@ -133,7 +137,7 @@ class StateJobs:
         self._flush_at_s = now_s + options.flush_interval_s
         self._scrub_at_s = now_s + options.scrub_interval_s
         self._flush_after_s = options.flush_interval_s  # the shortest pause between two flushes
-        self._flush_began_s = now_s
+        self._flush_began_s, self._sending_until_s = now_s, -math.inf
         self._is_flush_awaited = False
         """Whether ``flush_soon`` was called since the last flush took the buffered writes."""
         self._scrub_cursor = b""
@@ -302,11 +306,11 @@ class StateJobs:
         return False
 
     def _choose_job(self, now_s: float) -> Job | None:
-        if now_s >= self._flush_at_s:
+        if now_s >= self._flush_at_s and not (self._requests.waiting and now_s <= self._sending_until_s):
             if not self._requests.waiting:
                 self._snapshots.close_idle(now_s)
             if self.set_aside() and not self.is_flush_withheld:
-                self._is_flush_refused, self._flush_began_s = False, now_s
+                self._is_flush_refused, self._flush_began_s, self._sending_until_s = False, now_s, -math.inf
                 return Flush()
             if not (self._position.applier.is_inside_slot or self._is_flush_unfinished):  # otherwise it stays due
                 self._flush_at_s = now_s + self._options.flush_interval_s
@@ -449,6 +453,8 @@ class StateJobs:
             pause_s = flush_pause_s(pause_s, now_s - self._flush_began_s, self._flush_keys)
         self._flush_at_s = now_s + pause_s
         self._position.applier.end_flush()
+        if self._position.applier.is_buffer_full:
+            self._sending_until_s = now_s + _SENDING_PER_FLUSH_TIME * (now_s - self._flush_began_s)
         self.flushes += 1
         self.space.measure(now_s)
         self.compaction.watch_readers(is_bloated=self._store.is_bloated_by_reader)

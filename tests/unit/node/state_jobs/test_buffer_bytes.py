@@ -12,12 +12,14 @@ from replog.apply.limits import OFFSET_BITS
 from replog.apply.offline_replay import replay
 from replog.apply.submission_format import Commands, OpenSession
 from replog.node.interface.events import StateJobDone
+from replog.node.interface.state_store_jobs import Flush, Job, OpenSnapshot, ReadChunk
 from replog.paxos.ballot import Slot
 from replog.paxos.messages import DigestReport
 from replog.paxos.values import Batch, encode_value
 from replog.state_machine import Command, State
 from replog.storage.datadir.create import FOUNDING_VERSION
 from replog.storage.state.memory_store import MemoryStateStore
+from replog.wire.client_messages import FetchState
 from tests.unit.node.drivers import DrivenNode, Drivers
 from tests.unit.node.machines import Ledger
 
@@ -52,6 +54,41 @@ def test_applying_waits_for_a_slow_flush() -> None:
     leader.held_jobs = None
     leader.driver.put(StateJobDone(held[0], held[0].perform(leader.store), None))
     cluster.until(lambda: leader.driver.applier.commands_applied == ROWS)
+
+
+def backlogged() -> tuple[Drivers, DrivenNode]:
+    """Return a leader that has a flush in flight, a full buffer and more slots to apply."""
+    cluster = Drivers(1, lambda _clock: Rows(), flush_interval_s=60.0, scrub_interval_s=60.0)
+    leader = cluster.leader()
+    leader.held_jobs = []
+    fill(cluster, leader)
+    return cluster, leader
+
+
+def finish_job(cluster: Drivers, leader: DrivenNode, took_s: float) -> type[Job]:
+    assert leader.held_jobs
+    leader.turn()
+    job = leader.held_jobs.pop()
+    cluster.clock.now_s += took_s
+    leader.driver.put(StateJobDone(job, job.perform(leader.store), None))
+    cluster.settle()
+    return type(job)
+
+
+def test_applying_resumes_as_soon_as_a_flush_takes_the_full_buffer() -> None:
+    cluster, leader = backlogged()
+    before = leader.driver.applier.commands_applied
+    finish_job(cluster, leader, 0.0)
+    assert leader.driver.applier.commands_applied > before
+
+
+@pytest.mark.parametrize(
+    ("took_s", "jobs"), [(0.0, [Flush, OpenSnapshot, ReadChunk, Flush]), (1.0, [Flush, OpenSnapshot, Flush, ReadChunk])]
+)
+def test_a_backup_and_constant_flushes_do_not_starve_each_other(took_s: float, jobs: list[type[Job]]) -> None:
+    cluster, leader = backlogged()
+    leader.request(FetchState(b"", 0))
+    assert [finish_job(cluster, leader, took_s) for _ in jobs] == jobs
 
 
 def test_commands_wait_while_a_full_buffer_lacks_a_certificate() -> None:

@@ -179,7 +179,9 @@ class Election:
         """The leader that a peer follows and reaches, although this node does not reach it."""
         for reply in self._fresh_replies().values():
             leader = self._peers.get(reply.promise.node)
-            if leader is not None and not leader.is_reached and reply.is_led and self._is_happy(reply):
+            if leader is None or leader.is_reached or leader.link.heard_round == self.round:
+                continue
+            if reply.is_led and self._is_happy(reply):
                 return leader.node
         return None
 

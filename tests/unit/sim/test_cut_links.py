@@ -79,3 +79,12 @@ def test_the_other_voters_tell_whom_a_preferred_voter_of_an_older_release_reache
         cluster.cut(2, 3)
     cluster.run(5.0)
     assert cluster.leader == leader
+
+
+def test_a_leader_counts_as_reached_with_its_first_reply() -> None:
+    cluster = WideArea()
+    cluster.cut(3, 1, 2)
+    cluster.run(0.6)
+    cluster.network.heal_all()
+    cluster.run(3.0, lambda: all(peer.heard_round == peer.asked_round for peer in cluster[3].peers.values()))
+    assert cluster[3].unreached_leader is None

@@ -231,3 +231,14 @@ def test_the_batches_of_a_tail_are_not_joined_because_each_ends_with_its_last_po
     for batch in batches:
         assert client.watch.batch == batch
         client.consume()
+
+
+def test_a_new_snapshot_is_not_joined_to_the_changes_before_it() -> None:
+    """The caller would miss the reset, and keep rows that were deleted."""
+    client = WatchHarness()
+    client.sent()
+    batches = [WatchChanges(1, [(b"p%d" % slot, b"")], slot, DIGEST, is_reset=slot != 6) for slot in (5, 6, 7)]
+    client.hear(*batches)
+    for batch in batches:
+        assert client.watch.batch == batch
+        client.consume()

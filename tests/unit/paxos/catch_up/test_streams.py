@@ -153,3 +153,15 @@ def test_a_request_leaves_out_accepted_slots_except_small_ones_between_gaps(log:
     sizes = {"s": 10, "L": 200_000}
     held = tuple(record(slot, ballot(1), bytes(sizes[kind])) for slot, kind in enumerate(log, 1) if kind in sizes)
     assert acceptor(Outbox(N1), recovered(promise=ballot(1), accepted=held)).gap_end(Slot(1), Slot(4)) == end
+
+
+def test_an_empty_last_chunk_ends_a_transfer_that_resumes_with_every_byte_stored() -> None:
+    role = LearnerHarness()
+    role.say(N2, SIZE, SIZE)
+    role.ask(0.0)
+    for position, data in ((0, IMAGE[:5]), (SIZE, b"")):
+        chunk = SnapshotChunk(b"i", Slot(SIZE), position, checksum(data), not data, data)
+        role.catch_up.on_snapshot_chunk(role.peers[N2], chunk, 0.0)
+        if data:
+            role.catch_up.on_chunk_stored(b"i", SIZE, 0.0)
+    assert [(chunk.position, chunk.is_last) for chunk in role.turn.chunks_received] == [(0, False), (SIZE, True)]

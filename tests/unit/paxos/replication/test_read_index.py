@@ -111,3 +111,18 @@ def test_the_number_of_waiting_reads_is_limited() -> None:
     role, _ = reads(PaxosOptions(reads_waiting_max=1))
     assert role.read(1) is None
     assert role.read(2) is Refusal.OVERLOADED
+
+
+def test_the_confirmations_of_an_earlier_ballot_count_for_no_later_round() -> None:
+    role, turn = reads()
+    role.read(1)
+    role.begin_round(Slot(7), 0.0)
+    role.on_confirmed(N2, Confirmed(ballot(1), 1))
+    role.refuse_all()
+    role.begin_ballot(ballot(2))
+    role.read(2)
+    role.begin_round(Slot(8), 1.0)
+    role.on_confirmed(N1, Confirmed(ballot(2), 1))
+    assert turn.reads == []
+    role.on_confirmed(N2, Confirmed(ballot(2), 1))
+    assert turn.reads == [ReadReady(Slot(8), (2,))]

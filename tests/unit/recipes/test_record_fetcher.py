@@ -289,3 +289,21 @@ async def test_the_pages_of_a_distant_reader_do_not_overflow_a_small_send_buffer
         for _ in range(5):
             await client.call(Journal.blobs.extend, [bytes(2**18)] * 2)
         assert [(await anext(reader)).position for _ in range(10)] == list(range(1, 11))
+
+
+async def test_a_download_does_not_start_over_because_the_nearest_replica_is_behind():
+    sandbox, behind, asked = FastSandbox(Journal()), FastSandbox(Journal()), []
+    async with NOTES.replicate(sandbox.async_client(), ListStore()) as replicated:
+        await replicated.submit(Note("a"))
+        await replicated.checkpoint(trim=True)
+
+    class TwoNodes(AsyncSandboxClient):
+        async def read(self, request, consistency="", **_):
+            if consistency != "stale":
+                return sandbox.read(request)
+            assert request not in asked
+            asked.append(request)
+            return behind.read(request)
+
+    async with NOTES.replicate(TwoNodes(sandbox), store := ListStore()):
+        assert (store.texts, len(asked)) == (["a"], 1)

@@ -12,6 +12,7 @@ from typing import Final
 
 import anyio
 
+from replog.apply.deploys.versions import CLUSTER_VERSION_14
 from replog.client import Client
 from replog.client.waiters import Loop, Parked
 from replog.node.clients.reads import WAIT_S_MAX
@@ -119,5 +120,8 @@ class LocalRows:
         driver, replica = self._node.driver, self._node.replica
         if driver.position.verified_through >= self._goal:
             self._goal, self._overdue_at_s = replica.goal, driver.now_s + WAIT_S_MAX
-        has_leader = replica.leader is not None and replica.unreached_leader is None
-        return has_leader and driver.now_s < self._overdue_at_s and driver.jobs.has_state and not self._is_closed
+        if (leader := replica.leader) is None or replica.unreached_leader is not None:
+            return False
+        profile = driver.upgrades.profiles.get(leader)
+        announces_commits = profile is None or profile.cluster_max >= CLUSTER_VERSION_14  # release 0.5 does not
+        return announces_commits and driver.now_s < self._overdue_at_s and driver.jobs.has_state and not self._is_closed

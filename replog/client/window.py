@@ -36,7 +36,7 @@ class Window(FlowControl):
     def widen_for(self, first_bytes: int) -> None:
         """Begin a distant transfer with several pieces if they are small, which shortens TCP's slow start."""
         if self.is_distant:
-            self.width = max(self.width, min(self._width_max, _FIRST_BYTES // max(1, first_bytes)))
+            self._resize(max(self.width, _FIRST_BYTES // max(1, first_bytes)))
 
     async def timed(self, pieces: int, request: Awaitable[_Result]) -> _Result:
         """Await a request, such as a ``submit_many`` of several pieces, and pass its time to ``on_answered``."""

@@ -44,4 +44,7 @@ class FlowControl:
         target_s = self.round_trip_s + _DELAY_ROUND_TRIPS * (self.round_trip_s - NEARBY_S)
         factor = min(target_s, _FLIGHT_S_MAX) / took_s
         width = max(round(pieces * factor), self.width if factor >= 1 else 1)
+        self._resize(width)
+
+    def _resize(self, width: int) -> None:
         self.width = max(1, min(width, self._width_max, BULK_BYTES_MAX // max(1, self.piece_bytes)))

@@ -491,7 +491,8 @@ class StateJobs:
             if is_last:
                 self._retention.on_state_sent(target, through, self._turn_now_s())
         else:
-            self._send_to_client(target, StatePiece(name, through, position, is_last, data, SAVER_ASKS_MAX), len(data))
+            asks_max = min(SAVER_ASKS_MAX, target.write_buffer_bytes_max // self._options.state_piece_bytes)
+            self._send_to_client(target, StatePiece(name, through, position, is_last, data, asks_max), len(data))
 
     def close(self) -> None:
         """Close the open snapshots. Call this only after the last job has finished."""

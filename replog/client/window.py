@@ -34,9 +34,10 @@ class Window(FlowControl):
         return self.round_trip_s > _FAR_S
 
     def widen_for(self, first_bytes: int) -> None:
-        """Begin a distant transfer with several pieces if they are small, which shortens TCP's slow start."""
+        """Keep several small pieces of a distant transfer in flight from the start, and through TCP's slow start."""
         if self.is_distant:
-            self._resize(max(self.width, _FIRST_BYTES // max(1, first_bytes)))
+            self._width_min = _FIRST_BYTES // max(1, first_bytes)
+            self._resize(max(self.width, self._width_min))
 
     async def timed(self, pieces: int, request: Awaitable[_Result]) -> _Result:
         """Await a request, such as a ``submit_many`` of several pieces, and pass its time to ``on_answered``."""

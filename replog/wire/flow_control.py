@@ -33,7 +33,7 @@ class FlowControl:
 
     def __init__(self, piece_bytes: int, round_trip_s: float = math.inf, width_max: int = BULK_PIECES_MAX) -> None:
         self.piece_bytes, self.round_trip_s, self._width_max = piece_bytes, round_trip_s, width_max
-        self.width = 1
+        self.width = self._width_min = 1
 
     def on_answered(self, pieces: float, took_s: float) -> None:
         """Adjust the width to the time from a request to its answer. ``pieces`` counts it and those ahead of it."""
@@ -43,8 +43,9 @@ class FlowControl:
             return
         target_s = self.round_trip_s + _DELAY_ROUND_TRIPS * (self.round_trip_s - NEARBY_S)
         factor = min(target_s, _FLIGHT_S_MAX) / took_s
-        width = max(round(pieces * factor), self.width if factor >= 1 else 1)
-        self._resize(width)
+        if took_s > _FLIGHT_S_MAX:
+            self._width_min = 1
+        self._resize(max(round(pieces * factor), self.width if factor >= 1 else self._width_min))
 
     def _resize(self, width: int) -> None:
         self.width = max(1, min(width, self._width_max, BULK_BYTES_MAX // max(1, self.piece_bytes)))

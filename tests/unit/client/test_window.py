@@ -85,7 +85,14 @@ def test_results_and_the_first_error_come_in_order(backend, seed):
 
 
 def test_a_burst_that_is_slightly_late_does_not_close_the_window():
-    (window := Window(PIECE, 0.15)).widen_for(PIECE // 16)
+    (window := Window(PIECE, 0.15)).width = 8
     for pieces in range(1, window.width + 1):
         window.on_answered(pieces, 0.5)
     assert window.width == 7
+
+
+@pytest.mark.parametrize(("took_s", "width"), [(1, 8), (3, 1)])
+def test_small_pieces_keep_their_first_window_unless_the_link_is_very_slow(took_s, width):
+    (window := Window(PIECE, 0.15)).widen_for(PIECE // 16)
+    window.on_answered(8, took_s)
+    assert window.width == width

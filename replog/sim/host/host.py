@@ -20,6 +20,7 @@ from replog.node.assembly import Origin, assemble_driver
 from replog.node.driver.driver import Driver
 from replog.node.driver.startup_reconciliation import reconcile
 from replog.node.interface.events import (
+    CommitsAwaited,
     Event,
     HandOver,
     LogFull,
@@ -318,6 +319,8 @@ class Host:
         except UnsupportedVersion as error:
             self._on_unsupported(error)
             return
+        if self.options.awaits_commits:
+            self.put(CommitsAwaited(True))
         if self._faults.is_full:
             self._entry_points.put(LogFull(True, self._faults.has_no_space))
         self.peer_links.connect_all()

@@ -75,7 +75,6 @@ class WatchedReplica(Replica):
         super().__init__(**arguments)
         self._host = host
         self._read_indexes = ReadIndexChecker(node_name(self.node))
-        self.await_commits(is_awaited=host.options.awaits_commits)
 
     def submit(self, submission: bytes, *, frees_space: bool = False) -> Refusal | None:
         refusal = super().submit(submission, frees_space=frees_space)

@@ -499,7 +499,8 @@ class Replica:
             self._follower_reads.step(self.leader, now_s)
         is_behind = self._catch_up.is_behind()
         if is_behind:
-            leader = None if self._election.highest_seen > self.promise else self.leader  # it may be deposed
+            may_be_deposed = self._election.highest_seen > self.promise
+            leader = None if may_be_deposed or (node := self.leader) is None else self._peers.get(node)
             self._catch_up.ask(now_s, holds_next=self._acceptor.holds(self._catch_up.next_wanted), leader=leader)
         self._local_state.is_fetching = self._catch_up.is_fetching
         if not self._local_state.is_voting:

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from msgspec import structs
 
-from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
+from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import NoticeKind, ReceivedChunk
 from replog.paxos.messages import BelowFloor, FetchSnapshot, Learn, LearnRequest, SnapshotChunk
 from replog.paxos.options import PaxosOptions
@@ -168,7 +168,7 @@ class CatchUpRequester:
 
     # --- requesting slots ---
 
-    def ask(self, now_s: float, *, holds_next: bool, leader: NodeId | None = None) -> None:
+    def ask(self, now_s: float, *, holds_next: bool, leader: Peer | None = None) -> None:
         """Request missing or corrupt slots from a peer, or retry a request that has timed out.
 
         The request is delayed by ``resend_interval_s`` if the slot will probably arrive without it, which is so in two
@@ -186,7 +186,9 @@ class CatchUpRequester:
         if self._transfer is not None:
             self._continue_transfer(now_s)
             return
-        if self.next_wanted != self._wanted:
+        through = self._missed_through(leader)
+        is_news_arriving = holds_next and leader is not None and leader.is_inside_message
+        if self.next_wanted != self._wanted or through < self.next_wanted or is_news_arriving:
             self._wanted = self.next_wanted
             self._wanted_since_s = now_s
         if self._request is not None:
@@ -198,23 +200,21 @@ class CatchUpRequester:
             return
         if self.wants_snapshot and now_s >= self._snapshot_at_s and self._ask_snapshot(now_s):
             return
-        through = self._missed_through(leader)
         if not self._has_capacity() or through < self.next_wanted:
             return
         is_expected = holds_next or (self._is_awaited() and not self._local_state.is_voting)
         if not is_expected or now_s >= self._wanted_since_s + self._options.resend_interval_s:
             self._ask(self.next_wanted, self._gap_end(self.next_wanted, through), now_s)
 
-    def _missed_through(self, leader: NodeId | None) -> Slot:
+    def _missed_through(self, leader: Peer | None) -> Slot:
         """Return the last chosen slot whose Accept cannot be on its way any more.
 
         The leader's connection keeps order. So a slot that only other peers have announced may still be in it.
         """
-        peer = None if leader is None else self._peers.get(leader)
-        if peer is None or not peer.is_reached or not self._local_state.is_voting:
+        if leader is None or not leader.is_reached or not self._local_state.is_voting:
             return self._goal
-        is_prompt = peer.asked_round - peer.link.answered_round <= _LEADER_QUEUE_ROUNDS_MAX
-        return peer.chosen_through if is_prompt else self._goal
+        is_prompt = leader.asked_round - leader.link.answered_round <= _LEADER_QUEUE_ROUNDS_MAX
+        return leader.chosen_through if is_prompt else self._goal
 
     def listen(self) -> None:
         """Long-poll a voter for the next chosen slot. Prefer a follower, to keep load off the leader (M14).

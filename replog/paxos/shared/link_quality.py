@@ -55,6 +55,10 @@ class LinkQuality:
         if now_s < self._period_end_s:
             return
         lag_slots = chosen_through - reply.chosen_through
-        is_losing = reply.chosen_through < self._chosen_through and lag_slots > self._lag_slots
-        self._losing_periods = self._losing_periods + 1 if is_losing and not (reply.is_slow or reply.is_full) else 0
+        if reply.chosen_through >= self._chosen_through or reply.is_slow or reply.is_full:
+            self._losing_periods = 0
+        elif lag_slots > self._lag_slots:
+            self._losing_periods = min(self._losing_periods + 1, 3)
+        else:  # one good period proves little, because the position jumps when a gap is filled
+            self._losing_periods = max(self._losing_periods - 1, 0)
         self._period_end_s, self._chosen_through, self._lag_slots = now_s + _LAG_PERIOD_S, chosen_through, lag_slots

@@ -44,6 +44,17 @@ def test_a_voter_on_a_half_used_link_catches_up_and_gets_each_slot_once(cause: s
     assert cluster.elections == 0
 
 
+def test_a_large_value_that_is_still_in_transit_is_not_requested() -> None:
+    cluster = WideArea()
+    site = move_away(cluster, 0.07, 200_000)
+    client = cluster.start_load(5, 100_000)
+    cluster.run(5.0, lambda: cluster.chosen_bytes > 500_000)
+    client.is_active = False
+    cluster.run(4.0)
+    assert cluster[3].chosen_through == cluster.checker.chosen_through
+    assert site.received_bytes <= cluster.chosen_bytes
+
+
 def leave_behind(cluster: WideArea, size: int) -> None:
     """Write ``size`` bytes while n3 is cut off."""
     cluster.cut(3, 1, 2)
@@ -85,9 +96,10 @@ def test_a_transfer_from_or_to_an_older_release_sends_nothing_twice(old, log_tai
 
 
 @pytest.mark.slow
-def test_a_link_that_cannot_carry_the_load_is_reported_and_moves_no_leader() -> None:
+def test_a_link_that_cannot_carry_the_load_is_reported() -> None:
     cluster = WideArea()
     move_away(cluster, 0.07, 200_000)
+    cluster.cut(2, 3)  # unlike TCP, the simulated downlink would let one connection starve the other
     cluster.start_load(20, 25_000)
     cluster.run(12.0)
     for _ in range(10):

@@ -48,7 +48,7 @@ class ReadChecker:
     def __init__(self) -> None:
         self._last_confirm: dict[NodeId, Confirm] = {}
         """The last Confirm message that each node sent."""
-        self._confirm_before_read: dict[tuple[NodeId, int], Confirm | None] = {}
+        self._confirm_before_read: dict[tuple[NodeId, int], tuple[Confirm | None, Membership]] = {}
         self._confirmed: dict[NodeId, dict[NodeId, tuple[Ballot, int]]] = {}
         """For each node, the newest ballot and round that each peer has confirmed to it."""
 
@@ -57,21 +57,22 @@ class ReadChecker:
 
         A retransmission equals the original, so it does not count as a new round.
         """
-        self._last_confirm[node] = message
+        last = self._last_confirm.get(node, message)  # the driver may delay an older round's copy to some voters
+        self._last_confirm[node] = max(last, message, key=lambda one: (one.ballot, one.round))
 
-    def on_read(self, node: NodeId, read_id: int) -> None:
+    def on_read(self, node: NodeId, read_id: int, membership: Membership) -> None:
         """Record the last leadership check (Confirm) sent before a read arrived. The read needs a later one."""
-        self._confirm_before_read[node, read_id] = self._last_confirm.get(node)
+        self._confirm_before_read[node, read_id] = self._last_confirm.get(node), membership
 
     def on_confirmed(self, node: NodeId, sender: NodeId, message: Confirmed) -> None:
         newest, confirmed = self._confirmed.setdefault(node, {}), (message.ballot, message.round)
         newest[sender] = max(newest.get(sender, confirmed), confirmed)
 
-    def on_ready(self, node: NodeId, ready: ReadReady, membership: Membership) -> None:
+    def on_ready(self, node: NodeId, ready: ReadReady) -> None:
         """Check that a quorum has answered a leadership check that began after each of these reads arrived."""
         confirmed = self._confirmed.get(node, {})
         for read_id in ready.read_ids:
-            before = self._confirm_before_read.pop((node, read_id))
+            before, membership = self._confirm_before_read.pop((node, read_id))
             peers = [peer for peer, one in confirmed.items() if before is None or one > (before.ballot, before.round)]
             if not membership.is_quorum({node, *peers}):
                 raise violation(

@@ -84,7 +84,7 @@ class WatchedReplica(Replica):
         return refusal
 
     def read(self, read_id: int) -> Refusal | None:
-        self._host.checker.reads.on_read(self.node, read_id)
+        self._host.checker.reads.on_read(self.node, read_id, self.membership)
         return super().read(read_id)
 
     def read_on_follower(self, read_id: int) -> Refusal | None:
@@ -113,7 +113,7 @@ class WatchedReplica(Replica):
             if self._read_indexes.on_ready(ready):
                 host.count["follower_read"] += 1
             else:
-                host.checker.reads.on_ready(host.node, ready, self.local_state.membership)
+                host.checker.reads.on_ready(host.node, ready)
         return effects
 
 

@@ -413,13 +413,13 @@ def test_a_read_needs_a_confirmation_round_that_began_after_it_arrived() -> None
     checker, alone = ReadChecker(), Membership(1, (N1,))
     for number in (1, 1, 2):
         checker.on_asked(N1, Confirm(LOW, number))
-        checker.on_read(N1, number)
+        checker.on_read(N1, number, THREE)
     checker.on_confirmed(N1, N2, Confirmed(LOW, 2))
     checker.on_asked(N1, Confirm(LOW, 3))  # nobody answers this round
-    checker.on_ready(N1, ReadReady(Slot(5), (1,)), THREE)
-    assert caught(lambda: checker.on_ready(N1, ReadReady(Slot(5), (2,)), THREE)) == "linearizable read"
-    checker.on_read(N1, 3)
-    checker.on_ready(N1, ReadReady(Slot(5), (3,)), alone)
+    checker.on_ready(N1, ReadReady(Slot(5), (1,)))
+    assert caught(lambda: checker.on_ready(N1, ReadReady(Slot(5), (2,)))) == "linearizable read"
+    checker.on_read(N1, 3, alone)
+    checker.on_ready(N1, ReadReady(Slot(5), (3,)))
 
 
 # --- what clients were told, against the log ---

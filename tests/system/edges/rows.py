@@ -127,6 +127,8 @@ NAMED: Sequence[tuple[str, ...]] = (
     ("replog", "member", "remove", "@", *NOBODY, "--json"),
     ("replog", "member", "set-address", "n1=@", *NOBODY),
     ("replog", "log", "tail", *NOBODY, "--from", "@"),
+    ("replog", "log", "tail", "orders", *NOBODY, "--after", "@"),
+    ("replog", "log", "append", "@", *NOBODY),
     # An empty name means the default machine. The port is checked after the name, and keeps that cluster from starting.
     ("replog", "dev", "--base-port", "0", "--state-machine", "@"),
     ("replog", "dev", "--data-dir", "{T}/file", "--state-machine", "@:Shop"),
@@ -238,6 +240,7 @@ NUMBERED: Sequence[tuple[tuple[str, ...], tuple[str, ...]]] = (
     (("replog", "status", "--endpoints", "127.0.0.1:9", "--timeout=@"), ()),
     (("replog", "status", *NOBODY, "--watch", "--interval=@"), ("1.5", "1e3")),
     (("replog", "log", "tail", *NOBODY, "--lines=@"), ()),
+    (("replog", "log", "list", "--endpoints", "127.0.0.1:9", "--timeout=@"), ()),
     (("replog", "member", "remove", "n1", "--if-version=@", *NOBODY), ()),
     (("replog", "archive", "d", "--every=@", *AWAY), ()),
     (("replog", "restore", "{T}/file", "d", "--slot=@"), ()),

@@ -21,6 +21,7 @@ class Host:
             put=id,
             guarded=lambda act, rows: act(rows),
         )
+        self.node.driver.upgrades = Fake(profiles={})
         bridge = Fake(node=self.node, to_program=self.queued.append, to_node=lambda act, row: act(row))
         self.rows = LocalRows(bridge, current_loop(), Fake(_check_usable=bool))
         self.row = self.rows.track(b"last")

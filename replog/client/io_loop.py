@@ -350,7 +350,7 @@ class IoLoop:
                         tasks.start_soon(self._ask_who_leads, address, link)
 
     async def _ask_who_leads(self, address: str, silent: Link) -> None:
-        """Greet another node, and close the ``silent`` connection if that node leads."""
+        """Connect to another node, and close the ``silent`` connection if that node leads."""
         try:
             link, welcome = await self._dial(address, self.cluster)
         except DIAL_ERRORS:

@@ -26,7 +26,7 @@ class FlowControl:
 
     Attributes:
         piece_bytes: The size of a full piece.
-        round_trip_s: The time of a small request. Without one, the quickest piece stands in for it, and a slow link
+        round_trip_s: The time of a small request. Without one, the quickest piece's time is used, and a slow link
             gets about three pieces.
         width: The number of pieces that may be in flight.
     """

@@ -61,7 +61,7 @@ class WatchStart(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=35)
 
 
 class WatchNext(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=36):
-    """Acknowledges a watch's oldest ``WatchChanges``, which makes room for another one."""
+    """Acknowledges a watch's oldest ``WatchChanges``, so that the node may send another one."""
 
     watch: Count
 

@@ -170,7 +170,7 @@ class ClientProtocol:
         """Handle a completed handshake with a node.
 
         ``name`` is the identity under which the node knows this client, and ``is_leading`` is whether the node is the
-        leader. ``profile`` says which messages the node supports. ``round_trip_s`` is the time of its greeting.
+        leader. ``profile`` says which messages the node supports. ``round_trip_s`` is its handshake's duration.
         """
         self.connection.on_greeted(node, now_s, round_trip_s)
         self.session.on_connected(node, name, is_leading=is_leading)
@@ -283,7 +283,7 @@ class ClientProtocol:
         return "" if self._moved_reads else self.connection.node_to_ask(now_s)
 
     def on_other_leads(self, address: str, node: int, flow: ConnectionByteCounters, now_s: float) -> bool:
-        """Handle the greeting of an asked node that leads. Return True if the client must disconnect to go there."""
+        """Handle a probed node that reports that it leads. Return True if the client must disconnect to go there."""
         if is_leaving := self.connection.on_other_leads(address, node, flow, now_s):
             self._moved_reads = self.reads.outstanding()
         return is_leaving

@@ -2,7 +2,7 @@
 
 A watch starts like a linearizable read, so its snapshot includes every acknowledged write. Afterwards the node stores
 only each watcher's position. It reads a batch from the shared change history (``apply.change_feed``) when the watcher's
-window and connection have room, so nothing queues up for a slow watcher. A watcher whose position has left the history
+window and connection allow it, so nothing queues up for a slow watcher. A watcher whose position has left the history
 gets a new snapshot.
 
 Changes are sent in *rounds*. A round reads the history once for all watchers at the same position, and visits only
@@ -87,7 +87,7 @@ class _Phase(enum.Enum):
     CHANGES_WANTED = "has asked for the changes after its position"
     DEFERRED = "has changes that its connection or the last round had no room for"
     ANSWERED = "has a full window"
-    CONTINUING = "has got a batch in this turn, and has room for another one"
+    CONTINUING = "has got a batch in this turn, and its window allows another one"
 
 
 @attrs.define(eq=False)
@@ -480,7 +480,7 @@ class Watchers:
         return count
 
     def _tail_of(self, watcher: _Watcher, writes: list[Write]) -> list[Write]:
-        """Return the batch for the reader of a log. The send buffer must have room for those of several readers."""
+        """Return the batch for the reader of a log. The send buffer must hold the batches of several readers."""
         writes = self._feed.appended(writes, watcher.parts, watcher.tail, watcher.tail_end)
         bytes_max = min(TAIL_BYTES_MAX, watcher.link.write_buffer_bytes_max // 16)
         return writes if _size_of(writes) <= bytes_max else writes[-1:]

@@ -207,7 +207,7 @@ class CatchUpRequester:
             self._ask(self.next_wanted, self._gap_end(self.next_wanted, through), now_s)
 
     def _missed_through(self, leader: Peer | None) -> Slot:
-        """Return the last chosen slot whose Accept cannot be on its way any more.
+        """Return the last chosen slot whose Accept can no longer be in flight.
 
         The leader's connection keeps order. So a slot that only other peers have announced may still be in it.
         """

@@ -66,7 +66,7 @@ class CatchUpResponder:
         return peer.window
 
     def _read_slots(self, peer: Peer) -> None:
-        """Start reading the next piece of the peer's log stream, if its window has room."""
+        """Start reading the next piece of the peer's log stream, unless its window is full."""
         window, state, options = peer.window, self._local_state, self._options
         if window is None or window.snapshot is not None or not window.has_room or peer.has_pending_read:
             return

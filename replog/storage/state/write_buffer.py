@@ -52,7 +52,7 @@ def size_of(changes: Changes) -> int:
 def buffer_bytes_max(keys: int) -> int:
     """Return the size at which a buffer with ``keys`` changed keys must be flushed.
 
-    Small rows get more room, because the more of them share a flush, the more of them share a written page.
+    Small rows get a higher limit, because a larger flush writes fewer pages for each row.
     """
     return min(_BUFFER_BYTES_MAX, _BUFFER_BYTES_MIN + _BUFFER_BYTES_PER_KEY * keys)
 

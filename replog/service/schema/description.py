@@ -23,6 +23,7 @@ from replog.service.calls.methods import Method
 from replog.service.class_members import Layout
 from replog.service.handlers import Handler, handlers_at, handlers_of
 from replog.service.values.record_codecs import Field
+from replog.service.values.value_codecs import Shape
 
 from .facts import FLAGS, RECORD, Fact, Facts, accepts, differences, facts_of, field_facts, folding_for, type_at
 from .rejection_finder import rejections_of
@@ -124,8 +125,8 @@ def tables_of(layout: Layout, version: int) -> dict[str, Facts]:
     """Return the facts of the tables of exactly this class, as it would store them in ``version``."""
     tables = {}
     for name, table in layout.tables.items():
-        facts = tables[name] = dict(facts_of(table._codec.key, "key"))
-        facts |= facts_of(table._row_shape(version), "row")
+        facts = tables[name] = dict(_cached_type_facts(table._codec.key, "key"))
+        facts |= _cached_type_facts(table._row_shape(version), "row")
         facts[ROW_VERSION] = Fact(str(table._row_version_at(version)))
         for index in layout.indexes_of(table, version):
             text = "unique" if index._is_unique else "not unique"
@@ -137,6 +138,12 @@ def tables_of(layout: Layout, version: int) -> dict[str, Facts]:
         text = "a method with a result" if handler.part._replog_takes_result(handler) else "a method"
         tables[handled_table(handler)][HANDLER + handler.event] = Fact(text, "row")
     return tables
+
+
+@lru_cache(maxsize=1024)
+def _cached_type_facts(shape: Shape, path: str) -> tuple[tuple[str, Fact], ...]:
+    """Describe a key or row type once. Every instance of a service needs this for each of its versions."""
+    return tuple(facts_of(shape, path))
 
 
 def handled_table(handler: Handler) -> str:

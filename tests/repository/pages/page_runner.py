@@ -14,6 +14,8 @@ A block has one of these kinds:
 
 A file that imports a missing package is only compiled, commands that use it are skipped, and it is named at the end.
 ``replog status`` is repeated until its output matches.
+
+If a page shows a module without running it, the file of the same name in ``continuations`` has the blocks that run it.
 """
 
 from __future__ import annotations
@@ -56,6 +58,12 @@ class Block:
 def blocks(page: str) -> Iterator[Block]:
     for found in BLOCK.finditer(page):
         yield Block(found[1], found[2], page.count("\n", 0, found.start()) + 1)
+
+
+def with_continuation(page: Path) -> str:
+    """Return the text of a page, followed by its continuation if it has one."""
+    files = (page, Path(__file__).with_name("continuations") / page.name)
+    return "".join(file.read_text() for file in files if file.exists())
 
 
 def commands(text: str) -> Iterator[tuple[str, str]]:
@@ -124,7 +132,7 @@ class PageRunner:
     def run(self) -> None:
         """Run all blocks. Raise ``AssertionError`` at the first that does not do what the page says."""
         try:
-            for block in blocks(self._page.read_text()):
+            for block in blocks(with_continuation(self._page)):
                 self._do(block)
         finally:
             self._close_terminals()

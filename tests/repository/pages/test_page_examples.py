@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import fcntl
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -10,7 +12,15 @@ import pytest
 
 from tests.repository.imports import ROOT
 
-from .page_runner import Block, blocks, commands, matches_expected_output, missing_packages
+from .page_runner import (
+    Block,
+    blocks,
+    commands,
+    file_name,
+    matches_expected_output,
+    missing_packages,
+    with_continuation,
+)
 
 README, TUTORIAL = "README.md", "docs/tutorial.md"
 GUIDES = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/guide/*.md"))
@@ -27,21 +37,19 @@ def _can_isolate() -> bool:
 
 
 @pytest.mark.processes
-@pytest.mark.timeout(900)  # a person's first hour; on a machine that does something else besides, for long
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    "page",
-    [
-        README,
-        pytest.param(TUTORIAL, marks=pytest.mark.slow),
-        *(pytest.param(page, marks=pytest.mark.long) for page in GUIDES),
-    ],
+    "page", [README, *(pytest.param(page, marks=pytest.mark.slow) for page in (TUTORIAL, *GUIDES))]
 )
 def test_the_code_blocks_of_a_page_run_as_documented(page: str, tmp_path: Path) -> None:
-    """From its first block to its last; what needs a package that is not here is compiled, and said."""
+    """A module that needs a missing package is only compiled, and the test then ends as skipped."""
     command = [sys.executable, "-m", "tests.repository.pages.page_runner", str(ROOT / page), str(tmp_path / "lesson")]
-    done = subprocess.run(
-        [*(APART if _can_isolate() else []), *command], cwd=ROOT, capture_output=True, text=True, check=False
-    )
+    with Path(__file__).open("rb") as lock:
+        if _can_isolate():
+            command = [*APART, *command]
+        else:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # the pages use the same ports
+        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     if done.stdout:
         pytest.skip(f"everything else ran; {done.stdout.strip()}")
@@ -54,6 +62,15 @@ def test_a_page_has_only_supported_kinds_of_code_block(page: str) -> None:
     assert len(found) * 2 == (ROOT / page).read_text().count("```")
     elsewhere = {"text"} if page == README else set()  # see ``page_runner``
     assert {block.kind for block in found} - elsewhere <= {"python", "toml", "console", "terminal", "pycon", "sh"}
+
+
+@pytest.mark.parametrize("page", LESSONS)
+def test_each_module_of_a_page_is_run_or_imported_by_another_block(page: str) -> None:
+    found = list(blocks(with_continuation(ROOT / page)))
+    for module in (block for block in found if block.kind == "python"):
+        name = file_name(module).removesuffix(".py")
+        use = re.compile(rf"(import|from|--state-machine|python|pytest.*|uvicorn) {name}\b|\b{name}:[A-Z]")
+        assert any(use.search(block.text) for block in found if block is not module), name
 
 
 def test_expected_output_is_matched_with_wildcards() -> None:

@@ -3,10 +3,14 @@
 A timer fires once and has no caller who could retry it. A node with the wrong class therefore loses data without any
 client. Another class is no fault in itself: it may be renamed, wrap the old one, or replace it on purpose. So the check
 looks at what the new class does with the timers. ``Service.check_state`` compares one service with another.
+
+Between two plain state machines, a timer that uses no state proves nothing. The new class is refused only if it has
+another ``apply``, and answers each timer with an exception or as it does an invalid command.
 """
 
 from __future__ import annotations
 
+import zlib
 from contextlib import closing, suppress
 from contextvars import Context
 from typing import Final, NamedTuple
@@ -20,6 +24,7 @@ from replog.apply.metadata import read_meta
 from replog.apply.timers.timer_table import Timer, TimerTable, scan_timers
 from replog.errors import SchemaChanged
 from replog.paxos.ballot import Slot
+from replog.process.logger import Logger
 from replog.state_machine import Command, StateMachine
 from replog.storage.state.interface import StateStore
 
@@ -29,11 +34,16 @@ _LAST_MACHINE_KEY: Final = b"last machine"
 """The key of the record that names the class that last ran on the state. It is not part of the digest."""
 _METHOD_BYTES_MAX: Final = 240
 """A service shortens a timer's name after this many bytes."""
+_INVALID_PAYLOAD: Final = b"\xc1"
+"""This is neither MessagePack nor UTF-8."""
+
+log = Logger(__name__)
 
 
 class _Machine(NamedTuple):
     is_service: bool
     name: str
+    apply_checksum: int = 0
 
 
 class _WatchedState(StagedState):
@@ -55,7 +65,9 @@ def check_replacement(machine: StateMachine, store: StateStore, *, is_described:
     """
     while isinstance(machine, MachineWrapper):
         machine = machine.machine
-    own = _Machine(hooks_of(machine).is_service, f"{type(machine).__module__}:{type(machine).__qualname__}")
+    code = getattr(machine.apply, "__code__", None)
+    checksum = zlib.crc32(repr(code and (code.co_code, code.co_names)).encode())
+    own = _Machine(hooks_of(machine).is_service, f"{type(machine).__module__}:{type(machine).__qualname__}", checksum)
     if (stored := store.get_record(_LAST_MACHINE_KEY)) is not None:
         last = msgspec.msgpack.decode(stored, type=_Machine)
     else:  # Release 0.5 stored no name. A plain state machine keeps a service's description, but not its commands.
@@ -63,7 +75,8 @@ def check_replacement(machine: StateMachine, store: StateStore, *, is_described:
         is_listed = versions.commands is not None or versions.cluster < COMMAND_LISTS
         was_service = is_described and (own.is_service or is_listed)
         last = own if was_service == own.is_service else _Machine(was_service, "another state machine")
-    if last != own and _loses_timers(machine, store, last, own):
+    is_same = last.is_service == own.is_service and (last.name == own.name or last.apply_checksum == checksum)
+    if not is_same and _loses_timers(machine, store, last, own):
         raise SchemaChanged(
             f"this state belongs to {last.name}, whose pending timers {own.name} cannot run. Nothing was changed. "
             "Start the node with the class that the cluster ran, or use another data directory. To replace that class "
@@ -79,8 +92,12 @@ def _loses_timers(machine: StateMachine, store: StateStore, last: _Machine, own:
         return not last.is_service and not all(map(_is_of_service, timers))
     has_timers = False
     for timer in filter(_is_of_service, timers) if last.is_service else timers:
-        is_state_used, is_service_called = _try_timer(machine, store, timer)
+        is_state_used, is_service_called, reply = _try_timer(machine, store, timer.payload, timer.at_ms)
         if is_service_called if last.is_service else is_state_used:
+            return False
+        is_answered = reply is not None and not last.is_service
+        if is_answered and (not reply or reply != _try_timer(machine, store, _INVALID_PAYLOAD, timer.at_ms)[2]):
+            log.warning("machine_replaced", previous=last.name, machine=own.name)
             return False
         has_timers = True
     return has_timers
@@ -94,14 +111,14 @@ def _is_of_service(timer: Timer) -> bool:
     return False
 
 
-def _try_timer(machine: StateMachine, store: StateStore, timer: Timer) -> tuple[bool, bool]:
-    """Run a timer and discard its writes. Return whether it has used the state, and whether it has called a service."""
+def _try_timer(machine: StateMachine, store: StateStore, payload: bytes, at_ms: int) -> tuple[bool, bool, bytes | None]:
+    """Run a timer without effect. Return whether it used the state, whether it called a service, and a reply."""
     meta = read_meta(store)
     with closing(_WatchedState(store, TimerTable(store))) as state:
-        slot, time_ms = Slot(meta.applied_through + 1), max(meta.log_time_ms, timer.at_ms)
-        command = Command(timer.payload, slot, 0, 0, time_ms, state.versions.machine)
+        slot, time_ms = Slot(meta.applied_through + 1), max(meta.log_time_ms, at_ms)
+        command = Command(payload, slot, 0, 0, time_ms, state.versions.machine)
         state.begin()
-        state.is_used = False
+        state.is_used, reply = False, None
         with suppress(Exception):  # a timer may fail under the right class too
-            Context().run(machine.apply, state, command)
-        return state.is_used, bool(state.method)
+            reply = Context().run(machine.apply, state, command) or b""
+        return state.is_used, bool(state.method), reply

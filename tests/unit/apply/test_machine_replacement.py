@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 import replog
 from replog.apply.applier import Applier
@@ -132,3 +133,31 @@ def test_a_class_that_has_replaced_a_service_under_release_0_5_still_starts() ->
 def test_a_service_refuses_the_description_of_a_plain_state_machine() -> None:
     with pytest.raises(SchemaChanged):
         Applier(Offers(), state_of(Describing, has_timer=False), code="new")
+
+
+class Ticker(Plain):
+    def apply(self, state, command):
+        if command.payload == SET_TIMER:
+            state.schedule(b"tick", 1_000, b"tick")
+        return b"ok"
+
+
+class RenamedTicker(Ticker):
+    pass
+
+
+class EditedTicker(Plain):
+    def apply(self, state, command):
+        return {b"tick": b"ok"}[command.payload]
+
+
+@pytest.mark.parametrize(("new", "warnings"), [(RenamedTicker, 0), (EditedTicker, 1), (Plain, 1)])
+def test_a_renamed_class_starts_although_its_timers_use_no_state(new: type, warnings: int) -> None:
+    with capture_logs() as logs:
+        Applier(new(), state_of(Ticker), code="new")
+    assert [one["event"] for one in logs] == ["machine_replaced"] * warnings
+
+
+def test_a_class_that_raises_for_every_timer_is_refused() -> None:
+    with pytest.raises(SchemaChanged):
+        Applier(EditedTicker(), state_of(Plain), code="new")

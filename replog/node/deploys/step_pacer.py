@@ -55,15 +55,23 @@ class StepPacer:
         self._backlogs: dict[int, _Backlog] = {}
         self._clients: dict[int, int] = {}
         """The number of each session's connection, which identifies a client."""
+        self._last_admitted: dict[int, tuple[int, int]] = {}
+        """The session and ``acknowledged_below`` of each client's last admitted submission."""
         self._next_step = 0
         """The number after the last proposed step."""
 
-    def admits(self, connection: int, session: int) -> bool:
-        """Return whether a client may submit commands now. After a refusal, it may come with a new session."""
+    def admits(self, connection: int, session: int, acknowledged_below: int) -> bool:
+        """Return whether a client may submit commands now. After a refusal, it may come with a new session.
+
+        The submissions of one call have the same ``acknowledged_below``. They are admitted together, because a call
+        that is refused in part ends with an unknown outcome.
+        """
         if not self._next_step:
             return True
         self._clients[session] = connection
-        return not self._is_held_back(connection)
+        if not self._is_held_back(connection):
+            self._last_admitted[connection] = session, acknowledged_below
+        return self._last_admitted.get(connection) == (session, acknowledged_below)
 
     def _is_held_back(self, client: int) -> bool:
         one = self._backlogs.get(client)

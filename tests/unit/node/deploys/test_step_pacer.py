@@ -27,10 +27,12 @@ def test_the_steps_end_and_a_light_client_is_never_held_back(clients, rows, step
     pacer, applier = started(proposed)
     for turn in range(2000):
         sessions = {one: one and 100 * turn + one for one in clients}  # a client can change its session
-        inserts = {1: 1} | {session: rows for one, session in sessions.items() if not one or pacer.admits(one, session)}
+        inserts = {1: 1} | {
+            session: rows for one, session in sessions.items() if not one or pacer.admits(one, session, 1)
+        }
         pacer.step(applier, done := len(proposed), inserts, 0.0)
         assert len(proposed) - done <= steps_max
-        assert pacer.admits(1, 1)
+        assert pacer.admits(1, 1, turn)
         if (left := left + sum(inserts.values()) - 64 * (len(proposed) - done)) <= 0:
             break
     assert (left <= 0, proposed) == (True, list(range(len(proposed))))
@@ -42,10 +44,19 @@ def test_a_call_behind_a_bulk_write_of_its_client_does_not_time_out(rows, wait_s
     proposed, left, served_s, was_admitted = [], 50_000, 0.0, True
     pacer, applier = started(proposed)
     for turn in range(5000):
-        now_s, is_admitted = turn * 0.08, pacer.admits(2, 2)  # simulated time
+        now_s, is_admitted = turn * 0.08, pacer.admits(2, 2, turn)  # simulated time
         served_s, was_admitted = now_s if is_admitted and was_admitted else served_s, is_admitted
         assert now_s - served_s < (wait_s_max or ClientOptions().timeout_s)
         pacer.step(applier, done := len(proposed), {2: rows} if is_admitted else {}, now_s)
         if (left := left + rows * is_admitted - 64 * (len(proposed) - done)) <= 0:
             break
     assert left <= 0
+
+
+def test_a_hold_does_not_begin_between_the_submissions_of_one_call() -> None:
+    """A ``submit_many`` that is refused in part would raise ``OutcomeUnknown``."""
+    pacer, applier = started(proposed := [])
+    for _ in range(4):
+        assert pacer.admits(2, 2, 1)
+        pacer.step(applier, len(proposed), {2: 4096}, 0.0)
+    assert [pacer.admits(2, *later) for later in [(2, 4097), (2, 4097), (3, 1), (3, 1)]] == [False] * 4

@@ -242,12 +242,12 @@ def test_only_a_repeated_bulk_insert_is_held_back_and_the_steps_stay_few(is_inse
     pacer, held, steps = cluster.leader.upgrades.pacer, [], [1]
     cluster.turn()
     (session,) = cluster._applier._sessions._open
-    assert pacer.admits(1, session)
+    assert pacer.admits(1, session, 1)
     for turn in range(7):
         if turn < 2:
             cluster.call(Numbers.append, "a", 1500 * (turn if is_insert else -1), 1500)
         cluster.turn()
-        held.append(not pacer.admits(1, session))
+        held.append(not pacer.admits(1, session, 2 + turn))
         steps.append(cluster.versions.migration.steps)
     assert held == [False] + [is_insert] * 6
     assert steps == [1 + turn * (4 if is_insert else 1) for turn in range(8)]

@@ -43,6 +43,7 @@ RESULTS_KEPT: Final = 1000
 """A store whose callers use idempotency keys keeps the results of this many last records."""
 LEADER_PROBE_S: Final = 0.25
 """While calls wait for a store that makes no progress, it checks this often that a leader is reachable."""
+CONFIRMING_PROBE_S: Final = 1.0
 WAITING_RETRY_S: Final = 5.0
 """How often a waiting store tries again. The log may have got a checkpoint that it can read."""
 CALLED_BY_STORE: Final = "a store cannot call submit, sync or checkpoint, because they wait for the store"
@@ -321,9 +322,17 @@ class StoreApplier:
                 try:
                     await self._client.call(self._log.last_position)
                 except ReplogError as error:
-                    self._outages += isinstance(error, Unavailable)
+                    self._outages += isinstance(error, Unavailable) and await self._confirm_outage()
                     self._wake(math.inf)
         self._is_probing = False
+
+    async def _confirm_outage(self) -> bool:
+        """Probe once more, because a store that blocks the event loop also makes a probe time out."""
+        began_s = anyio.current_time()
+        with anyio.move_on_after(CONFIRMING_PROBE_S), suppress(ReplogError):
+            await self._client.call(self._log.last_position)
+            return False
+        return anyio.current_time() - began_s < CONFIRMING_PROBE_S + LEADER_PROBE_S  # otherwise the loop was blocked
 
     # --- the application's calls ---
 

@@ -534,6 +534,26 @@ async def test_only_an_outage_ends_the_wait_for_a_slow_store(autojump_clock, eve
             link.is_cut = False
 
 
+async def test_a_store_that_blocks_the_event_loop_is_no_outage(autojump_clock, events):
+    class Distant(Link):
+        async def read(self, request, **options):
+            deadline = trio.current_time() + (options.get("timeout") or 10)
+            await trio.sleep(0.5)
+            if trio.current_time() >= deadline:
+                raise replog.Unavailable("no answer in time")
+            return await super().read(request)
+
+    class Blocking(ListStore):
+        async def apply(self, record):
+            for _ in range(5):
+                await trio.sleep(0.4)
+                autojump_clock.jump(30)
+            return super().apply(record)
+
+    async with NOTES.replicate(Distant(FastSandbox(Journal())), Blocking()) as replicated:
+        assert await replicated.submit(Note("a")) == (1, "a")
+
+
 async def test_the_start_waits_for_a_leader_as_long_as_it_is_told(autojump_clock, events, sandbox):
     (link := Link(sandbox)).is_cut = True
     with pytest.raises(replog.Unavailable):

@@ -18,7 +18,7 @@ from replog.service.calls.methods import command, query
 from replog.service.context import has_cluster_version, next_id
 from replog.service.tables.table import Selection, Table, row_version_checked
 from replog.service.values.record_codecs import Record
-from replog.service.values.value_codecs import ANY, Mismatch, pack, unpack
+from replog.service.values.value_codecs import ANY, pack, unpack
 from replog.service.versions.converted_methods import STORED_NONE
 from replog.state_machine import VERSION_MAX
 
@@ -140,7 +140,7 @@ class KV(ValuePart, Generic[ValueT]):
         has_times = any(part is ANY or datetime in part.classes for part in shape.walk())
         if has_times and has_cluster_version(STORED_VALUE_COMPARISONS):
             # In a repeated hour, ``==`` is wrong for a time with a ``ZoneInfo``. The stored form has a fixed offset.
-            with suppress(Mismatch):
+            with suppress(TypeError, ValueError):
                 found, expected = (shape.structure(unpack(pack(shape.unstructure(one)))) for one in (found, expected))
         return found == expected
 

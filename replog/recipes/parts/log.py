@@ -171,10 +171,10 @@ class Log(ValuePart, Generic[ValueT]):
 
     @query
     @added_in(CHECKPOINT_KINDS)
-    def _page_ends(self, after: int | str, count: int) -> list[str]:
+    def _replog_page_ends(self, after: int | str, count: int) -> list[str]:
         """Return the cursors between the next pages, so that a distant reader can ask for several at once."""
         (position, _), last, ends = self._find(after), self.last_position(), list[str]()
-        while len(ends) < count and (position := position + self._weigh_page(position)[0]) < last:
+        while len(ends) < count and (position := position + self._replog_weigh_page(position)[0]) < last:
             ends.append(self._records.cursor_at(position))
         return ends
 
@@ -223,7 +223,7 @@ class Log(ValuePart, Generic[ValueT]):
         """
         if through is None and before is not None:
             allow_on_full_disk()  # a timer that finds nothing to delete yet must still set its next run
-            through = self._last_trimmable_before(before)
+            through = self._replog_last_trimmable_before(before)
         elif through is None or before is not None:
             error = Rejected if has_cluster_version(TRIMS_BY_TIME) else TypeError  # the type that release 0.5 raises
             raise error("trim takes either a position as through, or a time as before")
@@ -244,10 +244,11 @@ class Log(ValuePart, Generic[ValueT]):
             self._trim_point[None] = TrimPoint(through, self._records.cursor_at(through), trimmed.deleted, spans)
             self._sweep()
 
-    def _last_trimmable_before(self, time: datetime) -> int:
+    def _replog_last_trimmable_before(self, time: datetime) -> int:
         if time.utcoffset() is None:
             raise Rejected(f"before must have a time zone, as in {time.isoformat()}+00:00")
-        last, checkpoint = self._last_older_than(self.now - time + timedelta.resolution), self._checkpoints.current()
+        last = self._replog_last_older_than(self.now - time + timedelta.resolution)
+        checkpoint = self._checkpoints.current()
         return last if checkpoint is None else min(last, checkpoint.position)
 
     def _with_next_span(self, spans: tuple[TrimmedSpan, ...], through: int) -> tuple[TrimmedSpan, ...]:
@@ -300,7 +301,7 @@ class Log(ValuePart, Generic[ValueT]):
 
     @query
     @added_in(CHECKPOINT_KINDS)
-    def _retention_of(self, kind: str) -> Retention:
+    def _replog_retention_of(self, kind: str) -> Retention:
         own, trimmed = self._checkpoints.of_kind(kind), self._trimmed().position
         checkpoint, size, covered = (0, 0, trimmed) if own is None else (own.id, own.size, own.position)
         first_covered_ms = self._records.stamp_at(trimmed + 1)[1] if trimmed < covered else None
@@ -310,28 +311,28 @@ class Log(ValuePart, Generic[ValueT]):
 
     @query
     @added_in(CHECKPOINT_KINDS)
-    def _weigh_page(self, after: int) -> tuple[int, int]:
+    def _replog_weigh_page(self, after: int) -> tuple[int, int]:
         """Return the number and the encoded size of the next records."""
         rows = self._records.page_after(after, READ_RECORDS_MAX)
         return len(rows), sum(map(len, rows))
 
     @command
     @added_in(CHECKPOINT_KINDS)
-    def _claim_checkpoint(self, kind: str, replaced: int, age: timedelta, length: timedelta) -> int:
+    def _replog_claim_checkpoint(self, kind: str, replaced: int, age: timedelta, length: timedelta) -> int:
         """Return the id of a new hold, or 0 if a checkpoint is not due or another store is ahead of the caller."""
         allow_on_full_disk()
-        now = self._retention_of(kind)
-        is_due = now.checkpoint == replaced and self._last_older_than(age) > now.covered
+        now = self._replog_retention_of(kind)
+        is_due = now.checkpoint == replaced and self._replog_last_older_than(age) > now.covered
         return self._checkpoints.hold(length) if is_due and not now.is_held else 0
 
     @command
     @added_in(CHECKPOINT_KINDS)
-    def _trim_covered(self, kind: str, age: timedelta) -> None:
+    def _replog_trim_covered(self, kind: str, age: timedelta) -> None:
         """Trim the records that have this age, and that a checkpoint of this kind covers."""
         allow_on_full_disk()
-        self.trim(min(self._last_older_than(age), self._retention_of(kind).covered))
+        self.trim(min(self._replog_last_older_than(age), self._replog_retention_of(kind).covered))
 
-    def _last_older_than(self, age: timedelta) -> int:
+    def _replog_last_older_than(self, age: timedelta) -> int:
         """Return the last position that is trimmed, or whose record has at least this age."""
         limit_ms = (current_frame("a log").time_ms or 0) + -age // timedelta(milliseconds=1)
         positions, first = range(self.last_position() + 1), self._trimmed().position + 1
@@ -430,7 +431,7 @@ class Log(ValuePart, Generic[ValueT]):
             append=self.append,
             last_position=self.last_position,
             page=self._page,
-            page_ends=self._page_ends,
+            page_ends=self._replog_page_ends,
             begin_upload=self._begin_upload,
             add_chunk=self._checkpoints.add_chunk,
             finish_upload=self._finish_upload,
@@ -438,8 +439,8 @@ class Log(ValuePart, Generic[ValueT]):
             checkpoint=self._checkpoints.current,
             chunk=self._checkpoints.chunk,
             hold=self._checkpoints.hold,
-            retention=self._retention_of,
-            weigh_page=self._weigh_page,
-            claim_checkpoint=self._claim_checkpoint,
-            trim_covered=self._trim_covered,
+            retention=self._replog_retention_of,
+            weigh_page=self._replog_weigh_page,
+            claim_checkpoint=self._replog_claim_checkpoint,
+            trim_covered=self._replog_trim_covered,
         )

@@ -35,8 +35,8 @@ class AuditedLog(replog.Service):
         writer = {}
         if kind and has_cluster_version(CHECKPOINT_KINDS):
             writer = {"writer": Writer(kind)}
-            self._log._trim_covered(kind, AGE)
-            if not self._log._claim_checkpoint(kind, self._log._retention_of(kind).checkpoint, AGE, AGE):
+            self._log._replog_trim_covered(kind, AGE)
+            if not self._log._replog_claim_checkpoint(kind, self._log._replog_retention_of(kind).checkpoint, AGE, AGE):
                 return
         self.uploads[process] = self._log._begin_upload(len(self.copy), **writer)
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from types import new_class
 
 import pytest
 
 import replog
-from replog.recipes import KV, Entry, Holder, Job, LeaseLost, Locks, Queue, RevisionMismatch, Store
+from replog.recipes import KV, Entry, Holder, Job, LeaseLost, Locks, Log, Queue, RevisionMismatch, Store
 from replog.testing import Sandbox
 
+from .log_fixtures import ListStore, Note
 from .sandboxes import finalize, unfinalized
 
 SECOND = timedelta(seconds=1)
@@ -246,3 +248,25 @@ def test_a_plain_method_of_a_subclass_stays_plain_if_a_release_adds_its_name():
             return self.mail.schedule(text for text in "ab")
 
     assert Sandbox(Office()).call(Office.send) == [1, 2]
+
+
+def test_a_subclass_of_a_log_may_use_the_names_that_were_free_in_release_0_5():
+    names = ("_retention_of", "_page_ends", "_weigh_page", "_last_older_than")
+
+    class Archive(replog.Service):
+        notes = new_class("Notes", (Log[Note],), {}, lambda body: body.update(dict.fromkeys(names)))()
+
+    with Archive.notes.replicate(Sandbox(Archive()), ListStore()) as replicated:
+        replicated.submit(Note("a"))
+        assert replicated.checkpoint() == 1
+
+
+def test_an_expected_value_that_cannot_be_encoded_matches_nothing():
+    class Settings(replog.Service):
+        values = KV()
+
+        @replog.command
+        def swap(self) -> bool:
+            return self.values.compare_and_set("a", "\ud800", 1)
+
+    assert Sandbox(Settings()).call(Settings.swap) is False

@@ -346,14 +346,14 @@ async def test_a_checkpoint_needs_age_and_weight_and_a_trim_needs_age_and_a_chec
 
 def test_the_log_decides_by_log_time_and_grants_one_claim(sandbox):
     def claim(replaced=0):
-        return bool(sandbox.call(NOTES._claim_checkpoint, "list", replaced, HOUR, HOUR / 2))
+        return bool(sandbox.call(NOTES._replog_claim_checkpoint, "list", replaced, HOUR, HOUR / 2))
 
     assert not claim()
     for _ in range(2):  # the first holder has crashed
         sandbox.advance(HOUR)
         assert [claim(7), claim(), claim()] == [False, True, False]
     sandbox.call(NOTES._finish_upload, sandbox.call(NOTES._begin_upload, 3), 0, 0, 0)
-    sandbox.call(NOTES._trim_covered, "list", HOUR)
+    sandbox.call(NOTES._replog_trim_covered, "list", HOUR)
     assert progress(sandbox) == (3, 0)
 
 

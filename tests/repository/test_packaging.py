@@ -56,6 +56,13 @@ def test_an_installed_wheel_finds_every_page_of_the_manual(wheel: zipfile.ZipFil
     assert all((installed / page.relative_to(ROOT / "docs")).exists() for page in ROOT.glob("docs/**/*.md"))
 
 
+def test_the_wheel_has_the_examples_that_the_manual_links_to(wheel: zipfile.ZipFile) -> None:
+    text = "".join(page.read_text() for page in ROOT.glob("docs/**/*.md"))
+    linked = {f"replog/{path}" for path in re.findall(r"\]\((?:\.\./)+(examples/[^)#]+)", text)}
+    assert {"replog/examples/sqlite_store.py"} <= linked <= set(wheel.namelist())
+    assert {"replog/docs/monitoring/alerts.yml", "replog/docs/monitoring/dashboard.json"} <= set(wheel.namelist())
+
+
 def test_the_wheel_has_its_licence(wheel: zipfile.ZipFile, metadata: email.message.Message) -> None:
     """The wheel includes the licence file, and its metadata names the licence."""
     assert about(wheel, "licenses/LICENSE") == (ROOT / "LICENSE").read_text()

@@ -100,7 +100,7 @@ class TlsError(OSError):
 
 
 class HungUp(TlsError):
-    """The other end closed the connection during the TLS handshake, which is typical of an end without TLS."""
+    """The other end closed the connection without answering the handshake, which is typical of an end without TLS."""
 
 
 class TlsChannel:
@@ -231,6 +231,8 @@ class TlsSocket:
             data = self._sock.recv(self._record_rest_bytes or _RECORD_HEAD_BYTES - len(self._head))
         except BlockingIOError:
             return False
+        if not data and self.bytes_received:  # it speaks TLS, and a rejection would have come with an alert
+            raise ConnectionAbortedError("the other end closed the connection")
         if not data:
             raise HungUp("the other end closed the connection during the handshake: does it speak TLS?")
         if self._record_rest_bytes:

@@ -26,11 +26,13 @@ from replog.errors import ConfigError, Refused, Unavailable
 from replog.net.dial import connected_socket, dial, greet
 from replog.net.link import Link, LinkClosed, Untrusted
 from replog.net.rpc import ask
+from replog.net.tls.channel import TlsChannel
 from replog.net.tls.credentials import Credentials, TlsOptions
 from replog.node.interface.authorization import Role
 from replog.node.transport.tls_policy import TLS_ONLY
 from replog.pki.ca import Authority
 from replog.storage.datadir.create import format_directory
+from replog.wire.addresses import split_address
 from replog.wire.client_messages import STATUS_PARTS, Ping, Pong, Status, StatusRequest
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
 from tests.certificates import CLIENTS_ONLY, DAY, cluster_certificates, forge
@@ -202,7 +204,7 @@ def hello_of_tls_1_2() -> bytes:
 
 GARBAGE = {
     "a long record": (b"\x16\x03\x01\xff\xff" + bytes(65535), "refused"),
-    "half a hello": (b"\x16\x03\x01\x02\x00\x01", "refused"),
+    "half a hello": (b"\x16\x03\x01\x02\x00\x01", "greeting"),
     "noise": (b"\x16" + bytes(range(200)), "refused"),
     "nothing": (b"", "greeting"),
     "a plain hello": (encode_frame(Kind.HELLO, Hello(b"", 0, b"")), "refused"),
@@ -276,6 +278,20 @@ async def test_a_tls_mismatch_gives_a_clear_error(tmp_path: Path, certificates: 
         credentials = Credentials(TlsOptions.in_folder(certificates / "ops"))
         with pytest.raises(Untrusted, match="does it speak TLS"):
             await dial(plain[1].address, b"", "", timeout_s=DEADLINE_S, credentials=credentials)
+
+
+async def test_an_abandoned_handshake_is_not_logged_as_a_refusal(tmp_path: Path, certificates: Path) -> None:
+    """A client that dials several nodes hangs up on the slowest, so this happens in a healthy cluster."""
+    context = Credentials(TlsOptions.in_folder(certificates / "ops")).context(is_server=False)
+    (channel := TlsChannel(context, is_server=False)).advance_handshake()
+    with capture_logs() as lines:
+        async with running_cluster(tmp_path, count=1, tls=certificates) as cluster:
+            stream = await trio.open_tcp_stream(*split_address(cluster[1].address))
+            async with stream:
+                await stream.send_all(channel.take())
+                await stream.send_eof()
+                await eventually(lambda: any(line["event"] in ("link_greeting", "link_refused") for line in lines))
+    assert "link_refused" not in {line["event"] for line in lines}
 
 
 async def test_a_cluster_that_rejects_credentials_is_reported_refused_not_down(

@@ -82,8 +82,12 @@ class CheckpointTransfer:
             return
         try:
             chunk_bytes = CHECKPOINT_CHUNK_BYTES
-            if size > chunk_bytes:
-                await self._add_in_groups(number, file, window)
+            if size > chunk_bytes and not await self._add_in_groups(number, file, window):
+                await self.call(self._log.abandon_upload, number)  # start again, with a timeout for each chunk
+                if (again := await self._begin_upload(after, window)) is None:
+                    return
+                number = again
+                file.seek(0)
             while data := file.read(chunk_bytes):
                 try:
                     await self.call(self._log.add_chunk, number, data)
@@ -96,8 +100,11 @@ class CheckpointTransfer:
             await self.abandon(number)
             raise
 
-    async def _add_in_groups(self, upload: int, file: IO[bytes], window: Window) -> None:
-        """Add chunks with ``submit_many``, which keeps their order. Leave the file at the first one that is refused."""
+    async def _add_in_groups(self, upload: int, file: IO[bytes], window: Window) -> bool:
+        """Add chunks with ``submit_many``, which keeps their order. Leave the file at the first one that is refused.
+
+        Return False if only a part of a group was answered. The upload may or may not have the other chunks.
+        """
         codec = method_of(self._log.add_chunk)
         while chunks := [data for _ in range(window.width) if (data := file.read(CHECKPOINT_CHUNK_BYTES))]:
             commands = [codec.encode_call((upload, data), {}) for data in chunks]
@@ -107,11 +114,11 @@ class CheckpointTransfer:
                 added = sum(result is not None for result in error.results)
                 if isinstance(error, OutcomeUnknown) and not added:
                     raise
-                # If a chunk was added without a receipt, the checksum of ``finish_upload`` refuses the upload.
                 file.seek(file.tell() - sum(map(len, chunks[added:])))
-                return
+                return not isinstance(error, OutcomeUnknown)
             for receipt in receipts:
                 codec.decode_reply(receipt.reply)
+        return True
 
     async def _begin_upload(self, after: int | str, window: Window) -> int | None:
         if await window.measure(self.retention()) is not None:

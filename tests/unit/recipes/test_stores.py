@@ -425,6 +425,28 @@ async def test_an_upload_that_outlasts_its_first_hold_stays_the_only_one(autojum
     assert (progress(sandbox), sum(store.snapshots for store in stores)) == ((3, 3), 1)
 
 
+@pytest.mark.parametrize("applied", [1, 2, 3])
+async def test_an_upload_survives_a_timeout_within_a_group_of_chunks(autojump_clock, sandbox, monkeypatch, applied):
+    class Late(Link):
+        async def submit_many(self, payloads, **options):
+            error = replog.OutcomeUnknown("sent but not answered in time")
+            error.results = ((await super().submit_many(payloads[:applied]))[0], None, None)
+            raise error
+
+    class Wide(checkpoint_transfer.Window):
+        async def measure(self, request):
+            self.width = 3
+            return await request
+
+    monkeypatch.setattr(checkpoint_transfer, "CHECKPOINT_CHUNK_BYTES", 2)
+    monkeypatch.setattr(checkpoint_transfer, "Window", Wide)
+    (first := Units()).units = 1_234_567_890
+    async with NOTES.replicate(Late(sandbox), first) as replicated:
+        await replicated.checkpoint(trim=True)
+    async with NOTES.replicate(sandbox.async_client(), second := Units()):
+        assert (second.units, len(sandbox.rows(NOTES._checkpoints._headers))) == (first.units, 1)
+
+
 async def test_trim_after_waits_for_cluster_version_14(autojump_clock, events, monkeypatch):
     monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 13)
     append(sandbox := FastSandbox(Journal()), "ab")

@@ -92,6 +92,7 @@ class Endpoints:
     def note_failure(self, address: str, problem: str, now_s: float) -> None:
         """Record that a connection to ``address`` failed or was lost. ``problem`` is shown in error messages."""
         self._problems[address] = problem
+        self._answered.discard(address)
         self._failed_at_s[address] = now_s
         self._failed_in_a_row.add(address)
         self.note_leader(address, "")
@@ -124,13 +125,14 @@ class Endpoints:
 
     def situation(self) -> str:
         """Describe which nodes are reachable, for an error message."""
-        total = len(self.addresses)
-        problems = ", ".join(f"{address} ({problem})" for address, problem in sorted(self._problems.items()))
+        total, noted = len(self.addresses), sorted(self._problems.items())
+        problems = ", ".join(f"{address} ({problem})" for address, problem in noted if address not in self._answered)
         silent = [address for address in self.addresses if address not in self._problems.keys() | self._answered]
-        reachable = total - len(self._problems) - len(silent)
+        reachable = len(self._answered.intersection(self.addresses))
         situation = (
             f"{reachable} of {total} replicas reachable when last tried. Not reachable: {problems or 'none known'}."
         )
+        situation += "".join(f" {address} {problem}." for address, problem in noted if address in self._answered)
         return f"{situation} No response yet from {', '.join(silent)}." if silent else situation
 
 

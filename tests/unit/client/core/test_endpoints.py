@@ -27,6 +27,17 @@ def test_a_newer_membership_replaces_the_learned_addresses() -> None:
     assert "is gone" not in found.situation()
 
 
+def test_a_node_without_a_leader_counts_as_reachable_until_it_fails() -> None:
+    found = endpoints()
+    found.note_failure("b:1", "timed out", 0.0)
+    found.note_answer("a:1")
+    found.note_problem("a:1", "knows no leader")
+    assert found.situation().startswith("1 of 2")
+    assert found.situation().endswith("Not reachable: b:1 (timed out). a:1 knows no leader.")
+    found.note_failure("a:1", "timed out", 1.0)
+    assert found.situation().startswith("0 of 2")
+
+
 def test_an_older_membership_is_ignored() -> None:
     """The client ignores an older membership. The node that reports it may itself have been removed."""
     found = endpoints()

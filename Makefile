@@ -191,8 +191,8 @@ gateway-patroni: etcd-example-patroni
 	bench/peers/unpack.sh $* .venv/$*
 	touch $@
 
-mutants: env  # insert known bugs and require that a check catches each
-	$(BIN)/python -m tests.verification.mutants --kept .mutants
+mutants: env  # insert known bugs and require that a check catches each; TENTH=SEED runs a random tenth
+	$(BIN)/python -m tests.verification.mutants --kept .mutants $(if $(TENTH),--tenth $(TENTH))
 
 bench-smoke: env  # check that every benchmark runs
 	BENCH_SMOKE=1 $(BIN)/python -m pytest -q tests/system/bench/test_smoke.py

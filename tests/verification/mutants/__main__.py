@@ -16,6 +16,7 @@ from __future__ import annotations
 import argparse
 import hashlib
 import os
+import random
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -132,6 +133,7 @@ def main() -> int:
     )
     parser.add_argument("words", nargs="*", metavar="WORD", help="only mutants whose name contains one of these")
     parser.add_argument("--of", choices=CATALOGUE, help="only mutants of this part")
+    parser.add_argument("--tenth", type=int, metavar="SEED", help="only a random tenth of the mutants")
     parser.add_argument("--resume", "--kept", type=Path, metavar="FILE", help="store verdicts, and reuse stored ones")
     parser.add_argument(
         "--all-checks", "--everybody", action="store_true", help="continue after the first failing check"
@@ -148,6 +150,8 @@ def main() -> int:
     ]
     if not chosen:
         parser.error("no mutant has such a name; omit WORD to run all")
+    if arguments.tenth is not None:
+        chosen = random.Random(arguments.tenth).sample(chosen, (len(chosen) + 9) // 10)
     notes = Console(stderr=True, soft_wrap=True)
     verdicts = list(_verdicts(chosen, arguments.resume, notes, all_checks=arguments.all_checks))
     order = {(area, mutant.name): place for place, (mutant, area) in enumerate(chosen)}

@@ -13,6 +13,7 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 
+MANUAL_PATTERNS = ("docs/**/*", "examples/**/*", "[A-Z]*.md", "shop_sm/**/README.md")
 MANUAL_ENDINGS = (".md", ".svg", ".png", ".py", ".sh", ".toml", ".json", ".yaml", ".yml", ".service", "Dockerfile")
 PICTURE = re.compile(r"!\[[^\]]*\]\([^)]+\)\n*")
 RELATIVE_LINK = re.compile(r"\[([^\]]+)\]\((?!\w+:)([^)]+)\)")
@@ -37,10 +38,10 @@ class FrontPage(MetadataHookInterface):
 
 
 class Manual(BuildHookInterface):
-    """Copies the manual and its examples into the wheel, because messages cite its pages (``replog.manual``)."""
+    """Copies the manual and the files that it links to into the wheel, because messages cite its pages."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         if version != "editable":
-            for path in (*Path(self.root).glob("docs/**/*"), *Path(self.root).glob("examples/**/*")):
+            for path in (path for pattern in MANUAL_PATTERNS for path in Path(self.root).glob(pattern)):
                 if path.name.endswith(MANUAL_ENDINGS) and path.name != "conf.py":
                     build_data["force_include"][str(path)] = f"replog/{path.relative_to(self.root).as_posix()}"

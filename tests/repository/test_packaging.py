@@ -56,11 +56,15 @@ def test_an_installed_wheel_finds_every_page_of_the_manual(wheel: zipfile.ZipFil
     assert all((installed / page.relative_to(ROOT / "docs")).exists() for page in ROOT.glob("docs/**/*.md"))
 
 
-def test_the_wheel_has_the_examples_that_the_manual_links_to(wheel: zipfile.ZipFile) -> None:
-    text = "".join(page.read_text() for page in ROOT.glob("docs/**/*.md"))
-    linked = {f"replog/{path}" for path in re.findall(r"\]\((?:\.\./)+(examples/[^)#]+)", text)}
-    assert {"replog/examples/sqlite_store.py"} <= linked <= set(wheel.namelist())
-    assert {"replog/docs/monitoring/alerts.yml", "replog/docs/monitoring/dashboard.json"} <= set(wheel.namelist())
+def test_the_wheel_has_the_files_that_the_manual_links_to(wheel: zipfile.ZipFile) -> None:
+    linked = {
+        f"replog/{(page.parent / link).resolve().relative_to(ROOT)}"
+        for page in ROOT.glob("docs/**/*.md")
+        for link in re.findall(r"\]\(([\w./-]+)[)#]", page.read_text())
+        if (page.parent / link).is_file()
+    }
+    assert {"replog/examples/sqlite_store.py", "replog/CHANGELOG.md"} <= linked
+    assert linked - set(wheel.namelist()) == set()
 
 
 def test_the_wheel_has_its_licence(wheel: zipfile.ZipFile, metadata: email.message.Message) -> None:

@@ -10,6 +10,7 @@ another ``apply``, and answers each timer with an exception or as it does an inv
 
 from __future__ import annotations
 
+import inspect
 import zlib
 from contextlib import closing, suppress
 from contextvars import Context
@@ -65,7 +66,7 @@ def check_replacement(machine: StateMachine, store: StateStore, *, is_described:
     """
     while isinstance(machine, MachineWrapper):
         machine = machine.machine
-    code = getattr(machine.apply, "__code__", None)
+    code = getattr(inspect.unwrap(machine.apply), "__code__", None)
     checksum = zlib.crc32(repr(code and (code.co_code, code.co_names)).encode())
     own = _Machine(hooks_of(machine).is_service, f"{type(machine).__module__}:{type(machine).__qualname__}", checksum)
     if (stored := store.get_record(_LAST_MACHINE_KEY)) is not None:
@@ -75,7 +76,7 @@ def check_replacement(machine: StateMachine, store: StateStore, *, is_described:
         is_listed = versions.commands is not None or versions.cluster < COMMAND_LISTS
         was_service = is_described and (own.is_service or is_listed)
         last = own if was_service == own.is_service else _Machine(was_service, "another state machine")
-    is_same = last.is_service == own.is_service and (last.name == own.name or last.apply_checksum == checksum)
+    is_same = last.is_service == own.is_service and last.name == own.name
     if not is_same and _loses_timers(machine, store, last, own):
         raise SchemaChanged(
             f"this state belongs to {last.name}, whose pending timers {own.name} cannot run. Nothing was changed. "
@@ -100,6 +101,9 @@ def _loses_timers(machine: StateMachine, store: StateStore, last: _Machine, own:
             log.warning("machine_replaced", previous=last.name, machine=own.name)
             return False
         has_timers = True
+    if has_timers and not last.is_service and last.apply_checksum == own.apply_checksum:
+        log.warning("machine_replaced", previous=last.name, machine=own.name)  # it is renamed, or shares a base class
+        return False
     return has_timers
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import wraps
 
 import msgspec
 import pytest
@@ -151,7 +152,7 @@ class EditedTicker(Plain):
         return {b"tick": b"ok"}[command.payload]
 
 
-@pytest.mark.parametrize(("new", "warnings"), [(RenamedTicker, 0), (EditedTicker, 1), (Plain, 1)])
+@pytest.mark.parametrize(("new", "warnings"), [(Ticker, 0), (RenamedTicker, 1), (EditedTicker, 1), (Plain, 1)])
 def test_a_renamed_class_starts_although_its_timers_use_no_state(new: type, warnings: int) -> None:
     with capture_logs() as logs:
         Applier(new(), state_of(Ticker), code="new")
@@ -161,3 +162,36 @@ def test_a_renamed_class_starts_although_its_timers_use_no_state(new: type, warn
 def test_a_class_that_raises_for_every_timer_is_refused() -> None:
     with pytest.raises(SchemaChanged):
         Applier(EditedTicker(), state_of(Plain), code="new")
+
+
+def decorated(function):
+    return wraps(function)(lambda *arguments: function(*arguments))
+
+
+class Dispatching(Plain):
+    @decorated
+    def apply(self, state, command):
+        return self.handle(state, command)
+
+    handle = Plain.apply
+
+
+def test_a_class_that_shares_only_its_apply_causes_a_warning() -> None:
+    class Other(Dispatching):
+        handle = EditedTicker.apply
+
+    with capture_logs() as logs:
+        Applier(Other(), state_of(Dispatching), code="new")
+    assert [one["event"] for one in logs] == ["machine_replaced"]
+
+
+def test_a_class_whose_apply_has_the_same_decorator_and_calls_another_method_is_refused() -> None:
+    class Other(Plain):
+        @decorated
+        def apply(self, state, command):
+            return self.tick(state, command)
+
+        tick = EditedTicker.apply
+
+    with pytest.raises(SchemaChanged):
+        Applier(Other(), state_of(Dispatching), code="new")

@@ -556,7 +556,8 @@ async def test_only_an_outage_ends_the_wait_for_a_slow_store(autojump_clock, eve
             link.is_cut = False
 
 
-async def test_a_store_that_blocks_the_event_loop_is_no_outage(autojump_clock, events):
+@pytest.mark.parametrize("blocks", [1, 2, 3, 5])
+async def test_a_store_that_blocks_the_event_loop_is_no_outage(autojump_clock, events, blocks):
     class Distant(Link):
         async def read(self, request, **options):
             deadline = trio.current_time() + (options.get("timeout") or 10)
@@ -567,9 +568,10 @@ async def test_a_store_that_blocks_the_event_loop_is_no_outage(autojump_clock, e
 
     class Blocking(ListStore):
         async def apply(self, record):
-            for _ in range(5):
+            for _ in range(blocks):
                 await trio.sleep(0.4)
                 autojump_clock.jump(30)
+            await trio.sleep(2)
             return super().apply(record)
 
     async with NOTES.replicate(Distant(FastSandbox(Journal())), Blocking()) as replicated:

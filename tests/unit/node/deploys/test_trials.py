@@ -396,7 +396,9 @@ def test_a_trial_reports_progress_while_it_lists_the_keys_beside_a_writer(monkey
 
 def test_the_leader_refuses_the_commands_of_a_session_that_is_held_back() -> None:
     leader = connected(cluster := deployed(1))
-    leader.driver.upgrades.pacer.admits = lambda *_: False
+    asked, acknowledged_below = [], leader._sequence
+    leader.driver.upgrades.pacer.admits = lambda _connection, *call: bool(asked.append(call))
     leader.submit(msgspec.msgpack.encode(("fill", {})))
     cluster.settle()
+    assert asked == [(leader.session, acknowledged_below)]
     assert [one.code for one in leader.received(SubmissionRefused)] == ["overloaded"]

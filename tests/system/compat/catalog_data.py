@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from typing import Any
 
-from .cluster import MACHINES, Cluster
+from .cluster import MACHINES, MEMBER_AWAY, Cluster
 from .programs.delayed_node import STEPS_MAX
 from .releases import PROGRAMS, TODAY, Tree
 
@@ -27,7 +27,16 @@ def start_with_pending_work(cluster: Cluster, tree: Tree) -> None:
     cluster.start(tree)
     words = ("upgrade", "activate", 2, "--endpoints", cluster.endpoints, "--timeout", 600)
     activation = cluster.spawn(tree, "activate.log", "-m", "replog", *words)
-    cluster.wait_until("the migration stalls", lambda: cluster.upgrade(tree, "status")["migration_steps"] == STEPS_MAX)
+    output = cluster.folder / "activate.log"
+
+    def is_stalled() -> bool:
+        nonlocal activation
+        if activation.poll() and MEMBER_AWAY in output.read_text():
+            output.unlink()
+            activation = cluster.spawn(tree, output.name, "-m", "replog", *words)
+        return cluster.upgrade(tree, "status")["migration_steps"] == STEPS_MAX
+
+    cluster.wait_until("the migration stalls", is_stalled)
     activation.kill()
 
 

@@ -23,6 +23,8 @@ MACHINES = {
     "amounts": "amounts:Texts",
 }
 WAIT_S_MAX = 120.0
+MEMBER_AWAY = "the leader is not connected to"
+"""The reason with which a leader refuses an upgrade while a member stalls, as it can on a busy machine."""
 
 
 class Cluster:
@@ -106,8 +108,14 @@ class Cluster:
         self.endpoints += f",{address}"
 
     def upgrade(self, tree: Tree, *words: object) -> Any:
-        """Run ``replog upgrade WORDS`` and return its output."""
-        return tree.replog("upgrade", *words, "--endpoints", self.endpoints, "--timeout", WAIT_S_MAX)
+        """Run ``replog upgrade WORDS`` and return its output. Repeat it while a member is disconnected."""
+        deadline = time.monotonic() + WAIT_S_MAX
+        while True:
+            try:
+                return tree.replog("upgrade", *words, "--endpoints", self.endpoints, "--timeout", WAIT_S_MAX)
+            except AssertionError as error:
+                if MEMBER_AWAY not in str(error) or time.monotonic() > deadline:
+                    raise
 
     def spawn(self, tree: Tree, output_name: str, *arguments: object) -> subprocess.Popen[str]:
         """Start a process whose standard output and error are appended to a file in the cluster's folder."""

@@ -45,6 +45,7 @@ class _Machine(NamedTuple):
     is_service: bool
     name: str
     apply_checksum: int = 0
+    """A checksum of the bytecode of ``apply``, which stays the same when the class is renamed."""
 
 
 class _WatchedState(StagedState):

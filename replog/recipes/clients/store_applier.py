@@ -44,6 +44,7 @@ RESULTS_KEPT: Final = 1000
 LEADER_PROBE_S: Final = 0.25
 """While calls wait for a store that makes no progress, it checks this often that a leader is reachable."""
 CONFIRMING_PROBE_S: Final = 1.0
+"""After a failed probe, a second one gets this long to reach a leader before the waiting calls fail."""
 WAITING_RETRY_S: Final = 5.0
 """How often a waiting store tries again. The log may have got a checkpoint that it can read."""
 CALLED_BY_STORE: Final = "a store cannot call submit, sync or checkpoint, because they wait for the store"

@@ -1,7 +1,7 @@
 """Disk faults for the log and the state store: slow, full, failing, corrupt and wiped disks.
 
-Only survivable faults are injected. A majority always keeps its promises. For each corrupt chosen slot, some node keeps
-an intact copy or a durable state that includes the slot.
+Only survivable faults are injected. A majority always keeps its promises. For each corrupt chosen slot, some member
+keeps an intact copy or a durable state that includes the slot.
 """
 
 from __future__ import annotations
@@ -156,11 +156,16 @@ class DiskFaults:
     def is_recoverable(self, nodes: set[NodeId]) -> bool:
         """Return whether the cluster could repair all corrupt slots using only ``nodes``.
 
-        They must form a quorum, and for each corrupt slot one of them must have an intact copy or have applied it
-        durably.
+        They must form a quorum. Only the copies of members count, because a removed node exits.
         """
-        hosts = [self._hosts[node] for node in nodes]
         return self._targets.is_quorum(nodes) and all(
+            self.can_repair(nodes.intersection(one.members)) for one in self._targets.possible_memberships
+        )
+
+    def can_repair(self, nodes: set[NodeId]) -> bool:
+        """Return whether, for each corrupt slot of ``nodes``, one of them has an intact copy or applied it durably."""
+        hosts = [self._hosts[node] for node in nodes]
+        return all(
             any(other.disk.is_intact(slot) or other.durable_through >= slot for other in hosts)
             for host in hosts
             for slot in host.disk.damaged

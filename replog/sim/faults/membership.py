@@ -68,13 +68,15 @@ class MemberFaults:
             rest = set(current.members) - self._target
             voters = self._target
             learners = {node for node in rest if node not in self._disks.lost and self._random.random() < 0.8}
+        if not self._disks.can_repair(self._disks.healthy & (voters | learners)):
+            return False  # the change would remove the last intact copy of a slot
         if_version = self._random.choice((None, current.version, current.version - 1))
         described = tuple(self._described(node) for node in sorted(newcomers))
         asked = ChangeMembers(tuple(sorted(voters)), tuple(sorted(learners)), if_version, described)
         self._targets.scheduler.trace_line(
             f"-- {node_name(leader.node)} is asked for the voters {asked.voters}, {asked.learners}"
         )
-        self._targets.on_asked(voters)
+        self._targets.on_asked(voters, learners)
         leader.put(asked)
         return True
 
@@ -106,7 +108,7 @@ class MemberFaults:
             self._witnesses.add(new.node)
         voters = tuple(node for node in current.voters if node != old.node)
         learners = tuple(node for node in (*current.learners, new.node) if node != old.node)
-        self._targets.on_asked(voters)
+        self._targets.on_asked(voters, learners)
         leader.put(ChangeMembers(voters, learners, current.version, (self._described(new.node),)))
         return True
 

@@ -57,14 +57,22 @@ class FaultTargets:
         witnesses = [self.hosts[node] for node in membership.witnesses if node in nodes]
         return {one.node for one in witnesses if not any(_can_catch_up(one, state) for state in states)}
 
-    def on_asked(self, voters: Collection[NodeId]) -> None:
-        """Record a request to make ``voters`` the voters. The leader may handle it after a delay."""
-        self._asked.append((self.scheduler.now_s, Membership(1, tuple(sorted(voters)))))
+    def on_asked(self, voters: Collection[NodeId], learners: Collection[NodeId]) -> None:
+        """Record a request for a membership change. The leader may handle it after a delay."""
+        self._asked.append((self.scheduler.now_s, Membership(1, tuple(sorted(voters)), tuple(sorted(learners)))))
+
+    def _pending_changes(self) -> list[Membership]:
+        self._asked = [one for one in self._asked if one[0] >= self.scheduler.now_s - ASKED_S]
+        return [asked for _, asked in self._asked]
+
+    @property
+    def possible_memberships(self) -> list[Membership]:
+        """The memberships that the nodes might be using, and those that a recent request might bring about."""
+        return self._checker.members.possibly_needed + self._pending_changes()
 
     def survives_pending_changes(self, nodes: set[NodeId]) -> bool:
         """Return whether ``nodes`` would still form a quorum if any recently requested change took effect."""
-        self._asked = [one for one in self._asked if one[0] >= self.scheduler.now_s - ASKED_S]
-        return all(asked.is_quorum(nodes) for _, asked in self._asked)
+        return all(asked.is_quorum(nodes) for asked in self._pending_changes())
 
     def some_host(self) -> Host:
         return self.hosts[self.random.choice(tuple(self.hosts))]

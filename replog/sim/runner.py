@@ -346,6 +346,7 @@ class Simulation:
             is_quorum = members.is_quorum({host.node for host in voters if not host.faults.is_state_full})
             if not is_served() and is_quorum and not all(host.faults.is_full for host in voters):
                 return self.faults.may_wait_for_any_member
+            self.network.faults.flip_rate = 0.0  # each corrupt chunk costs a timeout, and there are thousands of chunks
         return True
 
     def _fetched_bytes(self) -> dict[NodeId, int]:

@@ -20,6 +20,7 @@ from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.peers import Peer
 from replog.sim import SeedResult, replay, run_seed, run_seeds
 from replog.sim.checkers.protocol import ViolationFound
+from replog.sim.faults.injector import SLOW_CHUNK_S
 from replog.sim.runner import Simulation
 from replog.sim.workload import RegisterWorkload
 
@@ -195,7 +196,7 @@ def test_the_progress_check_fails_if_no_node_can_vote() -> None:
     assert found.value.violation.checker == "progress"
 
 
-def run_with_a_slow_snapshot(*, is_third_healed: bool) -> Simulation:
+def run_with_a_slow_snapshot(*, is_third_healed: bool, flip_rate: float = 0.0) -> Simulation:
     """Run a simulation in which n3 misses all writes. It then fetches a snapshot, and n1's disk stays full."""
     simulation = Simulation(SLOW_SNAPSHOT_SEED, replicas=3, workload=RegisterWorkload(), steps=2_500, trace=None)
     n1, n2, n3 = map(NodeId, (1, 2, 3))
@@ -210,6 +211,8 @@ def run_with_a_slow_snapshot(*, is_third_healed: bool) -> Simulation:
     faults._choose_full = lambda _: n1
     faults._random = SimpleNamespace(random=lambda: 0.9, choice=lambda _: "dead")  # n1's state keeps its space
     simulation._founder_wait_s = lambda: 0.0
+    if flip_rate:
+        simulation.network.faults.flip_rate = flip_rate
     simulation.run()
     return simulation
 
@@ -219,6 +222,15 @@ def run_with_a_slow_snapshot(*, is_third_healed: bool) -> Simulation:
 def test_a_slow_snapshot_extends_the_wait_for_equal_replicas(is_third_healed: bool) -> None:
     simulation = run_with_a_slow_snapshot(is_third_healed=is_third_healed)
     assert simulation.hosts[NodeId(3)].count["slow_chunk"] > 10
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("chunk_s", "final_rate"), [(0.0, 0.05), (SLOW_CHUNK_S, 0.0)], ids=["in time", "extended"])
+def test_bit_flips_end_only_when_a_snapshot_extends_the_wait(monkeypatch, chunk_s, final_rate):
+    monkeypatch.setattr("replog.sim.faults.injector.SLOW_CHUNK_S", chunk_s)
+    network = run_with_a_slow_snapshot(is_third_healed=True, flip_rate=0.05).network
+    assert network.count["value_flipped"] > 0
+    assert network.faults.flip_rate == final_rate
 
 
 @pytest.mark.slow

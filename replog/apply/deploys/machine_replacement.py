@@ -5,12 +5,14 @@ client. Another class is no fault in itself: it may be renamed, wrap the old one
 looks at what the new class does with the timers. ``Service.check_state`` compares one service with another.
 
 Between two plain state machines, a timer that uses no state proves nothing. The new class is refused only if it has
-another ``apply``, and answers each timer with an exception or as it does an invalid command.
+another ``apply``, and answers each timer with an exception or as it does an invalid command. Any answer will do if
+the new class has taken the old one's place in its module.
 """
 
 from __future__ import annotations
 
 import inspect
+import sys
 import zlib
 from contextlib import closing, suppress
 from contextvars import Context
@@ -98,7 +100,11 @@ def _loses_timers(machine: StateMachine, store: StateStore, last: _Machine, own:
         if is_service_called if last.is_service else is_state_used:
             return False
         is_answered = reply is not None and not last.is_service
-        if is_answered and (not reply or reply != _try_timer(machine, store, _INVALID_PAYLOAD, timer.at_ms)[2]):
+        if is_answered and (
+            not reply
+            or _is_renamed(last, type(machine))
+            or reply != _try_timer(machine, store, _INVALID_PAYLOAD, timer.at_ms)[2]
+        ):
             log.warning("machine_replaced", previous=last.name, machine=own.name)
             return False
         has_timers = True
@@ -106,6 +112,12 @@ def _loses_timers(machine: StateMachine, store: StateStore, last: _Machine, own:
         log.warning("machine_replaced", previous=last.name, machine=own.name)  # it is renamed, or shares a base class
         return False
     return has_timers
+
+
+def _is_renamed(last: _Machine, cls: type) -> bool:
+    """Return whether the last class was in the module of ``cls``, where its name is now gone or an alias of ``cls``."""
+    module, _, name = last.name.partition(":")
+    return module == cls.__module__ and getattr(sys.modules.get(module), name.partition(".")[0], cls) is cls
 
 
 def _is_of_service(timer: Timer) -> bool:

@@ -164,6 +164,35 @@ def test_a_class_that_raises_for_every_timer_is_refused() -> None:
         Applier(EditedTicker(), state_of(Plain), code="new")
 
 
+class Metronome(Plain):
+    def apply(self, state, command):
+        return b"ok"
+
+
+@pytest.mark.parametrize("keeps_alias", [False, True])
+def test_a_class_that_is_renamed_and_edited_in_one_deploy_starts(monkeypatch, keeps_alias):
+    store = state_of(Ticker)
+    monkeypatch.delitem(globals(), "Ticker")
+    if keeps_alias:
+        monkeypatch.setitem(globals(), "Ticker", Metronome)
+    with capture_logs() as logs:
+        Applier(Metronome(), store, code="new")
+    assert [one["event"] for one in logs] == ["machine_replaced"]
+
+
+def test_another_class_of_the_module_that_ignores_the_timers_is_refused():
+    with pytest.raises(SchemaChanged):
+        Applier(Metronome(), state_of(Plain), code="new")
+
+
+@pytest.mark.parametrize("new", [EditedTicker, Shop], ids=["it raises", "another module"])
+def test_a_class_that_cannot_run_the_timers_is_refused_although_the_old_one_is_gone(monkeypatch, new):
+    store = state_of(Plain)
+    monkeypatch.delitem(globals(), "Plain")
+    with pytest.raises(SchemaChanged):
+        Applier(new(), store, code="new")
+
+
 def decorated(function):
     return wraps(function)(lambda *arguments: function(*arguments))
 

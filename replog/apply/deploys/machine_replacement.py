@@ -4,9 +4,9 @@ A timer fires once and has no caller who could retry it. A node with the wrong c
 client. Another class is no fault in itself: it may be renamed, wrap the old one, or replace it on purpose. So the check
 looks at what the new class does with the timers. ``Service.check_state`` compares one service with another.
 
-Between two plain state machines, a timer that uses no state proves nothing. The new class is refused only if it has
-another ``apply``, and answers each timer with an exception or as it does an invalid command. Any answer will do if
-the new class has taken the old one's place in its module.
+Between two plain state machines, a timer that uses no state proves nothing. The node refuses the new class only if its
+``apply`` differs and rejects every timer. An exception counts as a rejection. So does the reply that the class gives to
+an invalid command, unless the class was renamed within its module.
 """
 
 from __future__ import annotations

@@ -476,14 +476,29 @@ _decoder: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result)
 Outcome = TypeVar("Outcome", bound=Result)
 
 
-def explained(command: Command, result: Outcome) -> Outcome | NeedsUpgrade:
-    """Return ``result``, or ``NeedsUpgrade`` if the shop did not know ``command`` because it is at an older version.
+def explained(command: Command, result: Outcome) -> Outcome | InvalidField | NeedsUpgrade:
+    """Return ``result``, but replace ``Malformed`` with its cause if ``command`` shows one.
 
-    Version 1 must reply ``Malformed`` to a newer command, because that is what replicas of the older release reply.
+    The cause is a field of the wrong type, or a command that needs a newer version of the shop. Version 1 must reply
+    ``Malformed`` to a newer command, because that is what replicas of the older release reply.
     """
-    if isinstance(result, Malformed) and (version := version_needed(command)) > 1:
-        return NeedsUpgrade(version)
-    return result
+    if not isinstance(result, Malformed):
+        return result
+    if invalid := _field_of_wrong_type(command):
+        return invalid
+    return NeedsUpgrade(version) if (version := version_needed(command)) > 1 else result
+
+
+def _field_of_wrong_type(record: object) -> InvalidField | None:
+    """Find the innermost field of a command that the replicas cannot decode."""
+    for field in msgspec.structs.fields(record) if isinstance(record, msgspec.Struct) else ():
+        value = getattr(record, field.name)
+        try:
+            msgspec.msgpack.decode(_encoder.encode(value), type=field.type)
+        except msgspec.ValidationError as error:
+            inner = map(_field_of_wrong_type, value if isinstance(value, list) else [value])
+            return next(filter(None, inner), InvalidField(field.name, f"wrong type ({error})"))
+    return None
 
 
 def encode_result(result: Result) -> bytes:

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 RESTART_AFTER_S = 2.0
 POLL_INTERVAL_S = 0.5
+STARTUP_POLL_INTERVAL_S = 0.05
 MERCHANT, PASSWORD = "merchant", "tea-and-clay"
 
 
@@ -142,6 +143,7 @@ class _Shop:
         import trio
         from rich.live import Live
 
+        await self._wait_until_listening()
         print_text(("Leaf & Clay", "bold"), f" is open at http://127.0.0.1:{self._plan.port}/")
         print_text(f"the back office is at /desk; log in as {MERCHANT} with the password {PASSWORD}")
         print_text("the replicas, in another terminal:")
@@ -155,6 +157,18 @@ class _Shop:
                 if console.is_terminal:
                     live.update(await self._table(), refresh=True)
                 await trio.sleep(POLL_INTERVAL_S)
+
+    async def _wait_until_listening(self) -> None:
+        """Wait until a web process accepts connections. Raises ``Unavailable`` if all of them exit first."""
+        import trio
+
+        while any(process.poll() is None for process in self._web):
+            with suppress(OSError):
+                async with await trio.open_tcp_stream("127.0.0.1", self._plan.port):
+                    return
+            await trio.sleep(STARTUP_POLL_INTERVAL_S)
+        log = (self._cluster.folder / "web1.log").read_text(encoding="utf-8", errors="replace")
+        raise Unavailable(f"the web processes exited during startup; the log of web1 ends with: {log[-1000:]}")
 
     async def _restart_exited(self) -> None:
         """Restart each process that has been down for ``RESTART_AFTER_S``, a delay that makes failover observable.
@@ -192,5 +206,5 @@ class _Shop:
                 table.add_row(name, "down" if pid is None else "starting", str(pid or "-"), "-")
         for number, process in enumerate(self._web, 1):
             is_up = process.poll() is None
-            table.add_row(f"web{number}", "serving" if is_up else "down", str(process.pid) if is_up else "-", "")
+            table.add_row(f"web{number}", "running" if is_up else "down", str(process.pid) if is_up else "-", "")
         return table

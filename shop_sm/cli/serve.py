@@ -47,6 +47,8 @@ def serve(
 
     options = WebOptions(endpoints, read_secret(secret_file), TestProvider(payments), is_https=https)
     listener = listening(host, port, is_shared=shared_port)
+    if not shared_port:  # on a shared port, the other processes take the connections until this one is ready
+        listener.listen()
     note(f"the shop is at http://{host}:{listener.getsockname()[1]}/, its API at /api/openapi.json")
     serve_forever(options, listener)
 

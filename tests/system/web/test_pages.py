@@ -539,6 +539,7 @@ async def test_a_cart_form_is_applied_atomically(site: ShopSite, monkeypatch: py
         answer = await ann.post("/cart", **form)
     if answer.status == 503:
         assert "Nothing was done" in answer.words
+        assert "not been charged" not in answer.words  # an earlier request may have paid
         assert (await ann.get("/cart")).fields("/cart") == before
         answer = await ann.post("/cart", **answer.fields("/cart"))
     assert answer.status == 303

@@ -130,11 +130,18 @@ def test_shop_dev_serves_until_ctrl_c_and_leaves_no_process(tmp_path: Path) -> N
         text=True,
     )
     try:
+        told = ""
+        for line in process.stdout:
+            told += line
+            if "is open" in line:
+                socket.create_connection(("127.0.0.1", port)).close()
+            if "Ctrl-C" in line:
+                break
         page = Shopper(port).get("/")
         inside = psutil.Process(process.pid).children(recursive=True)
     finally:
         process.send_signal(signal.SIGINT)
-        told, _ = process.communicate(timeout=PATIENCE_S)
+        told += process.communicate(timeout=PATIENCE_S)[0]
     assert "Sencha, first flush" in page.text
     assert len(inside) == 2
     assert f"is open at http://127.0.0.1:{port}/" in told

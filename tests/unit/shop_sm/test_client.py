@@ -129,3 +129,14 @@ async def test_a_batch_has_a_result_for_each_command_or_one_refusal() -> None:
     results = await shop.run_batch([PutProduct("cup", "Cup", 1, "USD"), ShipOrder("o-1")])
     assert [type(result) for result in results] == [ProductStored, UnknownOrder]
     assert [type(result) for result in await shop.run_batch([RegisterCustomer("b", "B")] * 300)] == [InvalidField]
+
+
+async def test_a_refusal_names_the_field_that_has_the_wrong_type() -> None:
+    shop = await opened_shop()
+    refusals = [
+        await shop.put_product("tea", "Tea", 2.50, "USD"),
+        await shop.place_order("o-1", "ann", [("tea", 1), ("tea", "2")]),
+        await shop.set_address("o-1", None),  # this command also needs version 2
+        *await shop.run_batch([ShipOrder("o-1"), RegisterCustomer(7, "Bea")]),
+    ]
+    assert [one.field for one in refusals] == ["price_minor", "quantity", "ship_to", "customer"]

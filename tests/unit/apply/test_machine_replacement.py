@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from functools import wraps
 
 import msgspec
 import pytest
@@ -101,10 +100,8 @@ def rows_after_timers(machine: type, store: MemoryStateStore) -> list:
 OTHER_KINDS = [(Offers, Shop), (Offers, Plain), (Offers, StoresAnything), (Offers, Describing), (Plain, Offers)]
 
 
-@pytest.mark.parametrize(
-    ("old", "new", "is_named"),
-    [(Plain, Shop, True), *((*pair, is_named) for pair in OTHER_KINDS for is_named in (True, False))],
-)
+@pytest.mark.parametrize("is_named", [True, False])
+@pytest.mark.parametrize(("old", "new"), OTHER_KINDS)
 def test_a_class_that_cannot_run_the_timers_is_refused_and_changes_nothing(
     old: type, new: type, is_named: bool
 ) -> None:
@@ -136,91 +133,21 @@ def test_a_service_refuses_the_description_of_a_plain_state_machine() -> None:
         Applier(Offers(), state_of(Describing, has_timer=False), code="new")
 
 
-class Ticker(Plain):
+class Unrelated(Plain):
     def apply(self, state, command):
-        if command.payload == SET_TIMER:
-            state.schedule(b"tick", 1_000, b"tick")
-        return b"ok"
+        pytest.fail("a timer has run before its time")
 
 
-class RenamedTicker(Ticker):
-    pass
-
-
-class EditedTicker(Plain):
-    def apply(self, state, command):
-        return {b"tick": b"ok"}[command.payload]
-
-
-@pytest.mark.parametrize(("new", "warnings"), [(Ticker, 0), (RenamedTicker, 1), (EditedTicker, 1), (Plain, 1)])
-def test_a_renamed_class_starts_although_its_timers_use_no_state(new: type, warnings: int) -> None:
+@pytest.mark.parametrize("has_timer", [False, True])
+@pytest.mark.parametrize("new", [Plain, RenamedPlain, Unrelated, Shop])
+def test_another_plain_class_starts_and_warns_of_pending_timers(new: type, has_timer: bool) -> None:
     with capture_logs() as logs:
-        Applier(new(), state_of(Ticker), code="new")
-    assert [one["event"] for one in logs] == ["machine_replaced"] * warnings
+        Applier(new(), state_of(Plain, has_timer=has_timer), code="new")
+    assert [one["event"] for one in logs] == ["machine_replaced"] * (has_timer and new is not Plain)
 
 
-def test_a_class_that_raises_for_every_timer_is_refused() -> None:
-    with pytest.raises(SchemaChanged):
-        Applier(EditedTicker(), state_of(Plain), code="new")
-
-
-class Metronome(Plain):
-    def apply(self, state, command):
-        return b"ok"
-
-
-@pytest.mark.parametrize("keeps_alias", [False, True])
-def test_a_class_that_is_renamed_and_edited_in_one_deploy_starts(monkeypatch, keeps_alias):
-    store = state_of(Ticker)
-    monkeypatch.delitem(globals(), "Ticker")
-    if keeps_alias:
-        monkeypatch.setitem(globals(), "Ticker", Metronome)
+def test_the_checksum_that_an_earlier_release_stored_with_the_name_is_ignored() -> None:
+    (store := state_of(Plain)).put_record(b"last machine", msgspec.msgpack.encode([False, f"{__name__}:Plain", 7]))
     with capture_logs() as logs:
-        Applier(Metronome(), store, code="new")
-    assert [one["event"] for one in logs] == ["machine_replaced"]
-
-
-def test_another_class_of_the_module_that_ignores_the_timers_is_refused():
-    with pytest.raises(SchemaChanged):
-        Applier(Metronome(), state_of(Plain), code="new")
-
-
-@pytest.mark.parametrize("new", [EditedTicker, Shop], ids=["it raises", "another module"])
-def test_a_class_that_cannot_run_the_timers_is_refused_although_the_old_one_is_gone(monkeypatch, new):
-    store = state_of(Plain)
-    monkeypatch.delitem(globals(), "Plain")
-    with pytest.raises(SchemaChanged):
-        Applier(new(), store, code="new")
-
-
-def decorated(function):
-    return wraps(function)(lambda *arguments: function(*arguments))
-
-
-class Dispatching(Plain):
-    @decorated
-    def apply(self, state, command):
-        return self.handle(state, command)
-
-    handle = Plain.apply
-
-
-def test_a_class_that_shares_only_its_apply_causes_a_warning() -> None:
-    class Other(Dispatching):
-        handle = EditedTicker.apply
-
-    with capture_logs() as logs:
-        Applier(Other(), state_of(Dispatching), code="new")
-    assert [one["event"] for one in logs] == ["machine_replaced"]
-
-
-def test_a_class_whose_apply_has_the_same_decorator_and_calls_another_method_is_refused() -> None:
-    class Other(Plain):
-        @decorated
-        def apply(self, state, command):
-            return self.tick(state, command)
-
-        tick = EditedTicker.apply
-
-    with pytest.raises(SchemaChanged):
-        Applier(Other(), state_of(Dispatching), code="new")
+        Applier(Plain(), store, code="new")
+    assert logs == []

@@ -244,9 +244,9 @@ MUTANTS = (
         COMPARED,
     ),
     _mutant(
-        "the backlog that outlasts a hold is forgotten",
+        "one bulk command raises the limit on the steps",
         "node/deploys/step_pacer.py",
-        "self._backlogs.setdefault(_UNKNOWN, _Backlog()).rows += ",
+        " - self._largest_write",
         "",
         ("tests/unit/node/deploys/test_step_pacer.py",),
     ),

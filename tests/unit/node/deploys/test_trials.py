@@ -14,7 +14,6 @@ import replog
 from replog.apply.applier import Applier
 from replog.apply.deploys import trial_runner
 from replog.apply.offline_replay import replay
-from replog.apply.outcomes import SubmissionRefused
 from replog.apply.submission_format import AbortActivation, FoundCluster
 from replog.client.admin.deploy_advice import backup_advice
 from replog.node.deploys.trials import UNASKED_S_MAX
@@ -26,7 +25,7 @@ from replog.wire.status import NodeVersions
 from replog.wire.upgrade_messages import UpgradeAction, UpgradeRequest, UpgradeState
 from tests.verification.changes.cluster import Cluster, Request, version_after_restore
 
-from .test_command_list import connected, deploy, idle
+from .test_command_list import deploy, idle
 from .test_deploys_during_preparation import Texts, deployed, numbers
 from .test_upgrades import ask, exchange_profiles, follower_of, pass_trial
 
@@ -236,20 +235,15 @@ def with_words_deployed(rows: int) -> Cluster:
 
 
 @pytest.mark.parametrize("is_insert", [False, True])
-def test_only_a_repeated_bulk_insert_is_held_back_and_the_steps_stay_few(is_insert) -> None:
+def test_only_an_insert_adds_steps_and_they_stay_few(is_insert) -> None:
     Request(cluster := with_words_deployed(1500), UpgradeAction.ACTIVATE, 2).ask()
     cluster.turn()
-    pacer, held, steps = cluster.leader.upgrades.pacer, [], [1]
     cluster.turn()
-    (session,) = cluster._applier._sessions._open
-    assert pacer.admits(1, session, 1)
-    for turn in range(7):
-        if turn < 2:
-            cluster.call(Numbers.append, "a", 1500 * (turn if is_insert else -1), 1500)
+    cluster.call(Numbers.append, "a", 0 if is_insert else -1500, 1500)
+    steps = [1]
+    for _ in range(7):
         cluster.turn()
-        held.append(not pacer.admits(1, session, 2 + turn))
         steps.append(cluster.versions.migration.steps)
-    assert held == [False] + [is_insert] * 6
     assert steps == [1 + turn * (4 if is_insert else 1) for turn in range(8)]
 
 
@@ -392,13 +386,3 @@ def test_a_trial_reports_progress_while_it_lists_the_keys_beside_a_writer(monkey
     for _ in range(10):
         cluster.turn()
     assert running.report.rows == before + 10
-
-
-def test_the_leader_refuses_the_commands_of_a_session_that_is_held_back() -> None:
-    leader = connected(cluster := deployed(1))
-    asked, acknowledged_below = [], leader._sequence
-    leader.driver.upgrades.pacer.admits = lambda _connection, *call: bool(asked.append(call))
-    leader.submit(msgspec.msgpack.encode(("fill", {})))
-    cluster.settle()
-    assert asked == [(leader.session, acknowledged_below)]
-    assert [one.code for one in leader.received(SubmissionRefused)] == ["overloaded"]

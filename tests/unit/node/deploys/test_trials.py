@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from datetime import date
+from datetime import date, timedelta
 from types import SimpleNamespace
 from uuid import uuid4
 
@@ -13,6 +13,7 @@ import pytest
 import replog
 from replog.apply.applier import Applier
 from replog.apply.deploys import trial_runner
+from replog.apply.metadata import Safe
 from replog.apply.offline_replay import replay
 from replog.apply.submission_format import AbortActivation, FoundCluster
 from replog.client.admin.deploy_advice import backup_advice
@@ -386,3 +387,38 @@ def test_a_trial_reports_progress_while_it_lists_the_keys_beside_a_writer(monkey
     for _ in range(10):
         cluster.turn()
     assert running.report.rows == before + 10
+
+
+class Dated(replog.Service, version=2, previous=Numbers):
+    build = "dated"
+    events = replog.Table[tuple[str, int], date]()
+    events.migrate(to=2, old=int, up=lambda _: date.today() + timedelta(days=30))
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("backup_turns", [(), (2,), range(100)])
+@pytest.mark.parametrize("new", [Words, Dated])
+def test_a_conversion_that_reads_the_clock_needs_a_backup_from_after_the_migration(new, backup_turns, restarts) -> None:
+    def is_asking_after_backup(log_time_ms: int) -> bool:
+        cluster._applier.note_safe(Safe(backup_log_time_ms=log_time_ms))
+        cluster.turn()
+        return bool(backup_advice([SimpleNamespace(versions=NodeVersions(**times()))]))
+
+    def times() -> dict[str, int]:
+        return {name: getattr(cluster._applier.safe, name) for name in ("backup_log_time_ms", "lossy_down_at_ms")}
+
+    (cluster := with_words_deployed(200)).restart(new())
+    assert not is_asking_after_backup(cluster._applier.log_time_ms)
+    while cluster.versions.migration is None:
+        Request(cluster, UpgradeAction.ACTIVATE, 2).ask()
+        cluster.turn()
+    for turn in range(100):
+        unfinished_ms = cluster._applier.log_time_ms
+        assert is_asking_after_backup(unfinished_ms * (turn in backup_turns)) == (new is Dated)
+        if cluster.versions.migration is None:
+            break
+        if restarts and turn == 4:
+            cluster.restart()
+    cluster.turn()
+    assert is_asking_after_backup(unfinished_ms) == (new is Dated)
+    assert not is_asking_after_backup(cluster._applier.log_time_ms)

@@ -7,6 +7,8 @@ import random
 import signal
 from contextlib import nullcontext
 from datetime import UTC, datetime
+from types import SimpleNamespace
+from typing import Any
 
 import attrs
 import pytest
@@ -27,6 +29,7 @@ from replog.gateway.events import LogEvents
 from replog.gateway.problems import Problem
 from replog.recipes import Log
 from replog.sandbox_io.async_client import AsyncSandboxClient
+from replog.text_file_decoding import TextError
 from tests.unit.recipes.log_fixtures import FastSandbox, Journal, Journal2, Note
 
 
@@ -63,6 +66,7 @@ class Shell(AsyncSandboxClient):
     def __init__(self, monkeypatch, capsys):
         super().__init__(FastSandbox(App(), command_bytes_max=1000))
         self._monkeypatch, self._capsys = monkeypatch, capsys
+        self._io_loop = SimpleNamespace(session=SimpleNamespace(command_bytes_max=1000))
         self.before_submit = self.before_read = lambda: None
         monkeypatch.setattr("replog.client.connect", lambda *_, **__: nullcontext(self))
         monkeypatch.setattr(payloads, "stdin_descriptor", lambda: 0)
@@ -240,3 +244,22 @@ def test_list_shows_only_a_finished_checkpoint(shell, capsys):
     list_logs()
     rows = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()[1:]]
     assert rows == ["audit._blobs 0 - 0 - -", "fragile 0 - 0 - -", "numbers 7 3 9 5 4"]
+
+
+def test_a_line_that_cannot_fit_is_refused_before_it_is_parsed(shell, monkeypatch):
+    monkeypatch.setattr(log_appender, "PARSED_LINE_BYTES_MAX", 100)  # the cluster's limit is higher, so line 2 fits
+    report, error = shell.append("numbers", f"1\n{2:500}\n{'[' * 5000}", 100)
+    assert (type(error), report["lines"], shell.values()) == (TextError, 2, [1, 2])
+
+
+def test_whole_records_are_appended_with_one_warning(shell, monkeypatch):
+    class Documents(replog.Service):
+        documents = Log[dict[str, Any]]()
+
+    shell._replog_sandbox = FastSandbox(Documents())
+    monkeypatch.setattr(log_appender, "note", (warnings := []).append)
+    shell.append("documents", '{"position": 1, "value": 2}\n' * 7)
+    assert not warnings
+    tail("documents", json=True)
+    shell.append("documents", "\n".join(map(json.dumps, records := shell.printed())))
+    assert (len(warnings), shell.values("documents", after="7")) == (1, records)

@@ -5,7 +5,10 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 HANGS: Final = "accepts connections but does not answer"
-"""The problem text for a node whose kernel accepts connections while its process does not respond."""
+"""The problem text for a node whose kernel accepts connections while its process does not respond.
+
+It is frozen, because programs such as the shop look for it in the error of ``ask_status``.
+"""
 
 
 class ConnectionByteCounters(NamedTuple):

@@ -22,11 +22,13 @@ from replog.service.class_members import Layout, has_migrated_values
 from replog.service.tables.down_check import reads_back
 from replog.service.values.value_codecs import Shape, pack, unpack
 
-from .caller_version_check import compatible_since
+from .caller_version_check import compatible_since, version_that_refused
 from .converted_methods import converted_none, is_recipes_own, kv_method_name, value_form
 
 _UNBOUND: Final = 0
 """Stands for the request without ``only_in``, which a cluster serves if it is newer than the client."""
+_SEARCHED_VERSIONS_MAX: Final = 4
+"""How many earlier versions a call tries. An older cluster names its version when it refuses the unbound request."""
 
 
 def add_converting_callers(layout: Layout) -> None:
@@ -55,19 +57,24 @@ class ConvertingCaller:
             last_seen: For each version of the client's classes, the version under which their last call has run.
         """
         newest, (own, _) = self._method.encode_call(args, kwargs), self._method._versions
-        likely, problem = dict.fromkeys((last_seen.get(own, own), own, own - 1)), ""
-        # The active version only rises, so the ascending search cannot miss it.
-        for version in (*likely, *range(self._layout.oldest, own + 1), _UNBOUND):
+        likely, problems = dict.fromkeys((last_seen.get(own, own), own, own - 1)), dict[int, str]()
+        # The active version only rises, so an ascending search cannot skip it.
+        versions = (*likely, *range(max(self._layout.oldest, own - _SEARCHED_VERSIONS_MAX), own + 1), _UNBOUND)
+        for version in versions:
             try:
                 codec, call = self._encoded_for(version or own, newest)
             except ValueError as error:
-                problem = str(error)
+                problems[version] = str(error)
                 continue
             try:
                 answer = yield pack((*call, version)) if version else newest
             except CommandFailed as error:
-                if problem and "the client is too new" in error.text:
-                    error.args = (f"{problem}. {error}",)
+                active = version_that_refused(error.text)
+                if version == _UNBOUND and active and active not in versions:
+                    last_seen[own] = active
+                    return (yield from self.call(last_seen, args, kwargs))
+                if active in problems:
+                    error.args = (f"{problems[active]}. {error}",)
                 raise
             except IdempotencyConflict as conflict:
                 return (yield from self._repeat_in_earlier_form(version or own, newest, conflict))
@@ -91,7 +98,9 @@ class ConvertingCaller:
         self, active: int, newest: bytes, conflict: IdempotencyConflict
     ) -> Generator[bytes, Any, tuple[Any, Any]]:
         """Fetch the first result of an idempotency key that the same call has used before an activation."""
-        for version in reversed(range(self._layout.oldest, active)):
+        part: Any = self._method.part
+        last_of_each_form = {active - 1, *(one.to - 1 for one in part._replog_migrations)}
+        for version in sorted((one for one in last_of_each_form if self._layout.oldest <= one < active), reverse=True):
             try:
                 codec, call = self._encoded_for(version, newest)
             except ValueError:

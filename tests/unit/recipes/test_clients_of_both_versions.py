@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import cache
-from itertools import islice
+from itertools import count, islice
 from random import Random
 from typing import Any, NamedTuple
 from unittest import mock
@@ -14,6 +14,7 @@ import pytest
 import replog
 from replog.recipes import KV, Log, Queue, RevisionMismatch
 from replog.service.calls.method_lookup import method_of
+from replog.service.versions.converting_caller import ConvertingCaller
 from replog.testing import Sandbox
 from tests.unit.service.cluster_versions import finalize, unfinalized
 
@@ -280,3 +281,32 @@ async def test_async_stores_and_watches_continue_across_the_activation(has_previ
             then()
         await first.sync()
     assert (cents, millicents) == ([1, 2, 1, 2], [1000, 2000, 1000, 2000])
+
+
+@pytest.mark.parametrize("active", [1, 202612, 202700])
+def test_the_number_of_requests_does_not_grow_with_the_version_numbers(active, monkeypatch):
+    class Old(replog.Service, version=active):
+        log = Log[int]()
+
+    class New(replog.Service, version=202701):
+        log = Log[str]()
+        log.migrate(to=202701, old=int, up=str, down=int)
+
+    class Later(New, version=202801):
+        pass
+
+    def encoded_for(*arguments, real=ConvertingCaller._encoded_for):
+        assert next(requests) < 80
+        return real(*arguments)
+
+    requests, sandbox = count(), Sandbox(Old())
+    monkeypatch.setattr(ConvertingCaller, "_encoded_for", encoded_for)
+    keyed = sandbox.with_options(idempotency_key="a")
+    assert keyed.call(New.log.append, "7") == 1
+    with pytest.raises(replog.CommandFailed, match=f"version {active} cannot store"):
+        sandbox.call(New.log.append, "07")
+    sandbox.upgrade(Later())
+    assert keyed.call(New.log.append, "7") == 1
+    with pytest.raises(replog.IdempotencyConflict):
+        keyed.call(New.log.append, "8")
+    assert [one.value for one in sandbox.call(New.log.read)] == ["7"]

@@ -321,3 +321,39 @@ async def test_a_download_does_not_start_over_because_the_nearest_replica_is_beh
 
     async with NOTES.replicate(TwoNodes(sandbox), store := ListStore()):
         assert (store.texts, len(asked)) == (["a"], 1)
+
+
+@pytest.mark.parametrize("width", [1, 4])
+@pytest.mark.parametrize("patience_s", [0.25, 0.35, 0.55])
+async def test_a_distant_reader_advances_although_steps_are_cancelled(autojump_clock, monkeypatch, width, patience_s):
+    class Distant(AsyncSandboxClient):
+        async def read(self, request, **options):
+            await trio.sleep(0.2)
+            return await super().read(request, **options)
+
+    monkeypatch.setattr(log, "READ_RECORDS_MAX", 2)
+    monkeypatch.setattr(Window, "on_answered", lambda window, *_: setattr(window, "width", width))
+    (sandbox := FastSandbox(Journal())).call(NOTES.extend, notes := [Note(str(number)) for number in range(30)])
+    reader, values = NOTES.follow(Distant(sandbox)), []
+    for _ in range(40):
+        with trio.move_on_after(patience_s):
+            values.append((await anext(reader)).value)
+    assert values == notes
+
+
+@pytest.mark.parametrize("through", [0, 2])
+async def test_start_skips_only_the_records_that_were_trimmed_before_the_first_step(monkeypatch, through):
+    monkeypatch.setattr(log, "READ_RECORDS_MAX", 1)
+    (sandbox := FastSandbox(Journal())).call(NOTES.extend, list(map(Note, "abcde")))
+    reader = NOTES.follow(sandbox.async_client(), after="start")
+    sandbox.call(NOTES.trim, through)
+    assert (await anext(reader)).position == through + 1
+    sandbox.call(NOTES.trim, 4)
+    with pytest.raises(Trimmed):
+        await anext(reader)
+
+
+async def test_start_waits_for_the_next_record_of_a_log_that_is_trimmed_to_its_end(tmp_path):
+    async with journal(tmp_path, count=1) as (_, client), NOTES.follow(client, after="start") as reader:
+        await client.call(NOTES.trim, await client.call(NOTES.append, Note("old")))
+        await pass_through(client, reader, "new")

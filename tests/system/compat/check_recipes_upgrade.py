@@ -113,7 +113,7 @@ def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(
                 restart(node, tree)
                 assert_new_calls_fail()
 
-            assert cluster.upgrade(TODAY, "finalize")["has_changed"]
+            assert cluster.upgrade(TODAY, "finalize")["has_changed"] == release.needs_finalizing
             crews.add("batching", TODAY)  # the running workers try no batch for a minute after one has failed
             crews.wait_for_progress()
             assert [job.value == job.state for job in client.call(Crew.parked.scan)] == [True] * 4

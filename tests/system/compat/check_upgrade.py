@@ -24,6 +24,7 @@ from .releases import RELEASES, ROOT, TODAY, Release, Tree, live_cases
 
 each_release = pytest.mark.parametrize("release", live_cases(RELEASES[1:]))
 """The nodes of the first release connect to no others."""
+NEED_FINALIZING = [release for release in RELEASES[1:] if release.needs_finalizing]
 REPLIES_PER_STEP = 10
 SUBMIT = """
 import sys, trio, replog
@@ -160,11 +161,12 @@ def test_rolling_upgrade_rollback_and_finalizing(
             for node in cluster.addresses:
                 restart(cluster, load, node, TODAY, is_killed=node == "n3")
 
-            assert cluster.upgrade(TODAY, "finalize")["has_changed"]
+            assert cluster.upgrade(TODAY, "finalize")["has_changed"] == release.needs_finalizing
             cluster.stop_node("n1", is_killed=True)
-            code, error = failure_of(previous, "serve", "--config", tmp_path / "n1.toml")
-            assert (code, "a newer release wrote this state" in error) == (5, True), error
-            cluster.start_node("n1", TODAY)
+            if release.needs_finalizing:
+                code, error = failure_of(previous, "serve", "--config", tmp_path / "n1.toml")
+                assert (code, "a newer release wrote this state" in error) == (5, True), error
+            cluster.start_node("n1", TODAY if release.needs_finalizing else previous)
             cluster.wait_until_healthy(previous)
             load.wait_for_progress()
             use_features(cluster, previous, TODAY)
@@ -175,7 +177,7 @@ def test_rolling_upgrade_rollback_and_finalizing(
 @pytest.mark.timeout(1800)
 def test_rolling_change_of_python(tree_of: Callable[[Release], Tree], other: Tree, tmp_path: Path) -> None:
     """The first node changes its Python before the upgrade of replog is finalized, and the others afterwards."""
-    previous = tree_of(RELEASES[-1])
+    previous = tree_of(NEED_FINALIZING[-1])
     with Cluster(tmp_path, "catalog", 3) as cluster:
         start(cluster, previous)
         with under_load(cluster, old=previous, new=TODAY) as load:
@@ -188,7 +190,7 @@ def test_rolling_change_of_python(tree_of: Callable[[Release], Tree], other: Tre
             assert all(member["versions"]["python"].startswith(VERSION) for member in members)
 
 
-@each_release
+@pytest.mark.parametrize("release", live_cases(NEED_FINALIZING))
 @pytest.mark.timeout(900)
 def test_a_new_cluster_mixes_pythons_and_refuses_an_older_release(
     release: Release, tree_of: Callable[[Release], Tree], other: Tree, tmp_path: Path

@@ -13,6 +13,7 @@ from typing import Any
 import attrs
 import pytest
 
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from tests.fork_server import ForkedPopen, run_forked
 
 ROOT = Path(__file__).parents[3]
@@ -41,6 +42,11 @@ class Release:
     has_journal: bool = True
 
     @property
+    def needs_finalizing(self) -> bool:
+        """Whether today's code has a newer cluster version."""
+        return self.cluster_version < NEWEST_CLUSTER_VERSION
+
+    @property
     def has_services(self) -> bool:
         """Whether it has typed services, recipes, timers and state machine versions."""
         return self.cluster_version >= 10
@@ -63,6 +69,7 @@ RELEASES = (
     Release("1597d9a7", "0.3.0.dev0", 11),
     Release("f21e9673", "0.4.0.dev0", 12),
     Release("8ebad238", "0.5.0.dev0", 13),
+    Release("865040a0", "0.6.0.dev0", 14),
 )
 """Oldest first. To add a release, add a row."""
 

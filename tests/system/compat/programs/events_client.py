@@ -5,6 +5,9 @@ from __future__ import annotations
 import json
 import zlib
 from collections.abc import Iterator
+from contextlib import suppress
+from datetime import timedelta
+from inspect import signature
 from typing import IO, Any
 
 import trio
@@ -16,6 +19,7 @@ from ledger import body_of
 import replog
 from replog.recipes import HistoryReplaced, LogRecord, Trimmed
 
+KIND = "copy"
 TRIMMED = 3
 PADDING = b" " * 300_000
 """It gives a checkpoint two chunks."""
@@ -24,7 +28,8 @@ PADDING = b" " * 300_000
 class Copy:
     """A store that keeps everything about each record."""
 
-    def __init__(self) -> None:
+    def __init__(self, padding: bytes = PADDING) -> None:
+        self._padding = padding
         self.rows: list[dict[str, Any]] = []
 
     def apply(self, record: LogRecord[Any]) -> int:
@@ -34,7 +39,7 @@ class Copy:
         return record.position
 
     def snapshot(self, file: IO[bytes]) -> None:
-        file.write(PADDING + json.dumps(self.rows).encode())
+        file.write(self._padding + json.dumps(self.rows).encode())
 
     def restore(self, file: IO[bytes]) -> None:
         self.rows = json.load(file)
@@ -57,12 +62,30 @@ async def seed(client: replog.Client) -> None:
     await client.call(notes._checkpoints.add_chunk, upload, b"unfinished")
     assert await client.call(Events.stored_checkpoints) == 2
     await record(client, "seed-1")
-    await use_recipes(client)
+    await (_await_scheduled_checkpoint if "kind" in signature(notes.replicate).parameters else use_recipes)(client)
+
+
+async def _await_scheduled_checkpoint(client: replog.Client) -> None:
+    """Run a store with a kind until it has taken a checkpoint of the entries, and has trimmed all of them."""
+    log = Events.entries
+    async with log.replicate(client, Copy(padding=b""), kind=KIND, trim_after=timedelta(milliseconds=100)):
+        last = await client.call(log.last_position)
+        with trio.fail_after(TIMEOUT_S), suppress(Trimmed):
+            while True:
+                await client.call(log.read, last - 1)
+                await trio.sleep(0.05)
+    assert await _kind_option(client, log) == {"kind": KIND}
+
+
+async def _kind_option(client: replog.Client, log: Any) -> dict[str, str]:
+    """Return the ``kind`` argument for a store of this log. It is absent if release 0.5 has run ``seed``."""
+    kind = getattr(await client.call(log._checkpoints.current), "kind", "")
+    return {"kind": kind} if kind else {}
 
 
 async def use_recipes(client: replog.Client) -> None:
     """Start a store from the checkpoint of the entries, and replace that checkpoint. ``dump`` shows none of it."""
-    async with Events.entries.replicate(client, Copy()) as replicated:
+    async with Events.entries.replicate(client, Copy(), **await _kind_option(client, Events.entries)) as replicated:
         await replicated.checkpoint(trim=True)
 
 
@@ -92,10 +115,14 @@ async def resume(client: replog.Client) -> None:
     async with Events.notes.replicate(client, store, after=store.rows[-1]["cursor"]) as replicated:
         assert await replicated.submit("new", expect=2 * len(VALUES)) == await replicated.checkpoint(trim=True)
     assert await _rows(client, Events.notes) == store.rows
+    if await _kind_option(client, Events.entries):
+        entries = await _rows(client, Events.entries)
+        await _await_scheduled_checkpoint(client)
+        assert await _rows(client, Events.entries) == entries
 
 
 async def _rows(client: replog.Client, log: Any) -> list[dict[str, Any]]:
-    async with log.replicate(client, store := Copy()):
+    async with log.replicate(client, store := Copy(), **await _kind_option(client, log)):
         return store.rows
 
 

@@ -122,8 +122,40 @@ def migrate(log: Log) -> None:
     log.call(Events.stored_checkpoints)
 
 
+def schedule_checkpoints(log: Log) -> None:
+    """Make the calls of stores with ``kind`` and ``trim_after``. They need release 0.6."""
+    from replog.recipes.checkpoint import Writer
+
+    entries, checkpoints, age = Events.entries, Events.entries._checkpoints, timedelta(minutes=1)
+
+    def step(replaced: int) -> None:
+        for kind in ("copy", "other", ""):
+            log.call(entries._replog_claim_checkpoint, kind, replaced, age, SECOND)
+            log.call(entries._replog_trim_covered, kind, age)
+            log.call(entries._replog_retention_of, kind)
+
+    log.call(entries.extend, [Entry("young")] * 3)
+    log.call(entries._replog_weigh_page, 0)
+    log.call(entries._replog_page_ends, 0, 3)
+    step(0)
+    log.call(checkpoints.hold, 2 * SECOND, 1)
+    log.call(entries._begin_upload, 14, writer=Writer("copy", "Copy", 1))
+    log.call(checkpoints.add_chunk, 2, b"x")
+    log.call(entries._finish_upload, 2, 1, crc32c(b"x"), 0)
+    log.call(checkpoints.current)
+    for writer in (None, Writer("other", "Copy", 1)):
+        log.call(entries._begin_upload, 14, writer=writer)
+    log.call(entries.trim, before=NOON + 2 * SECOND)
+    for duration in (SECOND, SECOND, age):  # the hold expires, and then the young records are due
+        log.advance(duration)
+        step(0)
+        step(2)
+
+
 if __name__ == "__main__":
     log = Log(Events)
     for part in (append_read_and_trim, use_checkpoints, migrate):
         part(log)
+    if hasattr(Events.entries, "_replog_retention_of"):
+        schedule_checkpoints(log)
     log.save(sys.argv[1])

@@ -6,7 +6,10 @@ a dead end. A link's words stay; what is behind it is told by its path.
 
 from __future__ import annotations
 
+import os
 import re
+import shutil
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +32,15 @@ def _words(link: re.Match[str]) -> str:
     return f"`{path}`" if words == path else f"{words} (`{path}`)"
 
 
+def _ignored_by_git(root: Path) -> list[str]:
+    """Return a pattern for each ignored path of a checkout. hatchling itself reads only the top ``.gitignore``."""
+    if not ((root / ".git").exists() and shutil.which("git")):
+        return []
+    command = ["git", "ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory"]
+    listed = subprocess.run(command, cwd=root, stdout=subprocess.PIPE, check=False).stdout  # git may distrust the owner
+    return ["/" + re.sub(r"[][*?\\ ]", r"\\\g<0>", name) for name in os.fsdecode(listed).split("\0") if name]
+
+
 class FrontPage(MetadataHookInterface):
     """Gives the wheel its readme."""
 
@@ -42,6 +54,9 @@ class Manual(BuildHookInterface):
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         if version != "editable":
+            self.build_config.target_config.setdefault("exclude", []).extend(_ignored_by_git(Path(self.root)))
             for path in (path for pattern in MANUAL_PATTERNS for path in Path(self.root).glob(pattern)):
-                if path.name.endswith(MANUAL_ENDINGS) and path.name != "conf.py":
-                    build_data["force_include"][str(path)] = f"replog/{path.relative_to(self.root).as_posix()}"
+                name = path.relative_to(self.root).as_posix()
+                is_wanted = name.endswith(MANUAL_ENDINGS) and path.name != "conf.py"
+                if is_wanted and not self.build_config.path_is_excluded(name):  # force_include bypasses exclusions
+                    build_data["force_include"][str(path)] = f"replog/{name}"

@@ -6,6 +6,7 @@ import email
 import email.message
 import re
 import runpy
+import shutil
 import subprocess
 import sys
 import zipfile
@@ -20,10 +21,13 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
+    return build(ROOT, tmp_path_factory.mktemp("dist"))
+
+
+def build(source: Path, folder: Path) -> zipfile.ZipFile:
     """Build the wheel in the same way as for a release."""
-    folder = tmp_path_factory.mktemp("dist")
     command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(folder)]
-    subprocess.run(command, cwd=ROOT, check=True, capture_output=True)
+    subprocess.run(command, cwd=source, check=True, capture_output=True)
     (path,) = folder.glob("*.whl")
     return zipfile.ZipFile(path)
 
@@ -65,6 +69,23 @@ def test_the_wheel_has_the_files_that_the_manual_links_to(wheel: zipfile.ZipFile
     }
     assert {"replog/examples/sqlite_store.py", "replog/CHANGELOG.md"} <= linked
     assert linked - set(wheel.namelist()) == set()
+
+
+@pytest.mark.parametrize("is_checkout", [True, False])
+def test_the_wheel_has_no_file_that_git_ignores(tmp_path: Path, is_checkout: bool) -> None:
+    for name in ("pyproject.toml", "hatch_build.py", "README.md", "LICENSE", ".gitignore"):
+        shutil.copy(ROOT / name, tmp_path)
+    ignored = ["examples/tokens.toml", "examples/.venv/lib.py", "replog/tokens.toml"]
+    if is_checkout:
+        subprocess.run(["git", "init", "--quiet", "--template=", tmp_path], check=True)
+        (tmp_path / ".git/info").mkdir()
+        (tmp_path / ".git/info/exclude").write_text("my*\n")
+        ignored += ["examples/my [1] é.toml", "docs/my/notes.md", "shop_sm/my.py"]
+    for name in (*ignored, "examples/replica.toml"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).touch()
+    names = {name for name in build(tmp_path, tmp_path / "dist").namelist() if ".dist-info/" not in name}
+    assert names == {"replog/README.md", "replog/examples/replica.toml"}
 
 
 def test_the_wheel_has_its_licence(wheel: zipfile.ZipFile, metadata: email.message.Message) -> None:

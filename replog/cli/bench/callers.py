@@ -22,7 +22,7 @@ from replog.client import Client, Consistency
 from replog.errors import ConfigError, ReplogError
 from replog.service.calls.methods import is_rejection
 
-from .closed_loop import Caller
+from .load_loop import Caller
 from .request_encoder import request_encoder
 from .template import Draw, Template, draw_random
 

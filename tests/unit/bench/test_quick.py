@@ -10,7 +10,7 @@ from bench.errors import WrongResult
 from bench.load.put_machine import PutMachine
 from bench.scenarios.quick import _KEYS_PER_CALLER, _Puts, _run
 from replog import Unavailable
-from replog.cli.bench.closed_loop import ClosedLoop
+from replog.cli.bench.load_loop import LoadLoop
 from tests.unit.cli.bench.test_callers import RecordingClient
 
 
@@ -29,4 +29,4 @@ async def test_a_lost_overwrite_is_detected() -> None:
 
 async def test_a_failed_call_ends_the_benchmark() -> None:
     with pytest.raises(WrongResult):
-        await _run(ClosedLoop([mock.AsyncMock(side_effect=Unavailable("no leader"))]), 0)
+        await _run(LoadLoop([mock.AsyncMock(side_effect=Unavailable("no leader"))]), 0)

@@ -70,3 +70,17 @@ def test_a_note_says_when_a_success_may_be_no_work(
 ) -> None:
     printed = replog("bench", *words.split(), "--seconds", 0.01).err
     assert {one for one in ("raw payload", "same arguments") if one in printed} == notes
+
+
+@pytest.mark.parametrize(("words", "callers"), [("", 16), ("--rate 0.5", 100_000), ("--rate 0.5 --callers 3", 3)])
+def test_the_report_states_the_bound_on_calls_in_flight(
+    replog: Replog, client: mock.AsyncMock, words: str, callers: int
+) -> None:
+    fields = replog("bench", "--submit", "x", "--seconds", 0.01, "--json", *words.split()).fields
+    assert (fields["callers"], fields.get("arrivals_per_s")) == (callers, 0.5 if words else None)
+
+
+@pytest.mark.parametrize("word", ["--rate=0", "--rate=-1", "--rate=nan", "--rate=inf", "--rate=x", "--callers=1.5"])
+def test_an_invalid_load_submits_nothing(replog: Replog, client: mock.AsyncMock, word: str) -> None:
+    assert replog("bench", "--submit", "x", word).code
+    assert not client.method_calls

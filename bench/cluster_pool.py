@@ -31,11 +31,13 @@ class Setup:
 
     Attributes:
         prepare: Called once after the cluster has started, for example to fill it with data.
+        copy_of: The directory of a stopped replog cluster. In an interleaved run, each cluster starts on a copy of it.
     """
 
     system: System
     replicas: int = 3
     prepare: Prepare = nothing
+    copy_of: Path | None = None
 
     @property
     def hosts(self) -> list[Host]:

@@ -7,6 +7,7 @@ clusters are recreated, because two clusters of the same code can differ in spee
 
 from __future__ import annotations
 
+import os
 import random
 import shutil
 import tempfile
@@ -25,6 +26,7 @@ from replog.cli_kit import note
 
 from .child_process import family_cpu_s
 from .cluster_pool import Setup
+from .confidence_intervals import throughput
 from .errors import ChildFailed
 from .load.burst_runner import SliceRunner, WriteCounter, open_slice_runner
 from .load.window_results import Measurement, Series
@@ -32,13 +34,19 @@ from .partial_results import keep_partial_results
 from .progress import Step, progress
 from .rounds import Cell, Outcome
 from .run_options import RunOptions
-from .systems import Cluster
+from .systems import REPLICAS_FOLDER, Cluster
 
 _T = TypeVar("_T")
 
 RAMP_S = 0.1
 """Load before each slice that is not measured. It fills the pipeline and the CPU caches."""
 _JIT_WARMUP_S = 3.0
+_SUSTAINED_RAMP_S = 3.0
+"""A slice begins with an empty write buffer. A sustained rate is measured only once the flushes have caught up."""
+_SUSTAINED_SLICE_S_MIN = 6.0
+_OPEN_LOOP_SHARE = 0.25
+
+_RunSlice = Callable[[], Awaitable[Measurement]]
 
 
 @attrs.frozen(kw_only=True)
@@ -96,12 +104,20 @@ async def measure_interleaved(
     return run.outcome()
 
 
+def _copy_cluster(source: Path, target: Path) -> None:
+    """Copy a stopped local cluster without its addresses, and without the files by which a node refuses a copy."""
+    shutil.copytree(source, target, ignore=shutil.ignore_patterns("n?.toml", "n?.log", "origin"))
+    os.sync()
+
+
 class _Run:
     """The working state of one benchmark run that loads several clusters alternately (``measure_interleaved``)."""
 
     def __init__(self, groups: Sequence[Sequence[Cell]], options: RunOptions, folder: Path, step: Step) -> None:
         self._groups = groups
         self._cells = [cell for group in groups for cell in group]
+        self._open_cells = {cell: attrs.evolve(cell, label=cell.open_label) for cell in self._cells if cell.open_label}
+        self._cells += self._open_cells.values()
         self._options = options
         self._folder = folder
         self._step = step
@@ -125,25 +141,37 @@ class _Run:
         setups = list(dict.fromkeys(cell.setup for cell in self._cells if not cell.setup.system.needs_fresh_cluster))
         self._rng.shuffle(setups)
         async with AsyncExitStack() as stack:
-            clusters: dict[Setup, Cluster] = {}
-            for setup in setups:
-                try:
-                    clusters[setup] = await stack.enter_async_context(self._new_cluster(setup))
-                except ReplogError as error:
-                    if not instance:
-                        raise
-                    self._record_failure(setup.system.name, instance, error)
+            clusters = await self._start_clusters(stack, [each for each in setups if not each.copy_of], instance)
             for setup, cluster in clusters.items():
                 if setup.system.is_jit_compiled:
                     await self._warm_up_jit(setup, cluster, instance)
             for group in self._groups:
                 self._step(f"instance {instance + 1}, {group[0].label or f'{group[0].plan.outstanding} clients'}")
-                await self._measure_group(group, clusters, instance, rounds)
+                # An idle cluster with a large state still scrubs it, so it runs only for its own group.
+                large = [each for each in setups if each.copy_of and any(cell.setup is each for cell in group)]
+                async with AsyncExitStack() as group_stack:
+                    own = await self._start_clusters(group_stack, large, instance)
+                    await self._measure_group(group, clusters | own, instance, rounds)
+
+    async def _start_clusters(
+        self, stack: AsyncExitStack, setups: Sequence[Setup], instance: int
+    ) -> dict[Setup, Cluster]:
+        clusters = {}
+        for setup in setups:
+            try:
+                clusters[setup] = await stack.enter_async_context(self._new_cluster(setup))
+            except ReplogError as error:
+                if not instance:
+                    raise
+                self._record_failure(setup.system.name, instance, error)
+        return clusters
 
     @asynccontextmanager
     async def _new_cluster(self, setup: Setup) -> AsyncIterator[Cluster]:
         folder = Path(tempfile.mkdtemp(dir=self._folder))
         try:
+            if setup.copy_of:
+                await trio.to_thread.run_sync(_copy_cluster, setup.copy_of, folder / REPLICAS_FOLDER)
             async with setup.system.running(folder, setup.hosts) as cluster:
                 await setup.prepare(cluster)
                 yield cluster
@@ -159,7 +187,7 @@ class _Run:
         self, group: Sequence[Cell], clusters: Mapping[Setup, Cluster], instance: int, rounds: range
     ) -> None:
         async with AsyncExitStack() as stack:
-            runners: dict[Cell, Callable[[], Awaitable[Measurement]]] = {}
+            runners: dict[Cell, _RunSlice] = {}
             generators: dict[Cell, SliceRunner] = {}
             writes = {setup: WriteCounter(cluster.servers) for setup, cluster in clusters.items()}
             for cell in self._rng.sample(group, len(group)):
@@ -169,14 +197,10 @@ class _Run:
                     elif cell.setup in clusters:
                         runner = await self._start_generator(stack, cell, clusters[cell.setup], writes[cell.setup])
                         generators[cell] = runner
-                        runners[cell] = partial(runner.run, ramp_s=RAMP_S, seconds=self._options.seconds)
-            for number, order in zip(rounds, round_orders(list(runners), len(rounds), self._rng), strict=True):
-                for cell in filter(runners.__contains__, order):
-                    run_slice = runners.pop(cell)  # A generator that fails is not asked again.
-                    with self._recording_failure(cell, instance), self._watching_others(cell.setup, clusters):
-                        measured = attrs.evolve(await run_slice(), instance=instance, round=number)
-                        self.slices.setdefault(cell, []).append(measured)
-                        runners[cell] = run_slice
+                        runners[cell] = partial(self._sustained_slice if cell.open_label else self._slice, runner)
+            await self._take_turns(runners, clusters, instance, rounds)
+            sustained = {cell: generators[cell] for cell in runners if cell.open_label}
+            await self._take_turns(self._open_loops(sustained, instance), clusters, instance, rounds)
             for cell in list(filter(generators.__contains__, runners)):
                 if not await self._is_result_right(cell, generators[cell], instance):
                     del runners[cell]
@@ -184,13 +208,44 @@ class _Run:
             if not any(each.operations for each in self.slices[cell] if each.instance == instance):
                 self._record_failure(cell.title, instance, ChildFailed("no operation was answered in any slice"))
 
+    async def _take_turns(
+        self, runners: dict[Cell, _RunSlice], clusters: Mapping[Setup, Cluster], instance: int, rounds: range
+    ) -> None:
+        """Give each runner one slice in each round. A runner that fails is removed from ``runners``."""
+        for number, order in zip(rounds, round_orders(list(runners), len(rounds), self._rng), strict=True):
+            for cell in filter(runners.__contains__, order):
+                run_slice = runners.pop(cell)
+                with self._recording_failure(cell, instance), self._watching_others(cell.setup, clusters):
+                    measured = attrs.evolve(await run_slice(), instance=instance, round=number)
+                    self.slices.setdefault(cell, []).append(measured)
+                    runners[cell] = run_slice
+
+    def _open_loops(self, generators: Mapping[Cell, SliceRunner], instance: int) -> dict[Cell, _RunSlice]:
+        """Return open loops with one arrival rate, which is a share of the slowest system's rate in this instance."""
+        rates = [throughput([each for each in self.slices[cell] if each.instance == instance]) for cell in generators]
+        if not (rate_per_s := _OPEN_LOOP_SHARE * min(rates, default=0.0)):
+            return {}
+        return {
+            self._open_cells[cell]: partial(self._sustained_slice, runner, rate_per_s)
+            for cell, runner in generators.items()
+        }
+
+    async def _slice(self, runner: SliceRunner) -> Measurement:
+        return await runner.run(ramp_s=RAMP_S, seconds=self._options.seconds)
+
+    async def _sustained_slice(self, runner: SliceRunner, rate_per_s: float = 0.0) -> Measurement:
+        await trio.to_thread.run_sync(os.sync)  # The kernel must not write another system's pages during this slice.
+        seconds = max(self._options.seconds, _SUSTAINED_SLICE_S_MIN)
+        return await runner.run(ramp_s=_SUSTAINED_RAMP_S, seconds=seconds, rate_per_s=rate_per_s)
+
     async def _is_result_right(self, cell: Cell, runner: SliceRunner, instance: int) -> bool:
         """Verify the result of a load. If it is wrong, record a failure and discard the slices of this instance."""
         with self._recording_failure(cell, instance):
             await runner.verify()
             return True
-        if kept := [each for each in self.slices.pop(cell) if each.instance != instance]:
-            self.slices[cell] = kept
+        for wrong in {cell, self._open_cells.get(cell, cell)}:
+            if kept := [each for each in self.slices.pop(wrong, ()) if each.instance != instance]:
+                self.slices[wrong] = kept
         return False
 
     async def _start_generator(

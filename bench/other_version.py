@@ -23,7 +23,7 @@ from .load.window_results import Measurement
 from .load.workloads import state_machine_for
 from .replog_system import Replog, generator_words
 from .report.system_info import git_commit
-from .systems import Cluster, Host, System
+from .systems import REPLICAS_FOLDER, Cluster, Host, System
 
 _START_S_MAX = 60.0
 
@@ -64,7 +64,9 @@ class Checkout(System):
     @asynccontextmanager
     async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[CheckoutCluster]:
         environment = self.environment_in(folder)
-        command = python_command("bench.load.cluster_host", str(folder / "data"), str(len(hosts)), self._state_machine)
+        command = python_command(
+            "bench.load.cluster_host", str(folder / REPLICAS_FOLDER), str(len(hosts)), self._state_machine
+        )
         with started(command, log_path=folder / "host.log", has_pipes=True, environment=environment) as child:
             description = json.loads(await child.read_line(_START_S_MAX))
             if Path(description["replog"]).parent != self.root:
@@ -112,7 +114,7 @@ class CheckoutCluster(Cluster):
         """Return the command of a load generator. One that embeds a node replaces n3, which then stays stopped."""
         endpoints = self._description["endpoints"]
         if plan.work in STORE_WORKS:
-            endpoints = [str(self._folder / "data" / "n3.toml")]
+            endpoints = [str(self._folder / REPLICAS_FOLDER / "n3.toml")]
             if self._description["pids"].pop("n3", None):
                 self._host.say("stop n3")
                 await self._host.read_line(_START_S_MAX)

@@ -15,10 +15,10 @@ from .child_process import free_ports, python_command, run_replog, started
 from .errors import ChildFailed
 from .load.burst_runner import GeneratorCommand
 from .load.generator_events import During, follow_window
-from .load.plan import APP_WORKS, LOG_WORKS, STORE_WORKS, WORKS, LoadPlan
+from .load.plan import APP_WORKS, GROWN_WORK, LOG_WORKS, STORE_WORKS, WORKS, LoadPlan
 from .load.window_results import Measurement
 from .report.system_info import git_commit
-from .systems import LOOPBACK, Cluster, Host, System
+from .systems import LOOPBACK, REPLICAS_FOLDER, Cluster, Host, System
 
 NO_TLS = replog.TlsOptions()
 _START_S_MAX = 60.0
@@ -26,7 +26,7 @@ _CLUSTER_ID = "be" * 16
 _CLIENT = "admin"
 _APP_GENERATORS = (
     dict.fromkeys(APP_WORKS, "bench.apps.replog_load")
-    | {"shop_order": "bench.apps.shop_load"}
+    | dict.fromkeys(("shop_order", GROWN_WORK), "bench.apps.shop_load")
     | dict.fromkeys(LOG_WORKS, "bench.apps.replog_log_load")
     | dict.fromkeys(STORE_WORKS, "bench.apps.store_load")
 )
@@ -163,7 +163,7 @@ class Replog(System):
         async with replog.local_cluster(
             replicas=len(hosts),
             state_machine=self._state_machine,
-            data_dir=folder / "replicas",
+            data_dir=folder / REPLICAS_FOLDER,
             settings=self._settings,
             tls=self._is_secured,
         ) as local:

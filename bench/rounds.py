@@ -28,11 +28,13 @@ class Cell:
 
     Attributes:
         label: The text that distinguishes the row from the others.
+        open_label: If set, an interleaved run measures the sustained rate, and then an open loop with this label.
     """
 
     setup: Setup
     plan: LoadPlan
     label: str = ""
+    open_label: str = ""
 
     @property
     def title(self) -> str:

@@ -32,6 +32,8 @@ class Host:
 
 
 LOOPBACK = Host()
+REPLICAS_FOLDER = "replicas"
+"""The subdirectory in which a replog cluster on loopback keeps its nodes' data directories."""
 
 
 class Cluster(abc.ABC):

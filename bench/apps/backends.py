@@ -30,6 +30,9 @@ class OrderBackend(Protocol):
     async def shop_totals(self) -> ShopTotals:
         """Read the number of orders and the reserved stock."""
 
+    async def settle(self) -> None:
+        """Wait until every server has finished the background work that the orders so far have caused."""
+
 
 class DataBackend(Protocol):
     """Tables and a job queue. Reads return rows in the driver's own form, except for ``page_objects``."""

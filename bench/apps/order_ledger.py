@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import time
+import uuid
 from collections import Counter
 from typing import NamedTuple
 
@@ -53,6 +54,18 @@ class OrderLedger:
         for one in reserved.keys() | found.reserved.keys():
             if found.reserved[one] != reserved[one]:
                 raise WrongResult(f"{one} has {found.reserved[one]:,} reserved units instead of {reserved[one]:,}")
+
+
+class GrownOrderLedger(OrderLedger):
+    """Issues orders with random ids, for any of ``customers`` customers."""
+
+    def __init__(self, before: ShopTotals, customers: int) -> None:
+        super().__init__(before)
+        self._customers = customers
+
+    def next_order(self) -> tuple[str, Basket]:
+        _, (_, skus, total_minor) = super().next_order()
+        return str(uuid.uuid4()), Basket(customer_id(random.randrange(self._customers)), skus, total_minor)
 
 
 def check_total(order: str, basket: Basket, total_minor: int) -> None:

@@ -16,10 +16,11 @@ from typing import Any, Generic, TypeVar
 
 from bench.errors import WrongResult
 from bench.load.plan import LoadPlan
-from bench.load.slices import Slice
+from bench.load.slices import Slice, run_open_slice
+from bench.load.workloads import grown_customers
 
 from .backends import DataBackend, LockBackend, OrderBackend
-from .order_ledger import OrderLedger, check_total
+from .order_ledger import GrownOrderLedger, OrderLedger, ShopTotals, check_total
 from .service import OPENING_BALANCE, PAGE_ROWS, make_user
 
 _Backend = TypeVar("_Backend")
@@ -62,7 +63,10 @@ class Orders(Workload[OrderBackend]):
     async def start(self, connect: Callable[[], Awaitable[OrderBackend]]) -> None:
         await super().start(connect)
         await self._backends[0].open_shop()
-        self._ledger = OrderLedger(await self._backends[0].shop_totals())
+        self._ledger = self._new_ledger(await self._backends[0].shop_totals())
+
+    def _new_ledger(self, before: ShopTotals) -> OrderLedger:
+        return OrderLedger(before)
 
     async def _operate(self, backend: OrderBackend, caller: int) -> None:
         order, basket = self._ledger.next_order()
@@ -70,6 +74,27 @@ class Orders(Workload[OrderBackend]):
 
     async def verify(self) -> None:
         self._ledger.verify(await self._backends[0].shop_totals())
+
+
+class GrownOrders(Orders):
+    """Places orders with random ids in a grown shop. It leaves no background work for another system's slice."""
+
+    async def start(self, connect: Callable[[], Awaitable[OrderBackend]]) -> None:
+        await super().start(connect)
+        await self._backends[0].settle()
+
+    def _new_ledger(self, before: ShopTotals) -> OrderLedger:
+        if before.orders < self._plan.keys:
+            raise WrongResult(f"the grown shop has {before.orders:,} earlier orders instead of {self._plan.keys:,}")
+        return GrownOrderLedger(before, grown_customers(self._plan.keys))
+
+    async def run_slice(self, plan: LoadPlan) -> int:
+        if plan.rate_per_s:
+            operations = await run_open_slice(partial(self._operate, self._backends[0], 0), plan)
+        else:
+            operations = await super().run_slice(plan)
+        await self._backends[0].settle()
+        return operations
 
 
 class _OnUsers(Workload[DataBackend]):

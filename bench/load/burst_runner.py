@@ -7,7 +7,8 @@ the operations in flight, and prints ``{"event": "ready", "operations": N}``. N 
 including the unmeasured ones.
 
 A generator in ``bench.apps`` also accepts the line ``verify``. It prints ``{"event": "ready"}`` if the system holds the
-result of all slices so far, and otherwise exits with an error.
+result of all slices so far, and otherwise exits with an error. A third number after ``RAMP_S SECONDS`` asks such a
+generator for an open loop with that many arrivals a second.
 """
 
 from __future__ import annotations
@@ -92,11 +93,11 @@ class SliceRunner:
     def pid(self) -> int:
         return self._child.pid
 
-    async def run(self, *, ramp_s: float, seconds: float) -> Measurement:
+    async def run(self, *, ramp_s: float, seconds: float, rate_per_s: float = 0.0) -> Measurement:
         """Measure one short burst of load, and wait until the cluster has finished the background work that it caused.
 
         CPU time is sampled over the ramp-up, the measured period and that wait. It is then scaled by the share of
-        operations that fell in the measured period.
+        operations that fell in the measured period. With ``rate_per_s``, the load is an open loop.
 
         Raises:
             ChildFailed: The generator ended or did not answer in time.
@@ -104,14 +105,14 @@ class SliceRunner:
         servers_before, client_before = self._server_cpu_s(), family_cpu_s(self._child.pid)
         self._writes.start()
         with suppress(BrokenPipeError):  # Reading reports the exit code and the log.
-            self._child.say(f"{ramp_s} {seconds}")
+            self._child.say(f"{ramp_s} {seconds} {rate_per_s}" if rate_per_s else f"{ramp_s} {seconds}")
         events = await self.read_until_ready(ramp_s + seconds + self._plan.deadline_s)
         await wait_until_quiet(lambda: sum(self._server_cpu_s().values()))
         result, written = events["result"], self._writes.take()
         share = result["operations"] / events["ready"]["operations"] if result["operations"] else 1.0
         return Measurement(
             system=self._system,
-            plan=self._plan,
+            plan=attrs.evolve(self._plan, rate_per_s=rate_per_s) if rate_per_s else self._plan,
             operations=result["operations"],
             errors=result["errors"],
             seconds=result["seconds"],

@@ -1,4 +1,4 @@
-"""The parts that the Python load generators share: the command line, and closed-loop load in short bursts (slices).
+"""The parts that the Python load generators share: the command line, and load in short bursts (slices).
 
 They run under trio and asyncio. ``burst_runner`` describes the protocol.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import gc
+import random
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -91,3 +92,29 @@ class Slice:
             else:
                 log.answered(started, clock())
                 self._answers += 1
+
+
+async def run_open_slice(call: Call, plan: LoadPlan) -> int:
+    """Start calls at random times, ``plan.rate_per_s`` a second on average. Report them, and return their number.
+
+    Each call that is due in the measurement window is timed from then, however late it starts or ends.
+    """
+    log, clock, calls = ReplyLog(plan), time.perf_counter, 0
+    due_s = clock()
+    opens_s = due_s + plan.warmup_s
+    log.open(opens_s)
+
+    async def timed(began_s: float) -> None:
+        await call()
+        if began_s >= opens_s:
+            log.answered(began_s, clock())
+
+    async with anyio.create_task_group() as tasks:
+        while due_s < opens_s + plan.seconds:
+            if (early_s := due_s - clock()) > 0:
+                await anyio.sleep(early_s)
+            tasks.start_soon(timed, due_s)
+            calls += 1
+            due_s += random.expovariate(plan.rate_per_s)
+    log.close(max(clock(), opens_s + plan.seconds))
+    return calls

@@ -34,8 +34,9 @@ _SETTINGS = {
     "synchronous_commit": "on",
     "synchronous_standby_names": "ANY 1 (*)",
     "max_connections": "200",
-    "shared_buffers": "512MB",
-    "max_wal_size": "4GB",
+    "shared_buffers": "1GB",
+    "max_wal_size": "16GB",
+    "checkpoint_timeout": "1h",
     "jit": "off",
     # The tables are new and small, so the planner could keep a plan that reads a whole table or locks rows unordered.
     "enable_seqscan": "off",

@@ -152,3 +152,18 @@ def test_two_loads_on_one_cluster_do_not_count_each_others_writes(
     options = RunOptions(rounds=4, seconds=0.3, warmup=1.0)
     outcome = trio.run(lambda: measure_interleaved("test", [cells], options=options, instances=1, folder=tmp_path))
     assert [[each.server_written_bytes for each in series.rounds] for series in outcome.series] == [[50] * 4] * 2
+
+
+@pytest.mark.processes
+def test_open_loops_share_a_quarter_of_the_slower_rate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    class Faster(Fake):
+        async def generator(self, plan: LoadPlan) -> GeneratorCommand:
+            code = GENERATOR.replace("operations=count", "operations=2 * count")
+            return GeneratorCommand(words=[sys.executable, "-c", code, "0"], log_path=tmp_path / "load.log")
+
+    monkeypatch.setattr("os.sync", lambda: None)
+    group = [Cell(setup=Setup(system), plan=LoadPlan(), open_label="open") for system in (Faster("a"), Fake("b"))]
+    options = RunOptions(rounds=1, seconds=0.3, warmup=0.0)
+    outcome = trio.run(lambda: measure_interleaved("test", [group], options=options, instances=1, folder=tmp_path))
+    assert [each.per_s for each in outcome.series[:2]] == [2 / 6, 1 / 6]  # a slice is lengthened to span flushes
+    assert [(each.label, each.plan.rate_per_s) for each in outcome.series[2:]] == [("open", 1 / 24)] * 2

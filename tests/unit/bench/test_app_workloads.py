@@ -3,20 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext
 from typing import Any
 
+import attrs
 import pytest
 
-from bench.apps.order_ledger import Basket, ShopTotals
+from bench.apps.order_ledger import Basket, GrownOrderLedger, ShopTotals
 from bench.apps.service import OPENING_BALANCE, PAGE_ROWS, User, make_user
-from bench.apps.workloads import Counts, Handovers, Jobs, Orders, PageReads, RowReads, Saves, Transfers, Workload
+from bench.apps.workloads import (
+    Counts,
+    GrownOrders,
+    Handovers,
+    Jobs,
+    Orders,
+    PageReads,
+    RowReads,
+    Saves,
+    Transfers,
+    Workload,
+)
 from bench.commands.apps import _Result
 from bench.confidence_intervals import Ratio
 from bench.errors import WrongResult
 from bench.load.plan import LoadPlan
+from bench.load.slices import run_open_slice
 
 PLAN = LoadPlan(outstanding=4, connections=2, keys=2 * PAGE_ROWS, work="page", warmup_s=0.0, seconds=0.001)
 OPERATIONS = 20
@@ -51,6 +65,9 @@ class MemoryBackend:
 
     async def shop_totals(self) -> ShopTotals:
         return ShopTotals(len(self._orders), self._reserved.copy())
+
+    async def settle(self) -> None:
+        self.settled_orders = len(self._orders)
 
     async def add_users(self, count: int) -> None:
         self._users = {id: make_user(id, 0) for id in range(count)}
@@ -161,3 +178,32 @@ def test_a_wrong_price_ends_the_load() -> None:
 def test_a_failing_worker_ends_the_load_instead_of_blocking_it() -> None:
     with pytest.RaisesGroup(*[WrongResult] * PLAN.outstanding):
         run(Jobs, "worker fails")
+
+
+def test_the_grown_shop_has_random_ids_and_uses_all_customers() -> None:
+    ledger = GrownOrderLedger(ShopTotals(0, Counter()), 100_000)
+    orders = dict(ledger.next_order() for _ in range(2000))
+    assert list(orders) != sorted(orders)
+    assert len({basket.customer for basket in orders.values()}) > 1900
+
+
+def test_a_shop_without_its_earlier_orders_is_not_measured() -> None:
+    with pytest.raises(WrongResult):
+        run(GrownOrders, fault="")
+
+
+def test_each_slice_of_the_grown_shop_waits_for_its_background_work() -> None:
+    async def load() -> None:
+        backend, workload, orders = MemoryBackend(""), GrownOrders(attrs.evolve(PLAN, keys=1)), 1
+        await workload.start(backend.connect)
+        for rate_per_s in (0, 10_000):
+            orders += await workload.run_slice(attrs.evolve(PLAN, rate_per_s=rate_per_s))
+            assert backend.settled_orders == orders
+        await workload.verify()
+
+    asyncio.run(load())
+
+
+def test_an_open_slice_reports_the_calls_that_end_after_it(capsys: pytest.CaptureFixture[str]) -> None:
+    calls = asyncio.run(run_open_slice(lambda: asyncio.sleep(0.01), attrs.evolve(PLAN, rate_per_s=400_000)))
+    assert json.loads(capsys.readouterr().out.splitlines()[-1])["operations"] == calls == pytest.approx(400, rel=0.4)

@@ -14,7 +14,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "cli/bench/closed_loop.py",
+                "cli/bench/load_loop.py",
                 "max(self.longest_pause_s, ended_s - self._replied_s)",
                 "self.longest_pause_s",
             ),
@@ -22,7 +22,7 @@ MUTANTS = (
         tests=LOOP_TESTS,
     ),
     Mutant(
-        "bench reports p90 as p99", 0, (Change("cli/bench/closed_loop.py", "at(0.99)", "at(0.9)"),), tests=LOOP_TESTS
+        "bench reports p90 as p99", 0, (Change("cli/bench/load_loop.py", "at(0.99)", "at(0.9)"),), tests=LOOP_TESTS
     ),
     Mutant(
         "bench hides an unknown outcome behind another error",

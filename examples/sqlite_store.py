@@ -44,7 +44,8 @@ class Stock:
             (before,) = self.db.execute("SELECT count FROM stock WHERE item = ?", [item]).fetchone() or (0,)
             if not 0 <= (count := before + record.value.count) < 2**63:
                 return f"refused: {before} in stock"  # an exception would stop every copy at this record
-            self.db.execute("REPLACE INTO stock VALUES (?, ?)", [item, count])
+            # The columns are named, because after a rollback the table may have a further one.
+            self.db.execute("REPLACE INTO stock (item, count) VALUES (?, ?)", [item, count])
         return f"{count} in stock"
 
     def snapshot(self, file: IO[bytes]) -> None:

@@ -26,6 +26,16 @@ async def test_every_sqlite_file_has_the_same_stock(tmp_path: Path, monkeypatch:
         assert result == f"{'refused: ' * is_refused}{model[item]} in stock"
 
 
+async def test_the_store_works_on_a_snapshot_with_an_added_column(tmp_path: Path) -> None:
+    client, log = Sandbox(sqlite_store.Warehouse()).async_client(), sqlite_store.Warehouse.movements
+    with sqlite_store.opened_alone(str(tmp_path / "newer.db")) as db:
+        async with log.replicate(client, sqlite_store.Stock(db), kind="stock") as replicated:
+            await replicated.submit(sqlite_store.Movement("a", 1))
+            db.execute("ALTER TABLE stock ADD COLUMN note TEXT DEFAULT ''")
+            await replicated.checkpoint(trim=True)
+    assert await sqlite_store.move(client, str(tmp_path / "older.db"), sqlite_store.Movement("a", 2)) == "3 in stock"
+
+
 async def test_a_second_run_on_one_file_appends_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sqlite_store, "LOCK_TIMEOUT_S", 0)
     client, path = Sandbox(sqlite_store.Warehouse()).async_client(), str(tmp_path / "a.db")

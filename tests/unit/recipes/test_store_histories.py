@@ -1,8 +1,9 @@
 """Seeded histories of stores with kinds, ``trim_after`` and idempotency keys, compared with a plain list.
 
 ``LOG_SEEDS=1000`` runs that many. Programs with three classes share a log: the first, one with an added field, and
-one with a migration. Their replies are lost, their snapshots fail, and they crash. Time passes with each turn of the
-event loop, so a seed always gives the same history.
+one with a migration. The added field is deployed and rolled back before a record uses it. The programs' replies are
+lost, their snapshots fail, and they crash. Time passes with each turn of the event loop, so a seed always gives the
+same history.
 """
 
 import asyncio
@@ -21,6 +22,7 @@ from structlog.testing import capture_logs
 import replog
 from replog.recipes import Log, ResultLost, Trimmed
 from replog.recipes.clients import checkpoint_scheduler, checkpoint_transfer, store_applier
+from replog.recipes.record import position_of
 from replog.service.calls.methods import decode_request
 
 from .log_fixtures import FastSandbox
@@ -70,6 +72,8 @@ def fields_of(value):
 class Rows:
     def __init__(self, history):
         self.history, self.rows, self.cursor, self.has_kind = history, [], None, True
+        self.predecessors = {}
+        """For the position of each snapshot, the checkpoint that the log had then, if it was trimmed."""
 
     def apply(self, record):
         self.rows.append(fields_of(record.value))
@@ -83,6 +87,7 @@ class Rows:
             self.history.faults.append("a snapshot lacks a field")
         if self.history.random.random() < 0.2:
             raise OSError("the disk is full")
+        self.predecessors.setdefault(len(self.rows), self.history.current() if self.history.trim_position() else None)
         file.write(json.dumps([self.rows, self.cursor]).encode())
 
     def restore(self, file):
@@ -93,6 +98,24 @@ class Rows:
 class Foreign(Rows):
     def restore(self, file):
         raise AssertionError("the store has got the checkpoint of another one")
+
+
+class StoreClient(FaultyClient):
+    """Notes whether the rules let an upload of the second class inherit the fields of the first."""
+
+    store, cls, resumed_at = None, None, 0
+
+    async def submit(self, payload, **options):
+        if (request := decode_request(payload)).method.endswith("begin_upload"):
+            history, position = self.history, position_of("log", request.arguments["after"][1])
+            if any(any(row[len(attrs.fields(self.cls)) :]) for row in history.model[: self.resumed_at]):
+                history.unlisted_through = max(history.unlisted_through, self.resumed_at)
+            if self.cls is Sized:
+                before = self.store.predecessors[position]
+                must_inherit = before is not None and history.trim_position() <= before.position
+                history.has_inherited |= must_inherit
+                history.may_list_size |= not must_inherit
+        return await super().submit(payload, **options)
 
 
 class SteppedLoop(asyncio.SelectorEventLoop):
@@ -107,6 +130,12 @@ class StoreHistory(History):
         super().__init__(seed, seen)
         self.sandbox, self.newest = FastSandbox(First()), 0
         self.values, self.times, self.faults = {}, [], []
+        self.may_use_fields = self.has_inherited = False
+        self.operator = None
+        self.unlisted_through = 0
+        """The last position at which an uploader has resumed with a class that lacks a field which it had applied."""
+        self.may_list_size = False
+        """Whether the second class has had a reason to list its added field in a checkpoint."""
 
     def commit(self, payload):
         receipt, request = self.sandbox.submit(payload), decode_request(payload)
@@ -116,11 +145,26 @@ class StoreHistory(History):
         trim = self.sandbox.rows(First.log._trim_point).get(None)
         if trim and self.times[trim.position - 1] > self.sandbox.now - TRIM_AFTER:
             self.faults.append("a young record was trimmed")
+        if request.method.endswith("finish_upload") and (current := self.current()):
+            listed = {step for _, step, _ in current.writer.fields}
+            for column, step in ((1, ".size"), (2, ".tag")):
+                if step not in listed and any(
+                    row[column] for row in self.model[self.unlisted_through : current.position]
+                ):
+                    self.faults.append("a checkpoint does not list a used field")
         return receipt
+
+    def current(self):
+        headers = self.sandbox.rows(First.log._checkpoints._headers).values()
+        return next((one for one in headers if one.phase == "current"), None)
+
+    def trim_position(self):
+        trim = self.sandbox.rows(First.log._trim_point).get(None)
+        return trim.position if trim else 0
 
     async def submit(self, replicated, cls):
         self.count += 1
-        added = [int(self.random.random() < 0.2) for _ in attrs.fields(cls)[1:]]
+        added = [int(self.may_use_fields and self.random.random() < 0.2) for _ in attrs.fields(cls)[1:]]
         value = self.values[key := str(self.count)] = cls(self.count, *added)
         for _ in range(self.random.choice((1, 2))):
             try:
@@ -133,6 +177,7 @@ class StoreHistory(History):
 
     async def process(self, client, store):
         log, cls = PROGRAMS[self.random.choice((self.newest, self.random.randint(0, self.newest)))]
+        client.store, client.cls, client.resumed_at = store, cls, len(store.rows)
         options = {"kind": "rows", "trim_after": TRIM_AFTER} if store.has_kind else {}
         async with log.replicate(client, store, after=store.cursor, **options) as replicated:
             while True:
@@ -151,14 +196,42 @@ class StoreHistory(History):
         for _ in range(4):
             store = self.random.choice((store, Rows(self)))
             store.has_kind = has_kind
-            await self.interrupted(self.process(client := FaultyClient(self), store), 300, client)
+            await self.interrupted(self.process(client := StoreClient(self), store), 300, client)
         return store
+
+    async def pause(self, scale=1):
+        if asyncio.current_task() is not self.operator:  # its delays would outlast the hosts
+            await super().pause(scale)
+
+    async def take_checkpoint(self, log, cls):
+        (client := StoreClient(self)).store, client.cls = Rows(self), cls
+        self.operator = asyncio.current_task()
+        async with log.replicate(client, client.store, kind="rows") as replicated:
+            await self.submit(replicated, cls)
+            with suppress(OSError, replog.OutcomeUnknown):
+                await replicated.checkpoint()
+
+    async def roll_back(self):
+        """Take a checkpoint with the second class, and go back to the first. The hosts keep their programs."""
+        await self.take_checkpoint(Second.log, Sized)
+        self.sandbox.restart(First())
+        async with First.log.replicate(self.sandbox.async_client(), Rows(self), kind="rows") as replicated:
+            try:
+                await replicated.sync()
+            except replog.Unavailable:
+                assert self.may_list_size
+            else:
+                self.seen["rolled back"] += self.has_inherited
+        self.sandbox.restart(Second())
 
     async def operate(self):
         for deploy in (partial(self.sandbox.restart, Second()), partial(self.sandbox.upgrade, Third())):
             await asyncio.sleep(self.random.uniform(0, 15))
             deploy()
             self.newest += 1
+            while not self.may_use_fields and self.random.random() < 0.5:
+                await self.roll_back()
+            self.may_use_fields = True
             with suppress(Trimmed):
                 async with PROGRAMS[self.newest][0].replicate(FaultyClient(self), Foreign(self), kind="other"):
                     pass
@@ -171,6 +244,10 @@ class StoreHistory(History):
 
     async def run(self):
         clock, client = asyncio.create_task(self.tick()), self.sandbox.async_client()
+        if self.random.random() < 0.6:  # begin with a trimmed log
+            await self.take_checkpoint(First.log, Plain)
+            self.sandbox.advance(TRIM_AFTER)
+            self.sandbox.call(First.log._replog_trim_covered, "rows", TRIM_AFTER)
         *stores, _, _ = await asyncio.gather(self.host(True), self.host(True), self.host(False), self.operate())
         self.sandbox.advance(timedelta(hours=2))
         assert [one.phase for one in self.sandbox.rows(First.log._checkpoints._headers).values()] in ([], ["current"])
@@ -194,14 +271,16 @@ def test_histories_agree_with_a_list(first, monkeypatch):
     monkeypatch.setattr(checkpoint_transfer, "CHECKPOINT_CHUNK_BYTES", 60)
     monkeypatch.setattr(store_applier, "STORE_SLICE_S", 0)
     monkeypatch.setattr(checkpoint_scheduler, "Random", partial(random.Random, 0))
+    seen = Counter()
     with capture_logs() as logs:
         for seed in range(first, first + 25):
             try:
                 with asyncio.Runner(loop_factory=SteppedLoop) as runner:
-                    runner.run(asyncio.wait_for(StoreHistory(seed, Counter()).run(), 1000))
+                    runner.run(asyncio.wait_for(StoreHistory(seed, seen).run(), 1000))
             except Exception as error:
                 error.add_note(f"seed {seed}")
                 raise
+    assert seen["rolled back"]
     expected = {"checkpoint_taken", "checkpoint_failed", "checkpoint_restored", "store_paused", "store_lost_field"}
     assert {one["event"] for one in logs} >= expected
     assert {type(one["exc_info"]) for one in logs if "exc_info" in one} == {OSError}

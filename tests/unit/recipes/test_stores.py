@@ -1,5 +1,6 @@
 """Stores in a sandbox: kinds, lost fields, scheduled checkpoints, idempotency keys and timeouts."""
 
+import enum
 import math
 from contextlib import AsyncExitStack
 from datetime import timedelta
@@ -258,6 +259,95 @@ async def test_a_store_waits_when_the_nodes_no_longer_serve_its_version(autojump
         sandbox.call(Cleaned.orders.append, New(7))
         await trio.sleep(30)
     assert len(events("store_paused")) == 1
+
+
+# --- rollbacks ---
+
+Side, MoreSides = enum.Enum("Side", "BUY SELL"), enum.Enum("Side", "BUY SHORT SELL")
+Right, MoreRights = enum.Flag("Right", "READ WRITE"), enum.Flag("Right", "READ WRITE OWN")
+Basket, NewBasket = (attrs.make_class("Basket", {"order": attrs.field(type=one)}, frozen=True) for one in (Old, New))
+
+
+def listed_fields(sandbox):
+    return {step for _, step, _ in sandbox.call(After.orders._checkpoints.current).writer.fields}
+
+
+@pytest.mark.parametrize("kind", ["units", None])
+@pytest.mark.parametrize(
+    ("old_type", "new_type", "unused", "used"),
+    [
+        (Old, New, New(7), New(7, 50)),
+        (Basket, NewBasket, NewBasket(New(7)), NewBasket(New(7, 50))),
+        (Old | int, New | int, New(7), New(7, 50)),
+        (list[Old | None], list[New | None], [None, New(7)], [None, New(7), New(7, 50)]),
+        (dict[str, tuple[int, Old]], dict[str, tuple[int, New]], {"a": (1, New(7))}, {"a": (1, New(7, 50))}),
+        (dict[Side, int], dict[MoreSides, int], {MoreSides.SELL: 1}, {MoreSides.SHORT: 1}),
+        (Right, MoreRights, MoreRights.READ | MoreRights.WRITE, MoreRights.READ | MoreRights.OWN),
+        (Literal[1], Literal[1, "1"], 1, "1"),
+        (int | str, int | str | bytes, "a", b"a"),
+        (list[int], list[int | None], [1], [None]),
+    ],
+)
+async def test_an_addition_can_be_rolled_back_until_a_record_uses_it(
+    autojump_clock, events, monkeypatch, kind, old_type, new_type, unused, used
+):
+    monkeypatch.setattr("replog.recipes.parts.log.READ_RECORDS_MAX", 2)
+    old, new = service(old_type), service(new_type)
+    sandbox = FastSandbox(new())
+    for program in (old, new, new, old):
+        sandbox.call(new.orders.extend, [unused] * 3)
+        await checkpoint(program.orders, sandbox, store := Units(), trim=True, kind=kind)
+    assert store.units == 12
+    for values in ([unused, unused, used], [unused]):
+        sandbox.call(new.orders.extend, values)
+        await checkpoint(new.orders, sandbox, Units(), trim=True, kind=kind)
+        with pytest.raises(replog.Unavailable if kind else replog.Refused):
+            await checkpoint(old.orders, sandbox, Units(), kind=kind)
+
+
+@pytest.mark.parametrize(
+    ("newer", "cls", "trims", "is_inherited"),
+    [
+        (After, Units, (True, False), True),
+        (After, Units, (False, True), True),
+        (After, Units, (False, False), False),
+        (After, type("Renamed", (Units,), {}), (True, True), False),
+        (Migrated, Units, (True, True), False),
+    ],
+)
+async def test_only_the_same_store_and_version_inherit_fields_in_a_trimmed_log(
+    autojump_clock, events, newer, cls, trims, is_inherited
+):
+    (sandbox := FastSandbox(newer())).call(newer.orders.append, New(7))
+    await checkpoint(Before.orders, sandbox, Units(), trim=trims[0])
+    await checkpoint(newer.orders, sandbox, cls(), trim=trims[1], kind="units")
+    assert (".units" not in listed_fields(sandbox)) == is_inherited
+    assert sandbox.call(After.orders._checkpoints.current).kind == "units"
+
+
+def test_a_class_that_has_replaced_a_field_inherits_nothing():
+    one, other = (service(cls).orders._records.writer("a", None) for cls in (Literal[1, 2], Literal[1, 3]))
+    assert not one.extends(other)
+
+
+@pytest.mark.parametrize("is_trimmed", [False, True])
+async def test_the_check_ends_at_the_snapshot_and_needs_every_record(autojump_clock, events, is_trimmed):
+    class Overtaken(Link):
+        async def read(self, request, **options):
+            answer = await super().read(request)
+            if store.cursor and self.calls[-1].endswith(".current"):
+                sandbox.call(After.orders.append, New(7, 50))
+                if is_trimmed:
+                    sandbox.call(After.orders.discard_checkpoint)
+                    sandbox.call(After.orders.trim, 2)
+            return answer
+
+    (sandbox := FastSandbox(After())).call(After.orders.append, New(7))
+    await checkpoint(Before.orders, sandbox, Units(), trim=True, kind="units")
+    sandbox.call(After.orders.append, New(7))
+    async with After.orders.replicate(Overtaken(sandbox), store := Units(), kind="units") as replicated:
+        assert await replicated.checkpoint() == 2
+    assert (".units" in listed_fields(sandbox)) == is_trimmed
 
 
 # --- kinds ---

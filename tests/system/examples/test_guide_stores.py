@@ -1,4 +1,4 @@
-"""The guide's two programs with a store, each on three real processes, through faults and two deploys."""
+"""The guide's two programs with a store, each on three real processes, through faults, deploys and a rollback."""
 
 import itertools
 import json
@@ -20,8 +20,9 @@ from tests.ports import reserved_ports
 from tests.repository.pages.page_runner import ROOT
 from tests.system.storage.helpers import small_disk
 
-pytestmark = [pytest.mark.processes, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
 
+NO_LEADER_DELAY = "import replog.recipes.clients.checkpoint_scheduler as schedule; schedule.LEADER_HOST_DELAY_S = 0"
 PROBE = """
 import ctypes, os, structlog
 structlog.configure([structlog.processors.KeyValueRenderer()], wrapper_class=structlog.make_filtering_bound_logger(20))
@@ -83,9 +84,9 @@ NO_PROXY = urllib.request.ProxyHandler({})
 
 
 class Hosts:
-    def __init__(self, program, folder, disk):
+    def __init__(self, program, folder, disk, size=3):
         self.program, self.folder, self.disk, ports = program, folder, disk, reserved_ports(6)
-        self.members, self.ports = {f"n{n + 1}": f"127.0.0.1:{ports[n]}" for n in range(3)}, ports[3:]
+        self.members, self.ports = {f"n{n + 1}": f"127.0.0.1:{ports[n]}" for n in range(size)}, ports[3:]
         self.running, self.acknowledged, self.counter = {}, set(), itertools.count(1)
         page = (ROOT / f"docs/guide/{program.page}.md").read_text()
         self.files = dict(re.findall(r"```python\n# (\w+\.py)\n(.*?)```", page, re.DOTALL))
@@ -117,7 +118,7 @@ class Hosts:
         return (self.folder / str(host) / "output").read_text()
 
     def count(self, event):
-        return sum(self.output(host).count(event) for host in range(3))
+        return sum(self.output(host).count(event) for host in range(len(self.members)))
 
     def accepts(self, host):
         time.sleep(0.1)
@@ -133,7 +134,7 @@ class Hosts:
         wait_until(lambda: all(map(self.accepts, self.running)), "every host accepts a request")
 
     def serve_until(self, event, flag="no flag"):
-        before, flags = self.count(event), [self.folder / str(host) / flag for host in range(3)]
+        before, flags = self.count(event), [self.folder / str(host) / flag for host in range(len(self.members))]
         for path in flags:
             path.touch()
         wait_until(lambda: self.serve() or self.count(event) > before, event)
@@ -147,9 +148,50 @@ class Hosts:
             wait_until(lambda host=host: self.accepts(host), "the restarted host accepts a request")
 
     def states(self):
-        return {re.findall(r"STATE (\[\d+, \{.*?\}\])", self.output(host))[-1] for host in range(3)}
+        return {re.findall(r"STATE (\[\d+, \{.*?\}\])", self.output(host))[-1] for host in range(len(self.members))}
+
+    def add_field(self):
+        self.edit(self.program.model, self.program.last_field, self.program.last_field + "    units: int = 1\n")
+
+    def roll_back_a_field(self):
+        """Deploy an unused field, let the new code take a checkpoint, and deploy the earlier code."""
+        earlier, hosts = dict(self.files), list(self.running)
+        wait_until(self.is_trimmed, "a trim")
+        self.add_field()
+        self.deploy(*hosts)
+        self.serve_until("checkpoint_taken")
+        self.files = earlier
+        self.deploy(*hosts)
+        self.serve()
+        assert not self.count("store_paused")
+
+    def is_trimmed(self):
+        with blocking.connect(list(self.members.values())) as client:
+            return next(client.watch(f"{self.program.log}.trim_point/".encode(), timeout=120)).changes
+
+    def check_copies(self):
+        self.serve()
+        wait_until(lambda: len(self.states()) == 1, "equal copies")
+        position, state = json.loads(self.states().pop())
+        assert len(numbers := set(self.program.numbers(state))) == position
+        assert numbers >= self.acknowledged
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("program", [Book(), Seats()], ids=["book", "seats"])
+def test_one_process_rolls_back_an_unused_field(program, tmp_path):
+    with ExitStack() as stack:
+        hosts = Hosts(program, tmp_path, tmp_path, size=1)
+        stack.callback(lambda: hosts.kill(*hosts.running))
+        hosts.edit(program.main, "seconds=2", "seconds=0.2")
+        hosts.edit(program.main, "import ctypes", f"{NO_LEADER_DELAY}\nimport ctypes")
+        hosts.start(0)
+        hosts.serve_until("checkpoint_taken")
+        hosts.roll_back_a_field()
+        hosts.check_copies()
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("program", [Book(), Seats()], ids=["book", "seats"])
 def test_no_voter_exits_and_the_copies_end_equal(program, tmp_path):
     with small_disk(tmp_path / "disk", "600m") as disk, ExitStack() as stack:
@@ -176,7 +218,8 @@ def test_no_voter_exits_and_the_copies_end_equal(program, tmp_path):
         (disk / "filler").unlink()
         hosts.serve_until("checkpoint_taken")
 
-        hosts.edit(program.model, program.last_field, program.last_field + "    units: int = 1\n")
+        hosts.roll_back_a_field()
+        hosts.add_field()
         hosts.deploy(0, 1, 2)
         hosts.edit(program.main, program.last_argument, program.last_argument + ", 5")
         hosts.deploy(0)
@@ -191,12 +234,8 @@ def test_no_voter_exits_and_the_copies_end_equal(program, tmp_path):
         with blocking.connect(list(hosts.members.values())) as client:
             client.activate_version(2, timeout=120)
             hosts.serve_until("checkpoint_taken")
-            assert next(client.watch(f"{program.log}.trim_point/".encode())).changes
+        assert hosts.is_trimmed()
 
         hosts.kill(0, 1, 2)
         hosts.start(0, 1, 2)
-        hosts.serve()
-        wait_until(lambda: len(hosts.states()) == 1, "equal copies")
-        position, state = json.loads(hosts.states().pop())
-        assert len(numbers := set(program.numbers(state))) == position
-        assert numbers >= hosts.acknowledged
+        hosts.check_copies()

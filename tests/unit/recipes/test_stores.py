@@ -325,6 +325,12 @@ async def test_only_the_same_store_and_version_inherit_fields_in_a_trimmed_log(
     assert sandbox.call(After.orders._checkpoints.current).kind == "units"
 
 
+def test_a_node_that_lacks_a_used_field_says_to_upgrade():
+    (sandbox := FastSandbox(After())).call(After.orders.append, New(7, 50))
+    with pytest.raises(replog.errors.SchemaChanged, match="upgrade this program"):
+        sandbox.restart(Before())
+
+
 def test_a_class_that_has_replaced_a_field_inherits_nothing():
     one, other = (service(cls).orders._records.writer("a", None) for cls in (Literal[1, 2], Literal[1, 3]))
     assert not one.extends(other)
@@ -627,6 +633,15 @@ async def test_a_repeat_gets_the_first_result_while_that_is_kept(autojump_clock,
         with pytest.raises(replog.IdempotencyConflict):
             await replicated.submit(Note("x"), idempotency_key="k")
     assert (caught.value.position, store.texts) == (4, list("abcdefg"))
+
+
+async def test_a_standby_and_a_restarted_store_with_a_kind_have_the_first_result(autojump_clock, events, sandbox):
+    async with NOTES.replicate(sandbox.async_client(), ListStore(), kind="list") as standby:
+        for _ in range(2):
+            async with NOTES.replicate(sandbox.async_client(), ListStore(), kind="list") as replicated:
+                assert await replicated.submit(Note("d"), idempotency_key="k") == (4, "d")
+        await standby.sync()
+        assert await standby.submit(Note("d"), idempotency_key="k") == (4, "d")
 
 
 async def test_only_an_outage_ends_the_wait_for_a_slow_store(autojump_clock, events):

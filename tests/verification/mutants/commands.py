@@ -21,9 +21,7 @@ MUTANTS = (
         ),
         tests=LOOP_TESTS,
     ),
-    Mutant(
-        "bench reports p90 as p99", 0, (Change("cli/bench/load_loop.py", "at(0.99)", "at(0.9)"),), tests=LOOP_TESTS
-    ),
+    Mutant("bench reports p90 as p99", 0, (Change("cli/bench/load_loop.py", "at(0.99)", "at(0.9)"),), tests=LOOP_TESTS),
     Mutant(
         "bench hides an unknown outcome behind another error",
         0,

@@ -68,7 +68,7 @@ MUTANTS = (
     _mutant(
         "a store that loses a field just before its snapshot uploads it",
         APPLIER,
-        "self._check_whole(self._loss)\n                        await write_snapshot",
+        "self._check_whole(self.health.loss)\n                        await write_snapshot",
         "await write_snapshot",
         STORE_TESTS,
     ),

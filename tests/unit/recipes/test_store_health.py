@@ -1,0 +1,120 @@
+"""What an operator sees of a store's trouble, and that it clears."""
+
+import math
+from datetime import timedelta
+
+import pytest
+import trio
+
+import replog
+from replog.recipes.clients import store_health
+
+from . import test_stores
+from .log_fixtures import FastSandbox, ListStore, Note
+from .test_stores import HOUR, NOTES, SCHEDULED, After, Before, Counting, Link, New, Units, append, checkpoint, started
+
+events, sandbox = test_stores.events, test_stores.sandbox
+
+
+@pytest.fixture
+def clock(autojump_clock, monkeypatch):
+    monkeypatch.setattr(store_health, "monotonic", autojump_clock.current_time)
+    return autojump_clock
+
+
+class Slow(ListStore):
+    apply_s = restore_s = 0
+
+    async def apply(self, record):
+        await trio.sleep(self.apply_s)
+        return super().apply(record)
+
+    async def restore(self, file):
+        await trio.sleep(self.restore_s)
+        super().restore(file)
+
+
+async def test_a_stuck_store_is_behind_until_it_recovers(clock, events, sandbox):
+    async with NOTES.replicate(Link(sandbox), store := Slow()) as replicated:
+        health, store.apply_s = replicated._applier.health, 100
+        await trio.sleep(10**6)
+        append(sandbox, "d")
+        for wait_s, lag_s, has_problem, warnings in ((9, 9, False, 0), (41, 50, True, 1), (60, 0, False, 2)):
+            await trio.sleep(wait_s)
+            assert (round(health.lag_s), bool(health.problem)) == (lag_s, has_problem)
+            assert len(events("store_fell_behind")) == warnings
+
+
+@pytest.mark.parametrize(("apply_s", "is_behind"), [(0.9, False), (1.5, True)])
+async def test_a_busy_store_is_behind_only_if_it_is_slower_than_the_writers(clock, events, sandbox, apply_s, is_behind):
+    async with NOTES.replicate(Link(sandbox), store := Slow()) as replicated:
+        store.apply_s = apply_s
+        for second in range(100):
+            append(sandbox, "x")
+            await trio.sleep(1)
+            sandbox.advance(timedelta(seconds=1))
+            assert second < 40 or bool(replicated._applier.health.problem) == is_behind
+    assert bool(events("store_fell_behind")) == is_behind
+
+
+async def test_an_old_record_that_is_applied_quickly_is_no_trouble(clock, events, sandbox):
+    async with NOTES.replicate(Link(sandbox), ListStore()) as replicated:
+        await trio.sleep(60)
+        append(sandbox, "d")
+        sandbox.advance(HOUR)
+        await replicated.sync()
+    assert not events("store_fell_behind")
+
+
+async def test_a_store_that_blocks_its_event_loop_is_behind(clock, events, sandbox):
+    async with NOTES.replicate(Link(sandbox), store := ListStore()) as replicated:
+        store.apply = lambda record: clock.jump(30) or replicated._applier.health.problem
+        assert "30 s behind" in await replicated.submit(Note("d"))
+    assert events("store_fell_behind")
+
+
+@pytest.mark.parametrize(("restore_s", "apply_s", "is_behind"), [(100, 8, False), (400, 0, True), (0, 20, True)])
+async def test_a_start_is_no_trouble_while_it_advances(clock, events, sandbox, restore_s, apply_s, is_behind):
+    await checkpoint(NOTES, sandbox, Slow(), trim=True)
+    append(sandbox, "defgh")
+    sandbox.advance(HOUR)
+    (store := Slow()).restore_s, store.apply_s = restore_s, apply_s
+    await started(NOTES, sandbox, store)
+    assert (bool(events("store_fell_behind")), events("store_start_delayed")) == (is_behind, [])
+
+
+async def test_a_pause_names_the_field_and_both_cures_until_it_ends(clock, events):
+    (sandbox := FastSandbox(After())).call(After.orders.append, New(7))
+    older = await started(Before.orders, sandbox, Units())
+    await checkpoint(After.orders, sandbox, Units(), trim=True, kind="units")
+    async with Before.orders.replicate(Link(sandbox), Units(), kind="units") as replicated:
+        await trio.sleep(30)
+        health = replicated._applier.health
+        assert all(words in health.problem for words in ("orders", ".units", "Upgrade", "put the field back"))
+        assert health.lag_s == 30
+        await checkpoint(Before.orders, sandbox, older, after=older.cursor, kind="units")
+        await trio.sleep(30)
+        assert (health.problem, health.lag_s, events("store_fell_behind")) == ("", 0, [])
+
+
+@pytest.mark.parametrize("is_taken_elsewhere", [False, True])
+async def test_a_failing_checkpoint_is_a_problem_until_one_succeeds(clock, events, sandbox, is_taken_elsewhere):
+    (store := Counting()).failures = math.inf
+    sandbox.advance(HOUR)
+    async with NOTES.replicate(Link(sandbox), store, **SCHEDULED) as replicated:
+        for _ in range(30):
+            await trio.sleep(3)
+            assert "the disk is full" in replicated._applier.health.problem
+        if is_taken_elsewhere:
+            await checkpoint(NOTES, sandbox, ListStore(), kind="list")
+        else:
+            store.failures = 0
+        await trio.sleep(100)
+        assert not replicated._applier.health.problem
+
+
+async def test_a_start_without_a_leader_says_so(clock, events, sandbox):
+    (link := Link(sandbox)).is_cut = True
+    with pytest.raises(replog.Unavailable):
+        await NOTES.replicate(link, ListStore(), timeout=60).__aenter__()
+    assert ["leader" in one["reason"] for one in events("store_start_delayed")] == [True]

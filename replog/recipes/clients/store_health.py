@@ -1,9 +1,9 @@
 """``StoreHealth`` tells an operator whether a store is paused, stays behind, or takes no checkpoints.
 
 A store's *lag* is the age of the oldest record that it has received and not applied. The store is *behind* when its lag
-exceeds ``BEHIND_S_MAX``, and it has also been busy for that long. The second condition excuses a store that quickly
-applies some old records, for example after an outage. During the replay at its start, every record that the store
-applies restarts that time.
+exceeds ``STORE_LAG_S_MAX``, and it has also been busy for that long. The second condition excuses a store that
+quickly applies some old records, for example after an outage. During the replay at its start, every record that the
+store applies restarts that time.
 
 An embedded replica reads ``lag_s`` and ``problem`` from its own thread. Both use the clock when they are read, so they
 also show a store that blocks its event loop.
@@ -19,9 +19,9 @@ import anyio
 from replog.errors import ReplogError
 from replog.process.logger import Logger
 
-from .store_state import TRANSITIONS, Event, State
+from .store_state import STORE_TRANSITIONS, Event, StoreState
 
-BEHIND_S_MAX: Final = 10.0
+STORE_LAG_S_MAX: Final = 10.0
 FIRST_RESTORE_S_MAX: Final = 300.0
 """The limit for the checkpoint that a store restores at its start, because ``restore`` does not report its progress."""
 IDLE_S_MIN: Final = 1.0
@@ -43,7 +43,7 @@ class StoreHealth:
 
     def __init__(self, log_name: str, kind: str) -> None:
         self.log_name, self._kind = log_name, kind
-        self.state, self.is_replaying = State.STARTING, True
+        self.state, self.is_replaying = StoreState.STARTING, True
         self.obstacle = self.loss = self._checkpoint_failure = ""
         self._oldest_s: float | None = None
         """When the oldest pending record was appended, on the monotonic clock. None while the store is idle."""
@@ -52,7 +52,7 @@ class StoreHealth:
 
     def on(self, event: Event) -> None:
         """Make the transition for an event."""
-        self.state = TRANSITIONS[self.state].get(event, self.state)
+        self.state = STORE_TRANSITIONS[self.state].get(event, self.state)
 
     def on_work(self, age_s: float | None = None) -> None:
         """Note that the store has something to do. Pass the age of its next record, if that is known."""
@@ -82,12 +82,12 @@ class StoreHealth:
     @property
     def problem(self) -> str:
         """The store's trouble and the next step, for ``replog status``, or ""."""
-        if self.state is State.STOPPED:
+        if self.state is StoreState.STOPPED:
             trouble = "has stopped. Read the error in the program's output, correct the cause, and restart the program"
-        elif self.state is State.PAUSED:
+        elif self.state is StoreState.PAUSED:
             trouble = f"is paused, because {self.obstacle}"
         elif self._is_behind():
-            methods = "`apply` or `snapshot`" if self.state is State.FOLLOWING else "`restore`"
+            methods = "`apply` or `snapshot`" if self.state is StoreState.FOLLOWING else "`restore`"
             trouble = f"is {self.lag_s:,.0f} s behind. Look for a slow or stuck {methods}"
         elif self.loss:
             trouble = f"has lost data: {self.loss}. Upgrade the program, and start it with an empty store"
@@ -108,11 +108,11 @@ class StoreHealth:
                 self._has_work = anyio.Event()
 
     def _is_behind(self) -> bool:
-        limit_s = FIRST_RESTORE_S_MAX if self.state is State.STARTING else BEHIND_S_MAX
+        limit_s = FIRST_RESTORE_S_MAX if self.state is StoreState.STARTING else STORE_LAG_S_MAX
         return self.lag_s > limit_s and monotonic() - self._busy_since_s > limit_s
 
     def _warn_if_behind(self) -> None:
-        if self._is_behind() and self.state is not State.PAUSED and monotonic() >= self._next_warning_s:
+        if self._is_behind() and self.state is not StoreState.PAUSED and monotonic() >= self._next_warning_s:
             self._next_warning_s = monotonic() + LAG_WARNING_INTERVAL_S
             state, lag_s = self.state.name.lower(), round(self.lag_s)
             log.warning("store_fell_behind", log=self.log_name, kind=self._kind, state=state, lag_s=lag_s)

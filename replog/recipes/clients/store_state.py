@@ -9,7 +9,7 @@ from enum import Enum, auto
 from typing import Final
 
 
-class State(Enum):
+class StoreState(Enum):
     """What a store is doing."""
 
     STARTING = auto()
@@ -37,11 +37,23 @@ class Event(Enum):
     """The block has ended, or an exception has occurred."""
 
 
-TRANSITIONS: Final[dict[State, dict[Event, State]]] = {
-    State.STARTING: {Event.CONFIRMED: State.FOLLOWING, Event.BLOCKED: State.PAUSED, Event.ENDED: State.STOPPED},
-    State.FOLLOWING: {Event.TRIMMED: State.RESTORING, Event.BLOCKED: State.PAUSED, Event.ENDED: State.STOPPED},
-    State.RESTORING: {Event.CONFIRMED: State.FOLLOWING, Event.BLOCKED: State.PAUSED, Event.ENDED: State.STOPPED},
-    State.PAUSED: {Event.CONFIRMED: State.FOLLOWING, Event.ENDED: State.STOPPED},
-    State.STOPPED: {},
+STORE_TRANSITIONS: Final[dict[StoreState, dict[Event, StoreState]]] = {
+    StoreState.STARTING: {
+        Event.CONFIRMED: StoreState.FOLLOWING,
+        Event.BLOCKED: StoreState.PAUSED,
+        Event.ENDED: StoreState.STOPPED,
+    },
+    StoreState.FOLLOWING: {
+        Event.TRIMMED: StoreState.RESTORING,
+        Event.BLOCKED: StoreState.PAUSED,
+        Event.ENDED: StoreState.STOPPED,
+    },
+    StoreState.RESTORING: {
+        Event.CONFIRMED: StoreState.FOLLOWING,
+        Event.BLOCKED: StoreState.PAUSED,
+        Event.ENDED: StoreState.STOPPED,
+    },
+    StoreState.PAUSED: {Event.CONFIRMED: StoreState.FOLLOWING, Event.ENDED: StoreState.STOPPED},
+    StoreState.STOPPED: {},
 }
 """The state after each event. An event that a row does not list leaves the state as it is."""

@@ -1562,7 +1562,7 @@ MUTANTS = (
     Mutant(
         "a node waits for a stalled snapshot although a peer's log has the missing slots",
         0,
-        (Change("paxos/catch_up/requester.py", "if heard or transfer.failures", "if transfer.failures"),),
+        (Change("paxos/catch_up/requester.py", "if heard or (transfer.failures", "if (transfer.failures"),),
     ),
     Mutant(
         "a query's error is returned as a successful answer",

@@ -20,6 +20,7 @@ from typing import Final
 import attrs
 
 from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.cluster_identity import JOIN_ADVICE
 from replog.paxos.membership import Membership
 
 SECOND_S: Final = 1.0
@@ -113,6 +114,14 @@ class AddressBook:
                 f"know ({known.hex()[:8]}): a node whose data directory was reformatted must join under a new id"
             )
         return ""
+
+    def founder_refusal(self, peer: NodeId, founders: tuple[NodeId, ...]) -> str:
+        """Refuse a peer that counts itself among the ``founders`` although this cluster has never used its id.
+
+        This node would otherwise remember the peer's directory, and refuse the node that later joins under that id.
+        """
+        is_mistaken = peer in founders and peer >= self._membership.unused_from
+        return f"{node_name(peer)} has never joined this cluster: {JOIN_ADVICE}" if is_mistaken else ""
 
     def _is_expected(self, peer: NodeId) -> bool:
         """Return whether ``peer`` may connect. Once the membership has changed, a non-member may too, to catch up.

@@ -10,7 +10,12 @@ import structlog
 from crc32c import crc32c
 
 from replog.node.driver.startup_reconciliation import reconcile
-from replog.node.driver.wiped_disk_detector import UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, WipedDiskDetector
+from replog.node.driver.wiped_disk_detector import (
+    UNREACHABLE_WAIT_S,
+    UNRESPONSIVE_WAIT_S,
+    WipedDiskDetector,
+    absence_from,
+)
 from replog.node.interface.address_book import AddressBook
 from replog.node.interface.events import IdentityAnswered, IdentityUnanswered, RefusedByPeer
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId
@@ -74,7 +79,8 @@ def test_a_silent_founder_is_tried_for_a_bounded_time(is_listening: bool, wait_s
 
 
 @pytest.mark.parametrize(
-    "facts", [{"incarnation": b"old"}, {"incarnation": b"old", "responder": N4}, {"is_removed": True}]
+    "facts",
+    [{"incarnation": b"old"}, {"incarnation": b"old", "responder": N4}, absence_from(Membership(2, (N1, N3)), N2)],
 )
 def test_a_confirmed_reformatting_survives_a_restart(facts: dict[str, Any]) -> None:
     node = Founder()
@@ -130,3 +136,26 @@ def test_an_unknown_member_is_asked_at_the_address_it_gives(
     assert node.check.is_reformatted
     node.start()
     assert node.check.is_reformatted is is_permanent
+
+
+@pytest.mark.parametrize(
+    "theirs", [Membership(1, (N1,)), Membership(1, (N1, N3)), Membership(2, (N1,), next_node=N2)], ids=str
+)
+def test_a_founder_that_never_joined_abstains_and_asks_again_at_its_next_start(theirs: Membership) -> None:
+    node = Founder()
+    for membership in (theirs, theirs, FOUNDERS):
+        node.start()
+        node.hears(N3)
+        node.hears(N1, **absence_from(membership, N2))
+        assert node.replica.status().is_voting == (membership is FOUNDERS)
+        assert not node.check.is_reformatted
+
+
+@pytest.mark.parametrize(("has_voted", "peer"), [(True, N1), (False, N4)])
+def test_an_omission_counts_only_from_a_listed_member_before_the_first_promise(has_voted: bool, peer: NodeId) -> None:
+    node = Founder(has_voted=has_voted)
+    node.hears(N1)
+    node.hears(N3)
+    node.is_refused_by(peer)
+    node.hears(peer, **absence_from(Membership(1, (peer,)), N2))
+    assert node.replica.status().is_voting

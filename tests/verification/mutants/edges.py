@@ -151,9 +151,9 @@ MUTANTS = (
     ),
     _mutant(
         TURNS,
-        "a newly active tenant goes to the back of the fair queue",
-        "move_to_end(tenant, last=False)",
-        "move_to_end(tenant)",
+        "a newly active tenant goes to the front of the fair queue",
+        "= _TenantQueue()",
+        "= _TenantQueue(); self._queues.move_to_end(tenant, last=False)",
     ),
     _mutant(
         TURNS, "the fair queue does not charge a tenant for its items", "                queue.credit -= cost\n", ""

@@ -74,8 +74,27 @@ def test_tenants_are_served_about_the_same_total_cost() -> None:
     assert max(taken.values()) - min(taken.values()) <= 11 * TURN_COST
 
 
-def test_a_new_tenant_is_served_next_but_one_that_overspent_is_not() -> None:
-    """A new tenant is served next.
+def test_tenants_with_one_call_in_flight_are_served_in_turn() -> None:
+    turns: FairQueue[int] = FairQueue()
+    for tenant in range(80):
+        turns.put(tenant, tenant, 100)
+    served = [turns.take()]
+    while len(served) < 800:
+        served.append(turns.take())
+        turns.put(served[-2], served[-2], 100)
+    assert served == list(range(80)) * 10
+
+
+def test_the_rest_of_an_item_neither_blocks_its_tenant_nor_waits_for_the_whole_queue() -> None:
+    turns: FairQueue[int] = FairQueue()
+    for number in range(100):
+        turns.put("reader", number, 100)
+    turns.put_rest("reader", turns.take(), 100)
+    assert [turns.take() for _ in range(100)] == [1, 2, 3, 4, 0, *range(5, 100)]
+
+
+def test_a_new_tenant_waits_one_round_and_one_that_overspent_waits_longer() -> None:
+    """A new tenant joins the end of the round.
 
     A tenant that overspent does not regain priority by emptying its queue and adding another item.
     """
@@ -85,7 +104,7 @@ def test_a_new_tenant_is_served_next_but_one_that_overspent_is_not() -> None:
         turns.put("other flood", "flood", TURN_COST)
     turns.take()
     turns.put("newcomer", "newcomer", 10 * TURN_COST)
-    assert turns.take() == "newcomer"
+    assert [turns.take(), turns.take()] == ["flood", "newcomer"]
     turns.put("newcomer", "again", 1)
     assert [turns.take() for _ in range(30)].index("again") > 10
     while turns.count:
@@ -102,7 +121,7 @@ def test_a_flood_is_reported_only_if_one_tenant_queues_far_more_than_another() -
     assert not turns.is_flooded
     turns.put("small", "small", 100)
     assert turns.is_flooded
-    assert turns.take() == "small"
+    assert [turns.take(), turns.take()] == ["flood", "small"]
     assert not turns.is_flooded
     for _ in range(90):
         turns.put("other flood", "flood", TURN_COST)

@@ -8,6 +8,7 @@ from typing import Final
 import anyio
 
 from replog.client import Change, Watch
+from replog.client.core.shed_exemptions import without_shedding
 from replog.client.data.json_log import LOG_MARK, READ_RECORDS_MAX, JsonLogReader, JsonRecord, ReadRejected
 from replog.client.watch import SNAPSHOT_CURSOR
 from replog.errors import CommandFailed, ConfigError
@@ -33,7 +34,7 @@ class TableEvents:
         changes: list[str] = []
         for some in _in_queries(batch.changes):
             fields = {"table": self._table, "changes": some}
-            changes += _rows(await self._connection.convert("rows", fields, batch.slot)).changes
+            changes += _rows(await without_shedding(self._connection.convert("rows", fields, batch.slot))).changes
         position = f'"reset":{batch.reset},"is_complete":{batch.is_complete},"slot":{batch.slot}'.lower()
         return f'id: {batch.cursor}\ndata: {{{position},"changes":[{",".join(changes)}]}}\n\n'.encode()
 

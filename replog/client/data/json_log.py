@@ -14,6 +14,7 @@ import attrs
 import msgspec
 
 from replog.client.client import Client
+from replog.client.core.shed_exemptions import without_shedding
 from replog.client.watch import SNAPSHOT_CURSOR
 from replog.errors import CommandFailed, ConfigError, Refused
 from replog.service.tools.json import json_form
@@ -125,7 +126,7 @@ class JsonLogReader:
         limit, call = min(limit, READ_RECORDS_MAX), {"method": f"{self._name}.read", "kinds": ["query"], "version": 0}
         try:
             body = json.dumps({"after": self._after, "limit": limit}).encode()
-            answer = await _call(self._client, **call, body=body, is_cli=self._is_cli)
+            answer = await without_shedding(_call(self._client, **call, body=body, is_cli=self._is_cli))
         except CommandFailed as error:
             if limit > 1:  # the records before the faulty one are readable
                 return await self.read(limit // 8 or 1)

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar, assert_never
 import attrs
 
 from replog import blocking
+from replog.client.core.shed_exemptions import never_shed
 from replog.errors import OutcomeUnknown
 from replog.process.operating_system import register_at_fork
 
@@ -110,6 +111,7 @@ class ThreadDriver:
             steps.close()
         return None
 
+    @never_shed()
     def _perform(self, step: Step, stop: Stop | None) -> Any:
         left_s = max(0.0, step.until_s - time.monotonic())
         match step:

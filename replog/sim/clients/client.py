@@ -208,6 +208,9 @@ class SimulatedClient:
         try:
             if len(payloads) > 1:
                 session.add(call)
+            elif refusal := session.shed(payloads[0], deadline_s, self._scheduler.now_s):
+                self.count["client_call_shed"] += 1
+                raise refusal
             else:
                 group = session.join(payloads[0], deadline_s)
                 caller.record, caller.index = group, len(group.payloads) - 1
@@ -227,6 +230,10 @@ class SimulatedClient:
             self.count["min_slot_read"] += min_slot > 0
             read = Read(request, self._deadline_s(), is_stale=is_stale, min_slot=min_slot)
             self._reads[read] = self._history.floor
+            read.error = self._io_loop.reads.shed(read.deadline_s, self._scheduler.now_s)
+            if read.error is not None:
+                self._on_read_ended(read)
+                return
             self._io_loop.read(read)
             self._io_loop.wake_up()
 

@@ -5,6 +5,7 @@ Every shop command carries its own ID, so a retry never applies a command twice.
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Sequence
 
@@ -13,12 +14,14 @@ import anyio
 from replog.errors import OutcomeUnknown, Overloaded, SessionExpired, Unavailable
 from shop_sm import commands, queries
 from shop_sm.answers import Answer, decode_answer
-from shop_sm.client import Consistency, LogClient, decoded
+from shop_sm.client import Consistency, LogClient, Reply, decoded
 from shop_sm.results import BatchDone, Result, SingleResult, decode_result, explained
 
 PAUSE_S = 0.05
 WITHIN_S = 10.0
 """The default timeout of a web request."""
+_FOLLOW_UPS = (commands.PayOrder, commands.RefundOrder, commands.RefundLines, commands.ExpireOrders)
+"""These record money that has moved, or free reserved stock, so they wait for their turn during an overload."""
 
 
 class RetryingShop:
@@ -32,7 +35,10 @@ class RetryingShop:
         self._log = log
 
     async def run(self, command: commands.SingleCommand | commands.Once, *, within_s: float) -> SingleResult:
-        """Run a command. Raises ``Unavailable`` if it was not applied, or ``OutcomeUnknown`` if it may have been."""
+        """Run a command.
+
+        Raises ``Unavailable`` or ``Overloaded`` if it was not applied, or ``OutcomeUnknown`` if it may have been.
+        """
         result = await self._run(command, within_s)
         assert not isinstance(result, BatchDone), "this is no batch"
         return result
@@ -48,22 +54,31 @@ class RetryingShop:
     async def _run(self, command: commands.Command, within_s: float) -> Result:
         payload = commands.encode_command(command)
         deadline_s, left_s = time.monotonic() + within_s, within_s
-        is_unknown = False
+        is_unknown, submit = False, self._log.submit
         while True:
             try:
-                receipt = await self._log.submit(payload, timeout=left_s)
+                receipt = await submit(payload, timeout=left_s)
                 return explained(command, decoded(decode_result, receipt.reply))
             except (OutcomeUnknown, SessionExpired):
                 is_unknown = True
                 if time.monotonic() + PAUSE_S >= deadline_s:
                     raise
             except (Unavailable, Overloaded) as error:
+                if isinstance(error, Overloaded):
+                    if not (is_unknown or isinstance(command, _FOLLOW_UPS)):
+                        raise  # a retry would add to the overload
+                    submit = self._submit_despite_overload
                 if time.monotonic() + PAUSE_S >= deadline_s:
                     if is_unknown:  # an earlier attempt may have been applied
                         raise OutcomeUnknown(str(error)) from None
                     raise
             await anyio.sleep(PAUSE_S)
             left_s = max(deadline_s - time.monotonic(), 0.001)
+
+    async def _submit_despite_overload(self, payload: bytes, *, timeout: float) -> Reply:  # noqa: ASYNC109
+        with anyio.move_on_after(timeout):
+            return await self._log.submit(payload, timeout=math.inf)  # a call without a deadline is never shed
+        raise OutcomeUnknown("the cluster is overloaded, and did not answer in time.")
 
     async def ask(self, query: queries.Query, *, within_s: float, consistency: Consistency = "linearizable") -> Answer:
         """Run a query and return its decoded answer. Raises ``Unavailable`` on timeout."""

@@ -1,0 +1,113 @@
+"""Which calls a client sheds during an overload, and how it measures its reads."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import deque
+
+import pytest
+import trio
+
+import replog
+from replog.apply.idempotency_table import encode_keyed
+from replog.client.core.load_shedder import SHED_PAUSE_S, LoadShedder
+from replog.client.core.reads import Read, Reads
+from replog.client.core.shed_exemptions import is_from_lease_holder
+from replog.recipes import Locks, Log, Queue
+from replog.recipes.clients.lease_machine import Send
+from replog.recipes.clients.lease_tasks import TaskDriver
+from replog.recipes.clients.lease_threads import ThreadDriver
+from replog.service.calls.method_lookup import method_of
+from replog.wire.client_messages import QueryAnswers
+from tests.unit.client.scripted_nodes import ScriptedConnection, scripted_nodes
+
+
+class App(replog.Service):
+    jobs = Queue[str]()
+    locks = Locks()
+    log = Log[str]()
+
+
+def encoded(method, *arguments) -> bytes:
+    return method_of(method).encode_call(arguments, {})
+
+
+@pytest.fixture
+def overload(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make every new shedder see a queue of 1,000 calls that moves by one a second."""
+    create, measure, refusal = LoadShedder.__init__, LoadShedder.measure, LoadShedder.refusal
+
+    def create_overloaded(shedder: LoadShedder) -> None:
+        create(shedder)
+        for now_s in range(10):
+            shedder.answered = 1
+            measure(shedder, now_s, 1_000)
+
+    monkeypatch.setattr(LoadShedder, "__init__", create_overloaded)
+    monkeypatch.setattr(LoadShedder, "measure", lambda *_: None)
+    monkeypatch.setattr(LoadShedder, "refusal", lambda self, now_s, _, until_s: refusal(self, now_s, 1_000, until_s))
+
+
+async def lead(connection: ScriptedConnection) -> None:
+    connection.welcome()
+    await connection.serve()
+
+
+async def test_an_async_client_pauses_before_it_raises_and_sends_only_exempt_calls(overload: None) -> None:
+    async with scripted_nodes(lead) as (node,), replog.connect([node.address]) as client:
+        for call in client.submit, client.query:
+            began_s = trio.current_time()
+            with pytest.raises(replog.Overloaded):
+                await call(b"shed")
+            assert trio.current_time() >= began_s + SHED_PAUSE_S
+            await call(b"endless", timeout=math.inf)
+        await client.submit_many([b"many"])
+        await TaskDriver(client)._perform(Send(b"lease", math.inf))
+        await client.submit(ack := encoded(App.jobs.ack, 1, 1))
+    sent = {one.first_sequence: one.payloads[0] for one in node.commands}
+    assert sent == {1: b"endless", 2: b"many", 3: b"lease", 4: ack}
+
+
+async def test_a_blocking_client_sends_only_exempt_calls(overload: None) -> None:
+    def run() -> None:
+        with replog.blocking.connect([node.address]) as client:
+            for call in client.submit, client.query:
+                with pytest.raises(replog.Overloaded):
+                    call(b"shed")
+            ThreadDriver(client)._perform(Send(b"lease", math.inf), None)
+
+    async with scripted_nodes(lead) as (node,):
+        await trio.to_thread.run_sync(run)
+    assert {one.payloads[0] for one in node.commands} == {b"lease"}
+
+
+def test_direct_calls_of_a_lease_holder_are_recognised() -> None:
+    jobs, locks = App.jobs, App.locks
+    held = [encoded(method, 1, 1) for method in (jobs.extend, jobs.ack, jobs.fail, jobs.release)]
+    held += [encoded(jobs.complete, 1, 1, None), encoded(locks.renew, "a", 1), encoded(locks.release, "a", "me")]
+    assert all(map(is_from_lease_holder, [*held, encode_keyed(held[0], "key", "")]))
+    others = [encoded(jobs.push, "a"), encoded(locks.acquire, "a", "me"), encoded(App.log.extend, ["a"])]
+    noise = [random.Random(seed).randbytes(seed % 16) for seed in range(2_000)]
+    far_future = b"\xc7\x0c\xff" + bytes(4) + b"\x7f" * 8
+    assert not any(map(is_from_lease_holder, [*others, *noise, far_future, b"\x91" * 100_000]))
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+def test_reads_are_shed_behind_a_queue_but_not_behind_long_queries(is_overtaken: bool) -> None:
+    reads = Reads(lambda _: None, replog.ClientOptions(), random.Random(0))
+    at_node, in_time, shed = deque(), [], 0
+    for tick in range(400):
+        now_s = tick / 20
+        for _ in range(3):
+            if reads.shed(now_s + 1, now_s):
+                shed += 1
+                continue
+            reads.add(read := Read(b"", now_s + 1, is_stale=False))
+            at_node.append((reads.take(now_s, is_accepting=True)[0].first_id, read))
+        number, read = at_node.pop() if is_overtaken else at_node.popleft()
+        reads.on_answers(QueryAnswers(number, 1, [b""]), now_s)
+        in_time.append(read.answer is not None)
+        reads.end_overdue(now_s, str)
+    assert all(in_time[200:])
+    assert bool(shed) != is_overtaken

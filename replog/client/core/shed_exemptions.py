@@ -37,7 +37,7 @@ def is_from_lease_holder(command: bytes) -> bool:
     Programs and HTTP workers may call these methods of ``Queue`` and ``Locks`` directly. The gateway lacks the
     service's code, so the names decide. A part's method with the same names is exempt too.
     """
-    with suppress(msgspec.DecodeError, ValueError, TypeError, RecursionError):
+    with suppress(msgspec.DecodeError, ValueError, TypeError, OverflowError, RecursionError):
         match msgspec.msgpack.decode(command):
             case [[_, _], bytes(keyed)]:
                 return is_from_lease_holder(keyed)

@@ -6,7 +6,6 @@ Every shop command carries its own ID, so a retry never applies a command twice.
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Sequence
 
 import anyio
@@ -53,7 +52,7 @@ class RetryingShop:
 
     async def _run(self, command: commands.Command, within_s: float) -> Result:
         payload = commands.encode_command(command)
-        deadline_s, left_s = time.monotonic() + within_s, within_s
+        deadline_s, left_s = anyio.current_time() + within_s, within_s
         is_unknown, submit = False, self._log.submit
         while True:
             try:
@@ -61,19 +60,19 @@ class RetryingShop:
                 return explained(command, decoded(decode_result, receipt.reply))
             except (OutcomeUnknown, SessionExpired):
                 is_unknown = True
-                if time.monotonic() + PAUSE_S >= deadline_s:
+                if anyio.current_time() + PAUSE_S >= deadline_s:
                     raise
             except (Unavailable, Overloaded) as error:
                 if isinstance(error, Overloaded):
                     if not (is_unknown or isinstance(command, _FOLLOW_UPS)):
                         raise  # a retry would add to the overload
                     submit = self._submit_despite_overload
-                if time.monotonic() + PAUSE_S >= deadline_s:
+                if anyio.current_time() + PAUSE_S >= deadline_s:
                     if is_unknown:  # an earlier attempt may have been applied
                         raise OutcomeUnknown(str(error)) from None
                     raise
             await anyio.sleep(PAUSE_S)
-            left_s = max(deadline_s - time.monotonic(), 0.001)
+            left_s = max(deadline_s - anyio.current_time(), 0.001)
 
     async def _submit_despite_overload(self, payload: bytes, *, timeout: float) -> Reply:  # noqa: ASYNC109
         with anyio.move_on_after(timeout):

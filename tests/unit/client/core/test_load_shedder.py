@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 import pytest
 
 import replog
-from replog.client.core.load_shedder import LoadShedder, Overloaded
+from replog.client.core.load_shedder import CallShed, LoadShedder
 from replog.client.core.shed_exemptions import never_shed
 
 CAPACITY_PER_S = 200
@@ -121,7 +121,7 @@ def test_exempt_calls_and_calls_without_a_deadline_are_admitted() -> None:
 
 
 def test_the_error_has_both_types_and_a_public_name() -> None:
-    error = pickle.loads(pickle.dumps(Overloaded("busy")))
+    error = pickle.loads(pickle.dumps(CallShed("busy")))
     assert isinstance(error, replog.Overloaded)
     assert isinstance(error, replog.Unavailable)
     assert type(error).__name__ == "Overloaded"

@@ -7,10 +7,12 @@ import pytest
 import trio
 
 import replog
+from replog.node.monitoring.metrics import METRICS, Scrape
 from replog.recipes.clients import store_health
 
 from . import test_stores
 from .log_fixtures import FastSandbox, ListStore, Note
+from .test_record_fetcher import embedded, journal
 from .test_stores import HOUR, NOTES, SCHEDULED, After, Before, Counting, Link, New, Units, append, checkpoint, started
 
 events, sandbox = test_stores.events, test_stores.sandbox
@@ -118,3 +120,26 @@ async def test_a_start_without_a_leader_says_so(clock, events, sandbox):
     with pytest.raises(replog.Unavailable):
         await NOTES.replicate(link, ListStore(), timeout=60).__aenter__()
     assert ["leader" in one["reason"] for one in events("store_start_delayed")] == [True]
+
+
+async def test_the_node_reports_its_worst_store_as_a_warning_while_the_block_lasts(tmp_path):
+    def fail(file):
+        raise OSError("no file \udcff")
+
+    def gauges():
+        return [one.read(Scrape(cluster[1].node)) for one in METRICS if one.label == "log"]
+
+    def warnings():
+        return [one.encode() for one in cluster[1].node.status().warnings if "log notes" in one]
+
+    async with journal(tmp_path, count=1) as (cluster, _), embedded(cluster, cluster[1]) as replica:
+        async with NOTES.replicate(replica, ListStore()), NOTES.replicate(replica, store := ListStore()) as replicated:
+            store.snapshot = fail
+            with pytest.raises(OSError, match="no file"):
+                await replicated.checkpoint()
+            assert (gauges(), len(warnings())) == ([{"notes": 0}, {"notes": 1}], 1)
+            assert repr(cluster[1].node.status()).count("log notes") == 1  # it is in no field that decides the verdict
+            del store.snapshot
+            await replicated.checkpoint()
+            assert (gauges(), warnings()) == ([{"notes": 0}, {"notes": 0}], [])
+        assert gauges() == [{}, {}]

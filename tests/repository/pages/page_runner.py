@@ -10,7 +10,8 @@ A block has one of these kinds:
   and so does an empty output. Each command must exit with 0.
 - ``terminal`` has a command that keeps running until the end of the page, or until ``replog dev`` needs its ports.
 - ``pycon`` is run as a doctest.
-- ``sh`` has the commands for a checkout: ``venv``, ``pip install`` and ``make``. Only extras and targets are checked.
+- ``sh`` has the commands for a checkout: ``venv``, ``pip install``, ``make`` and the examples. They are not run, but
+  their extras, targets and files must exist.
 
 A file that imports a missing package is only compiled, commands that use it are skipped, and it is named at the end.
 ``replog status`` is repeated until its output matches.
@@ -79,7 +80,9 @@ def matches_expected_output(expected: str, printed: str) -> bool:
 
 
 def is_checkout_command(command: str) -> bool:
-    """Return whether the command installs this checkout with extras that exist, or makes a target that exists."""
+    """Return whether the command runs an example, installs extras or makes a target that this checkout has."""
+    if command.startswith("python examples/"):
+        return (ROOT / command.removeprefix("python ")).is_file()
     if found := re.fullmatch(r"pip install '\.\[([\w,]+)\]'", command):
         extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
         return set(found[1].split(",")) <= set(extras)

@@ -73,6 +73,16 @@ def test_each_module_of_a_page_is_run_or_imported_by_another_block(page: str) ->
         assert any(use.search(block.text) for block in found if block is not module), name
 
 
+def test_no_two_pages_use_the_same_data_directory() -> None:
+    """A reader follows the pages in one folder, and a directory can be formatted only once."""
+    owners: dict[str, str] = {}
+    for page in LESSONS:
+        text = (ROOT / page).read_text()
+        for name in re.findall(r"(?:replog (?:init|join) |--data-dir |REPLOG_DATA_DIR=)([\w$][\w$/-]*)", text):
+            assert owners.setdefault(name.replace("$n", "n1"), page) == page, name
+    assert owners
+
+
 def test_expected_output_is_matched_with_wildcards() -> None:
     """Three dots stand for anything, nothing for whatever comes."""
     (block,) = blocks("a\n```console\n$ ls\nx ... z\n$ true\n```\n")

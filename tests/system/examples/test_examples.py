@@ -38,12 +38,21 @@ def test_every_example_is_tested() -> None:
         "accounts_v1",
         "accounts_v2",
         "counter",
+        "embedded_shop",
         "feature_flags",
         "scheduler",
         "script",
         "sql_reports",
         "sqlite_store",
     ]
+
+
+def test_both_survivors_of_the_embedded_shop_have_both_orders() -> None:
+    first, *rest = lines_of("examples/embedded_shop.py")
+    survivors = sorted({"n1", "n2", "n3"} - {first.removeprefix("placed o-1, then stopped the leader ")})
+    assert len(survivors) == 2
+    orders = ("o-1: 2 units, 5.00 USD", "o-2: 3 units, 7.50 USD")
+    assert rest == [f"{node} has {order}" for node in survivors for order in orders]
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import pkgutil
 import re
 from collections.abc import Iterator
 
@@ -47,6 +48,15 @@ def test_the_architecture_page_shows_the_enforced_layers() -> None:
     assert [tuple(layer.split()) for layer in reversed(drawn)] == list(LAYERS[:-1])
 
 
+def test_the_files_and_names_on_the_path_of_an_order_exist() -> None:
+    section = (ROOT / "docs/internals/architecture.md").read_text().split("\n## ")[1]
+    steps = re.findall(r"^\| \d+ \|.*\| `([\w/]+)\.py` \| `([\w.]+)` \|$", section, re.MULTILINE)
+    assert len(steps) == len(re.findall(r"^\| \d", section, re.MULTILINE)) > 0
+    for path, name in steps:
+        module = path.replace("/", ".")
+        assert pkgutil.resolve_name(f"{module}:{name}").__module__ == module, name
+
+
 def test_every_format_version_constant_is_documented() -> None:
     rows = re.findall(r"^\|[^|]+\| `(\w+)` in `([\w/.]+)` \|", (ROOT / "CONTRIBUTING.md").read_text(), re.MULTILINE)
     constants = {
@@ -82,6 +92,6 @@ def test_the_verification_page_lists_every_checker() -> None:
 
 @pytest.mark.parametrize("page", ["architecture", "verification"])
 def test_paths_relative_to_the_package_exist(page: str) -> None:
-    names = re.findall(r"`((?!replog/|tests/)\w+/[\w/]+\.py)`", (ROOT / f"docs/internals/{page}.md").read_text())
+    names = re.findall(r"`((?!replog/|tests/|shop_sm/)\w+/[\w/]+\.py)`", (ROOT / f"docs/internals/{page}.md").read_text())
     assert names
     assert not [name for name in names if not (ROOT / "replog" / name).exists()]

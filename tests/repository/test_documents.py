@@ -92,6 +92,8 @@ def test_the_verification_page_lists_every_checker() -> None:
 
 @pytest.mark.parametrize("page", ["architecture", "verification"])
 def test_paths_relative_to_the_package_exist(page: str) -> None:
-    names = re.findall(r"`((?!replog/|tests/|shop_sm/)\w+/[\w/]+\.py)`", (ROOT / f"docs/internals/{page}.md").read_text())
+    names = re.findall(
+        r"`((?!replog/|tests/|shop_sm/)\w+/[\w/]+\.py)`", (ROOT / f"docs/internals/{page}.md").read_text()
+    )
     assert names
     assert not [name for name in names if not (ROOT / "replog" / name).exists()]

@@ -33,7 +33,10 @@ from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
 
 _REFETCHED_BYTES_MAX: Final = 128 * 1024
-"""Catch-up fetches this much between two gaps again, instead of spending a round trip on each gap."""
+"""The most bytes of already accepted slots that catch-up fetches again because they lie between two gaps.
+
+One request then covers both gaps, which saves a round trip.
+"""
 
 
 class Acceptor:
@@ -77,7 +80,11 @@ class Acceptor:
         return held is not None and held.ballot == self.promise
 
     def gap_end(self, first: Slot, last: Slot) -> Slot:
-        """Return how far to fetch the chosen slots ``first..last``, so as to leave out those that this node holds."""
+        """Return the last slot that catch-up should request, out of the chosen slots ``first..last``.
+
+        This node may already have accepted the later slots of that range. The request ends before them, so that their
+        values do not cross the network twice.
+        """
         if self.holds(first):
             return last  # no leader confirms what this node holds
         end, held_bytes = first, 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .mutation import Change, Mutant
 
-LOOP_TESTS = ("tests/unit/cli/bench/test_closed_loop.py",)
+LOOP_TESTS = ("tests/unit/cli/bench/test_load_loop.py",)
 BENCH_TESTS = ("tests/unit/cli/bench/test_command.py",)
 INIT_TESTS = ("tests/unit/cli/node/test_init.py",)
 

@@ -33,6 +33,15 @@ def memory_limit_bytes(proc: Path = Path("/proc/self")) -> int | None:
     return min((limit for limit in limits if limit < _UNLIMITED_BYTES_MIN), default=None)
 
 
+def available_memory_bytes(proc: Path = Path("/proc/self")) -> int:
+    """Return the host's available memory, or the cgroup's limit if that is less. Return 0 if it cannot be read."""
+    with suppress(OSError, ValueError):
+        words = (proc.parent / "meminfo").read_bytes().split()
+        host_bytes = 1024 * int(words[words.index(b"MemAvailable:") + 1])
+        return min(host_bytes, memory_limit_bytes(proc) or host_bytes)
+    return 0
+
+
 def _limit_files(proc: Path) -> Iterator[Path]:
     """Yield the limit file of the process's cgroup and of every ancestor that is visible."""
     for line in _lines(proc / "cgroup"):

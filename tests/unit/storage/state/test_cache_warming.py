@@ -1,0 +1,94 @@
+"""A starting node reads its state's used pages once, if they fit in memory, and never waits for that."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+
+import lmdb
+import pytest
+
+from replog.process import cgroup
+from replog.storage.state import cache_warming
+from replog.storage.state.cache_warming import PIECE_BYTES, warm_cache
+from replog.storage.state.lmdb_store import LmdbStateStore
+from tests.unit.storage.state_cases import flush
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports its available memory")
+
+
+def watch_reads(monkeypatch, after=lambda: None):
+    """Return a list that gets the offset and length of each read that warms the cache."""
+    reads, pread = [], os.pread
+
+    def watched(descriptor, length, offset):
+        if sys._getframe(1).f_code is warm_cache.__code__:
+            reads.append((offset, length))
+            after()
+        return pread(descriptor, length, offset)
+
+    monkeypatch.setattr(os, "pread", watched)
+    return reads
+
+
+def join_warming():
+    for thread in threading.enumerate():
+        if thread.name == "replog-warm":
+            thread.join()
+
+
+@pytest.fixture
+def store(tmp_path):
+    opened = LmdbStateStore.open(tmp_path)
+    opened.write({b"%d" % key: bytes(1000) for key in range(1000)})
+    flush(opened, 1)
+    return opened
+
+
+def test_each_used_page_is_read_once(store, tmp_path, monkeypatch):
+    reads = watch_reads(monkeypatch)
+    store.start_warming()
+    join_warming()
+    store.close()
+    with lmdb.open(str(tmp_path), readonly=True) as env:
+        used_bytes = (env.info()["last_pgno"] + 1) * env.stat()["psize"]
+    assert [offset for offset, _ in reads] == list(range(0, used_bytes, PIECE_BYTES))
+    assert sum(length for _, length in reads) == used_bytes < (tmp_path / "data.mdb").stat().st_size
+
+
+def test_a_hanging_read_holds_up_neither_a_flush_nor_closing(store, monkeypatch):
+    began, may_end = threading.Event(), threading.Event()
+    reads = watch_reads(monkeypatch, lambda: (began.set(), may_end.wait(60)))
+    store.start_warming()
+    assert began.wait(60)
+    flush(store, 2)
+    store.close()
+    may_end.set()
+    join_warming()
+    assert len(reads) == 1
+
+
+@pytest.mark.parametrize(("available_bytes", "count"), [(8 * PIECE_BYTES, 4), (8 * PIECE_BYTES - 1, 0), (0, 0)])
+def test_a_state_above_half_of_the_memory_is_skipped(tmp_path, monkeypatch, available_bytes, count):
+    monkeypatch.setattr(cache_warming, "available_memory_bytes", lambda: available_bytes)
+    (path := tmp_path / "data").touch()
+    reads = watch_reads(monkeypatch)
+    warm_cache(path, 4 * PIECE_BYTES, threading.Event())
+    assert len(reads) == count
+
+
+@pytest.mark.parametrize("event", [os.unlink, os.rmdir], ids=["the file is replaced", "a read fails"])
+def test_warming_ends_quietly(tmp_path, monkeypatch, event):
+    (path := tmp_path / "data").touch()
+    reads = watch_reads(monkeypatch, lambda: event(path))
+    warm_cache(path, 4 * PIECE_BYTES, threading.Event())
+    assert len(reads) == 1
+
+
+@pytest.mark.parametrize(("limit_bytes", "available_bytes"), [(None, 4096), (1000, 1000), (5000, 4096)])
+def test_the_available_memory_counts_the_cgroup(tmp_path, monkeypatch, limit_bytes, available_bytes):
+    monkeypatch.setattr(cgroup, "memory_limit_bytes", lambda _proc: limit_bytes)
+    assert cgroup.available_memory_bytes(tmp_path / "self") == 0
+    (tmp_path / "meminfo").write_text("MemTotal: 9 kB\nMemFree: 1 kB\nMemAvailable: 4 kB\n")
+    assert cgroup.available_memory_bytes(tmp_path / "self") == available_bytes

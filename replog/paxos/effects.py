@@ -131,6 +131,7 @@ class NoticeKind(enum.Enum):
     LEADER_CHANGED = "leader_changed"
     LEADER_LOST = "leader_lost"
     PRIORITY_TRANSFER = "priority_transfer"
+    FLUSH_TRANSFER = "flush_transfer"
     REACH_TRANSFER = "reach_transfer"
     ABSTAINED = "abstained"
     DAMAGE_REPAIRED = "damage_repaired"

@@ -171,7 +171,13 @@ MUTANTS = (
     Mutant(
         "leadership moves between nodes of equal priority",
         0,
-        (Change(PRIORITY, "reply.priority > self._election.priority", "reply.priority >= self._election.priority"),),
+        (
+            Change(
+                PRIORITY,
+                "replies[node].priority > self._election.priority",
+                "replies[node].priority >= self._election.priority",
+            ),
+        ),
         tests=PRIORITY_TESTS,
     ),
     Mutant(

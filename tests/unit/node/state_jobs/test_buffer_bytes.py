@@ -12,7 +12,7 @@ from replog.apply.limits import OFFSET_BITS
 from replog.apply.offline_replay import replay
 from replog.apply.submission_format import Commands, OpenSession
 from replog.node.interface.events import StateJobDone
-from replog.node.interface.state_store_jobs import Flush, Job, OpenSnapshot, ReadChunk
+from replog.node.interface.state_store_jobs import Flush, Job, OpenSnapshot, ReadChunk, Scrub
 from replog.paxos.ballot import Slot
 from replog.paxos.messages import DigestReport
 from replog.paxos.values import Batch, encode_value
@@ -121,3 +121,46 @@ def test_a_replay_flushes_by_the_size_of_the_distinct_rows(key_count: int) -> No
     for slot in keys:
         assert len({key for at, key in keys.items() if durable[slot] < at < slot}) * ROW_BYTES < LIMIT
     assert any(durable.values()) is (key_count * ROW_BYTES > LIMIT)
+
+
+def test_constant_flushes_do_not_starve_the_scrub() -> None:
+    cluster, leader = backlogged()
+    assert [finish_job(cluster, leader, took_s) for took_s in (121.0, 0.0, 0.0)] == [Flush, Scrub, Flush]
+
+
+def during_slow_flush() -> tuple[Drivers, DrivenNode]:
+    """Return a leader with an empty buffer, whose flush has run for two seconds."""
+    cluster = Drivers(1, lambda _clock: Rows(), flush_interval_s=0.25, scrub_interval_s=60.0)
+    leader = cluster.leader()
+    leader.held_jobs = []
+    leader.submit(b"first")
+    cluster.until(lambda: leader.held_jobs)
+    cluster.clock.now_s += 2.0
+    return cluster, leader
+
+
+def test_large_rows_are_paced_by_their_bytes() -> None:
+    cluster, leader = during_slow_flush()
+    fill(cluster, leader)
+    applier = leader.driver.applier
+    before = applier.commands_applied
+    assert not applier.is_buffer_full
+    assert leader.driver.apply_queue.deadline_s < cluster.clock.now_s + 1
+    cluster.until(lambda: applier.commands_applied > before)
+
+
+def test_rewriting_a_row_is_not_paced() -> None:
+    cluster, leader = during_slow_flush()
+    for _ in range(ROWS):
+        leader.submit(b"same")
+        cluster.clock.now_s += 0.002
+        cluster.settle()
+    assert leader.driver.applier.commands_applied == 1 + ROWS
+
+
+def test_a_shutdown_ends_the_pacing() -> None:
+    cluster, leader = during_slow_flush()
+    fill(cluster, leader)
+    leader.driver.jobs.stop()
+    leader.turn()
+    assert leader.driver.applier.is_buffer_full

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 from replog.node.interface.state_store_jobs import Flush
@@ -57,3 +59,26 @@ def test_a_quick_flush_on_a_node_that_has_run_for_long_gets_the_shortest_pause()
     node.submit(b"after the flush")
     cluster.settle()
     assert cluster.until(lambda: jobs.is_durable) == pytest.approx(0.25, abs=0.1)  # simulated time
+
+
+@pytest.mark.parametrize(("took_s", "gaps_s"), [(0.3, [2.5 / 3] * 3), (1.5, [0.0, 0.0, 3.5])])
+def test_members_take_turns_unless_their_flushes_are_too_long(monkeypatch, took_s, gaps_s) -> None:
+    monkeypatch.setattr("replog.node.state_jobs.scheduler.CHEAP_FLUSH_KEYS", 0)
+    cluster = Drivers(flush_interval_s=0.25, scrub_interval_s=1000.0)
+    leader, starts_s, running = cluster.leader(), [], {}
+    for node in cluster.nodes:
+        node.held_jobs = []
+    while len(starts_s) < 9:
+        leader.submit(b"a")
+        now_s = cluster.clock.now_s = cluster.clock.now_s + 0.05
+        cluster.settle()
+        for node in cluster.nodes:
+            if node.held_jobs and node not in running:
+                running[node] = now_s
+                starts_s.append(now_s)
+            elif node.held_jobs and now_s >= running[node] + took_s:
+                del running[node]
+                node.held_jobs = None
+                node.perform(Flush())
+                node.held_jobs = []
+    assert sorted(later - earlier for earlier, later in pairwise(starts_s[-4:])) == pytest.approx(gaps_s, abs=0.4)

@@ -14,6 +14,13 @@ from replog.client.pending_submits import Call, CallGroup, Receipt, Timing
 CommandPosition = tuple[int, int]
 """A command's position among all commands of a client: (session generation, sequence number)."""
 
+_RESENT_RUN_COMMANDS = 128
+"""A resent submission takes no further call after this many commands.
+
+A submission is answered only when all of its commands have run. If a long queue were resent as one, its oldest calls
+would wait for its newest, and could miss their timeouts.
+"""
+
 _new_tuple = tuple.__new__
 """Creates a named tuple at half the cost of its own constructor, which is a Python wrapper around this."""
 
@@ -132,11 +139,12 @@ class Pending:
         """Group ascending sequence numbers into consecutive runs, and yield each run's first number and payloads."""
         first, run = 0, list[bytes]()
         for sequence in sequences:
-            if sequence != first + len(run):
+            call = self.call_of(sequence)
+            is_full = len(run) >= _RESENT_RUN_COMMANDS and sequence == call.first_sequence
+            if is_full or sequence != first + len(run):
                 if run:
                     yield first, run
                 first, run = sequence, []
-            call = self.call_of(sequence)
             run.append(call.payloads[sequence - call.first_sequence])
         if run:
             yield first, run

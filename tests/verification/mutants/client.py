@@ -145,7 +145,7 @@ MUTANTS = (
     _mutant(
         "commands with non-consecutive sequence numbers are sent as one run",
         PENDING,
-        "if sequence != first + len(run):",
+        "if is_full or sequence != first + len(run):",
         "if not run:",
     ),
     _mutant(

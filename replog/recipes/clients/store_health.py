@@ -48,6 +48,8 @@ class StoreHealth:
         self._oldest_s: float | None = None
         """When the oldest pending record was appended, on the monotonic clock. None while the store is idle."""
         self._busy_since_s = self._idle_since_s = self._next_warning_s = monotonic()
+        self._held_lag_s = 0.0
+        """The lag of a store that was behind when it became idle. It still counts for ``IDLE_S_MIN``."""
         self._has_work = anyio.Event()
 
     def on(self, event: Event) -> None:
@@ -67,7 +69,8 @@ class StoreHealth:
         """Note that the store has applied some records, or has found that it needs none."""
         self._warn_if_behind()  # ``watch`` gets no turn while ``apply`` blocks the event loop
         if is_at_end:
-            self._oldest_s, self._idle_since_s = None, monotonic()
+            self._held_lag_s = self.lag_s if self.state is StoreState.FOLLOWING and self._is_behind() else 0.0
+            self._idle_since_s, self._oldest_s = monotonic(), None
 
     def on_checkpoint(self, error: BaseException | None = None) -> None:
         """Note why a checkpoint has failed. Without an error, note that the log needs no further one."""
@@ -77,7 +80,9 @@ class StoreHealth:
     @property
     def lag_s(self) -> float:
         """The age of the oldest pending record. Without one, it is the time since a pause or a restore has begun."""
-        return 0.0 if (oldest_s := self._oldest_s) is None else monotonic() - oldest_s
+        if (oldest_s := self._oldest_s) is not None:
+            return monotonic() - oldest_s
+        return self._held_lag_s if monotonic() - self._idle_since_s < IDLE_S_MIN else 0.0
 
     @property
     def problem(self) -> str:

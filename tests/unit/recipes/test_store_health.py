@@ -1,6 +1,7 @@
 """What an operator sees of a store's trouble, and that it clears."""
 
 import math
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -59,6 +60,15 @@ async def test_a_busy_store_is_behind_only_if_it_is_slower_than_the_writers(cloc
     assert bool(events("store_fell_behind")) == is_behind
 
 
+async def test_a_store_stays_behind_while_it_may_be_fetching_more_records(clock, events, sandbox):
+    async with NOTES.replicate(Link(sandbox), store := Slow()) as replicated:
+        health, store.apply_s = replicated._applier.health, 30
+        await replicated.submit(Note("d"))
+        for expected in ((30, True), (0, False)):
+            await trio.sleep(0.6)
+            assert (round(health.lag_s), bool(health.problem)) == expected
+
+
 async def test_an_old_record_that_is_applied_quickly_is_no_trouble(clock, events, sandbox):
     async with NOTES.replicate(Link(sandbox), ListStore()) as replicated:
         await trio.sleep(60)
@@ -113,6 +123,52 @@ async def test_a_failing_checkpoint_is_a_problem_until_one_succeeds(clock, event
             store.failures = 0
         await trio.sleep(100)
         assert not replicated._applier.health.problem
+
+
+async def test_a_lost_field_is_a_problem_until_the_store_restores_a_whole_checkpoint(clock, events):
+    (sandbox := FastSandbox(After())).call(After.orders.append, New(7, 50))
+    async with Before.orders.replicate(Link(sandbox), store := Units()) as replicated:
+        assert all(words in replicated._applier.health.problem for words in ("orders", ".units", "empty store"))
+    async with After.orders.replicate(Link(sandbox), store, after=store.cursor) as replicated:
+        assert "lost data" in replicated._applier.health.problem
+    sandbox.call(After.orders.append, New(7))
+    await checkpoint(After.orders, sandbox, Units(), trim=True)
+    async with After.orders.replicate(Link(sandbox), store, after=store.cursor) as replicated:
+        assert not replicated._applier.health.problem
+
+
+def test_a_failed_store_is_reported_until_its_blocking_block_ends(events, sandbox, monkeypatch):
+    monitored = set()
+    monkeypatch.setattr(replog.Client, "_monitored_stores", lambda self: monitored)
+    with suppress(KeyError), NOTES.replicate(sandbox, store := ListStore()) as replicated:
+        store.apply = lambda record: {}[record.value.text]
+        with pytest.raises(KeyError):
+            replicated.submit(Note("secret"))
+        (problem,) = (one.problem for one in monitored)
+    assert all(words in problem for words in ("notes", "has stopped", "restart"))
+    assert "secret" not in problem
+    assert not monitored
+
+
+async def test_a_checkpoints_problem_does_not_quote_the_stores_data(clock, events, sandbox):
+    async with NOTES.replicate(Link(sandbox), store := ListStore()) as replicated:
+        store.snapshot = lambda file: {}["secret"]
+        with pytest.raises(KeyError):
+            await replicated.checkpoint()
+        assert "(KeyError)" in replicated._applier.health.problem
+
+
+async def test_a_slow_restore_after_a_trim_is_named_until_it_ends(clock, events, sandbox):
+    async with NOTES.replicate(Link(sandbox), store := Slow()) as replicated:
+        store.apply_s, store.restore_s = 5, 100
+        for text in "de":
+            append(sandbox, text)
+            await trio.sleep(1)
+        await checkpoint(NOTES, sandbox, Slow(), trim=True)
+        await trio.sleep(50)
+        assert "`restore`" in replicated._applier.health.problem
+        await trio.sleep(100)
+        assert (replicated._applier.health.problem, store.restores) == ("", 1)
 
 
 async def test_a_start_without_a_leader_says_so(clock, events, sandbox):

@@ -21,6 +21,7 @@ from structlog.testing import capture_logs
 
 import replog
 from replog.recipes import Log, ResultLost, Trimmed
+from replog.recipes.checkpoint import INCOMPLETE_EDGE
 from replog.recipes.clients import checkpoint_scheduler, checkpoint_transfer, store_applier
 from replog.recipes.record import position_of
 from replog.service.calls.methods import decode_request
@@ -101,15 +102,18 @@ class Foreign(Rows):
 
 
 class StoreClient(FaultyClient):
-    """Notes whether the rules let an upload of the second class inherit the fields of the first."""
+    """Checks each upload's fields, and notes whether the rules let the second class inherit those of the first."""
 
-    store, cls, resumed_at = None, None, 0
+    store = cls = None
 
     async def submit(self, payload, **options):
         if (request := decode_request(payload)).method.endswith("begin_upload"):
             history, position = self.history, position_of("log", request.arguments["after"][1])
-            if any(any(row[len(attrs.fields(self.cls)) :]) for row in history.model[: self.resumed_at]):
-                history.unlisted_through = max(history.unlisted_through, self.resumed_at)
+            listed = {step for _, step, _ in request.arguments["writer"]["fields"]}
+            for column, name in ((1, "size"), (2, "tag")):
+                needed = f".{name}" if name in attrs.fields_dict(self.cls) else INCOMPLETE_EDGE[1]
+                if needed not in listed and any(row[column] for row in history.model[:position]):
+                    history.faults.append(f"a record has used {name}, but a checkpoint does not list {needed}")
             if self.cls is Sized:
                 before = self.store.predecessors[position]
                 must_inherit = before is not None and history.trim_position() <= before.position
@@ -132,8 +136,6 @@ class StoreHistory(History):
         self.values, self.times, self.faults = {}, [], []
         self.may_use_fields = self.has_inherited = False
         self.operator = None
-        self.unlisted_through = 0
-        """The last position at which an uploader has resumed with a class that lacks a field which it had applied."""
         self.may_list_size = False
         """Whether the second class has had a reason to list its added field in a checkpoint."""
 
@@ -145,13 +147,6 @@ class StoreHistory(History):
         trim = self.sandbox.rows(First.log._trim_point).get(None)
         if trim and self.times[trim.position - 1] > self.sandbox.now - TRIM_AFTER:
             self.faults.append("a young record was trimmed")
-        if request.method.endswith("finish_upload") and (current := self.current()):
-            listed = {step for _, step, _ in current.writer.fields}
-            for column, step in ((1, ".size"), (2, ".tag")):
-                if step not in listed and any(
-                    row[column] for row in self.model[self.unlisted_through : current.position]
-                ):
-                    self.faults.append("a checkpoint does not list a used field")
         return receipt
 
     def current(self):
@@ -177,7 +172,7 @@ class StoreHistory(History):
 
     async def process(self, client, store):
         log, cls = PROGRAMS[self.random.choice((self.newest, self.random.randint(0, self.newest)))]
-        client.store, client.cls, client.resumed_at = store, cls, len(store.rows)
+        client.store, client.cls = store, cls
         options = {"kind": "rows", "trim_after": TRIM_AFTER} if store.has_kind else {}
         async with log.replicate(client, store, after=store.cursor, **options) as replicated:
             while True:

@@ -19,6 +19,7 @@ from replog.recipes.clients import checkpoint_transfer, store_applier
 from replog.recipes.parts.record_table import RecordTable
 from replog.sandbox_io.async_client import AsyncSandboxClient
 from replog.service.calls.methods import decode_request
+from replog.service.values.value_codecs import pack
 
 from .log_fixtures import FastSandbox, Journal, Journal2, ListStore, Note
 
@@ -323,6 +324,60 @@ async def test_only_the_same_store_and_version_inherit_fields_in_a_trimmed_log(
     await checkpoint(newer.orders, sandbox, cls(), trim=trims[1], kind="units")
     assert (".units" not in listed_fields(sandbox)) == is_inherited
     assert sandbox.call(After.orders._checkpoints.current).kind == "units"
+
+
+@pytest.mark.parametrize("is_used", [False, True])
+@pytest.mark.parametrize("trims", [(), (False,), (True,), (False, False), (True, True)])
+@pytest.mark.parametrize(
+    ("old_type", "new_type", "unused", "used"), [(Old, New, New(7), New(7, 50)), (Literal[1], Literal[1, 2], 1, 2)]
+)
+async def test_a_store_on_disk_that_is_rolled_back_hides_no_used_field(
+    autojump_clock, events, monkeypatch, old_type, new_type, unused, used, trims, is_used
+):
+    monkeypatch.setattr("replog.recipes.parts.log.READ_RECORDS_MAX", 2)
+    old, new = service(old_type).orders, (newer := service(new_type)).orders
+    (sandbox := FastSandbox(newer())).call(new.append, unused)
+    for trim in trims[:1]:
+        await checkpoint(old, sandbox, Units(), trim=trim, kind="units")
+    sandbox.call(new.extend, [unused, unused, used if is_used else unused])
+    on_disk = await started(new, sandbox, Units(), kind="units")
+    for trim in trims[1:]:
+        await checkpoint(new, sandbox, Units(), trim=trim, kind="units")
+    await checkpoint(old, sandbox, on_disk, after=on_disk.cursor, trim=True, kind="units")
+    for log in (old, new):
+        await checkpoint(log, sandbox, Units(), kind="units")
+    await started(old, sandbox, Units(), kind="units")
+    assert bool(events("store_paused")) == is_used
+
+
+async def test_a_trim_during_the_check_of_a_store_on_disk_does_not_prevent_a_rollback(autojump_clock, events):
+    class Overtaken(Link):
+        async def read(self, request, **options):
+            answer = await super().read(request)
+            if self.calls[-1].endswith(".current") and self.calls.count(self.calls[-1]) == 1:
+                await checkpoint(Before.orders, sandbox, Units(), trim=True, kind="units")
+            return answer
+
+    (sandbox := FastSandbox(After())).call(After.orders.append, New(7))
+    store = await started(Before.orders, sandbox, Units())
+    async with Before.orders.replicate(Overtaken(sandbox), store, after=store.cursor, kind="units") as replicated:
+        await replicated.checkpoint()
+    await checkpoint(After.orders, sandbox, Units(), kind="units")
+    assert listed_fields(sandbox) == {".price"}
+
+
+async def test_a_list_of_fields_stays_incomplete_until_a_migration(autojump_clock, events):
+    (sandbox := FastSandbox(Migrated())).call(Migrated.orders.append, New(7, 50))
+    store = await started(Migrated.orders, sandbox, Units())
+    for program in (Before, After, Migrated):
+        await checkpoint(program.orders, sandbox, store, after=store.cursor, trim=True, kind="units")
+        assert ("incomplete" in listed_fields(sandbox)) == (program is not Migrated)
+
+
+def test_a_row_of_another_version_or_that_down_has_changed_fits_no_list():
+    records, row = Before.orders._records, {"time_ms": 0, "value": {"price": 7}}
+    rows = [(1, row), (2, row), (1, row | {"lost": "Order.units"})]
+    assert [records.fits(records.writer("", None), [pack(one)]) for one in rows] == [True, False, False]
 
 
 def test_a_node_that_lacks_a_used_field_says_to_upgrade():

@@ -24,6 +24,7 @@ _ERROR_PAUSE_S = 0.01
 """A call can fail without waiting for anything. Its caller must not spin."""
 _ARRIVALS_AT_ONCE_MAX = 4096
 """An open loop that has fallen behind lets the other tasks run after this many arrivals."""
+_random = random.Random()
 
 
 class LoadLoop:
@@ -104,7 +105,7 @@ class LoadLoop:
                     calls.start_soon(call, idle.pop(), due_s)
                 else:
                     self.not_sent += 1
-                due_s += random.expovariate(per_s)
+                due_s += _random.expovariate(per_s)
             try:
                 await trio.sleep_until(due_s)
             except trio.Cancelled:

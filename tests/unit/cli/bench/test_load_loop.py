@@ -17,7 +17,7 @@ from replog.cli.bench.load_loop import LoadLoop
 
 @pytest.fixture(autouse=True)
 def seeded_arrivals(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(random, "expovariate", random.Random(0).expovariate)
+    monkeypatch.setattr("replog.cli.bench.load_loop._random", random.Random(0))
 
 
 async def test_runs_add_up_and_include_the_calls_in_flight(autojump_clock: trio.abc.Clock) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import random
 from collections import deque
+from unittest import mock
 
 import pytest
 import trio
@@ -21,6 +22,7 @@ from replog.recipes.clients.lease_threads import ThreadDriver
 from replog.service.calls.method_lookup import method_of
 from replog.wire.client_messages import QueryAnswers
 from tests.unit.client.scripted_nodes import ScriptedConnection, scripted_nodes
+from tests.unit.client.sessions import SessionHarness
 
 
 class App(replog.Service):
@@ -73,8 +75,9 @@ async def test_a_blocking_client_sends_only_exempt_calls(overload: None) -> None
     def run() -> None:
         with replog.blocking.connect([node.address]) as client:
             for call in client.submit, client.query:
-                with pytest.raises(replog.Overloaded):
+                with pytest.raises(replog.Overloaded), mock.patch("replog.client.threads.runner.time") as time:
                     call(b"shed")
+                time.sleep.assert_called_once_with(SHED_PAUSE_S)
             ThreadDriver(client)._perform(Send(b"lease", math.inf), None)
 
     async with scripted_nodes(lead) as (node,):
@@ -111,3 +114,30 @@ def test_reads_are_shed_behind_a_queue_but_not_behind_long_queries(is_overtaken:
         reads.end_overdue(now_s, str)
     assert all(in_time[200:])
     assert bool(shed) != is_overtaken
+
+
+def test_reads_are_admitted_again_after_an_overloaded_node_has_gone_silent() -> None:
+    """Only an admitted read makes the client poll, notice the silence and try another node."""
+    reads, shed = Reads(lambda _: None, replog.ClientOptions(), random.Random(0)), []
+    for tick in range(400):
+        now_s = tick / 20
+        for _ in range(3):
+            shed.append(reads.shed(now_s + 1, now_s))
+            if not shed[-1]:
+                reads.add(Read(b"", now_s + 1, is_stale=False))
+                reads.take(now_s, is_accepting=True)
+        if now_s < 10:
+            reads.on_answers(QueryAnswers(1 + tick, 1, [b""]), now_s)
+        if reads.has_work:
+            reads.end_overdue(now_s, str)
+    assert any(shed)
+    assert not any(shed[-60:])
+
+
+def test_each_command_of_a_batch_counts_towards_the_rate() -> None:
+    harness = SessionHarness()
+    for _ in range(5):
+        harness.call(b"a")
+    harness.open()
+    harness.run()
+    assert harness.session.shedder.answered == 5

@@ -6,14 +6,17 @@ Every shop command carries its own ID, so a retry never applies a command twice.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextvars import ContextVar
+from functools import partial
+from typing import TypeVar
 
 import anyio
 
 from replog.errors import OutcomeUnknown, Overloaded, SessionExpired, Unavailable
 from shop_sm import commands, queries
 from shop_sm.answers import Answer, decode_answer
-from shop_sm.client import Consistency, LogClient, Reply, decoded
+from shop_sm.client import Consistency, LogClient, decoded
 from shop_sm.results import BatchDone, Result, SingleResult, decode_result, explained
 
 PAUSE_S = 0.05
@@ -21,6 +24,26 @@ WITHIN_S = 10.0
 """The default timeout of a web request."""
 _FOLLOW_UPS = (commands.PayOrder, commands.RefundOrder, commands.RefundLines, commands.ExpireOrders)
 """These record money that has moved, or free reserved stock, so they wait for their turn during an overload."""
+_T = TypeVar("_T")
+_is_after_change = ContextVar("is_after_change", default=False)
+
+
+async def after_change(rest: Awaitable[_T]) -> _T:
+    """Await the rest of a request that has already changed the shop, and so must not report that nothing was done.
+
+    Its calls wait for their turn during an overload, and raise ``OutcomeUnknown`` instead of ``Unavailable``.
+    """
+    token = _is_after_change.set(True)
+    try:
+        return await rest
+    finally:
+        _is_after_change.reset(token)
+
+
+async def _despite_overload(call: Callable[..., Awaitable[_T]], payload: bytes, *, timeout: float) -> _T:  # noqa: ASYNC109
+    with anyio.move_on_after(timeout):
+        return await call(payload, timeout=math.inf)  # a call without a deadline is never shed
+    raise OutcomeUnknown("the cluster did not answer in time.")
 
 
 class RetryingShop:
@@ -53,7 +76,7 @@ class RetryingShop:
     async def _run(self, command: commands.Command, within_s: float) -> Result:
         payload = commands.encode_command(command)
         deadline_s, left_s = anyio.current_time() + within_s, within_s
-        is_unknown, submit = False, self._log.submit
+        is_unknown, submit = _is_after_change.get(), self._log.submit
         while True:
             try:
                 receipt = await submit(payload, timeout=left_s)
@@ -66,7 +89,7 @@ class RetryingShop:
                 if isinstance(error, Overloaded):
                     if not (is_unknown or isinstance(command, _FOLLOW_UPS)):
                         raise  # a retry would add to the overload
-                    submit = self._submit_despite_overload
+                    submit = partial(_despite_overload, self._log.submit)
                 if anyio.current_time() + PAUSE_S >= deadline_s:
                     if is_unknown:  # an earlier attempt may have been applied
                         raise OutcomeUnknown(str(error)) from None
@@ -74,12 +97,10 @@ class RetryingShop:
             await anyio.sleep(PAUSE_S)
             left_s = max(deadline_s - anyio.current_time(), 0.001)
 
-    async def _submit_despite_overload(self, payload: bytes, *, timeout: float) -> Reply:  # noqa: ASYNC109
-        with anyio.move_on_after(timeout):
-            return await self._log.submit(payload, timeout=math.inf)  # a call without a deadline is never shed
-        raise OutcomeUnknown("the cluster is overloaded, and did not answer in time.")
-
     async def ask(self, query: queries.Query, *, within_s: float, consistency: Consistency = "linearizable") -> Answer:
         """Run a query and return its decoded answer. Raises ``Unavailable`` on timeout."""
-        answer = await self._log.query(queries.encode_query(query), consistency=consistency, timeout=within_s)
+        send = partial(self._log.query, consistency=consistency)
+        if _is_after_change.get():
+            send = partial(_despite_overload, send)
+        answer = await send(queries.encode_query(query), timeout=within_s)
         return decoded(decode_answer, answer)

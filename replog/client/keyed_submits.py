@@ -23,6 +23,7 @@ from replog.apply.idempotency_table import (
 from replog.apply.limits import IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_KEYS_MAX
 from replog.errors import CommandFailed, IdempotencyConflict, NotAllowed, Overloaded, Refused
 
+from .core.shed_exemptions import never_shed
 from .pending_submits import Receipt
 
 KEY_CHARACTERS_MAX: Final = 255
@@ -85,9 +86,10 @@ def submit_once_blocking(client: Any, request: bytes, key: str, *, timeout: floa
 
 @contextmanager
 def _asking() -> Iterator[None]:
-    """Handle the errors of ``SUPPORT_QUERY``."""
+    """Handle the errors of ``SUPPORT_QUERY``. It is never shed, because its command may be exempt."""
     try:
-        yield
+        with never_shed():
+            yield
     except CommandFailed as error:  # an older release does not know the query
         raise Refused(_UNSUPPORTED) from error
     except NotAllowed as error:

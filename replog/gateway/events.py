@@ -8,8 +8,8 @@ from typing import Final
 import anyio
 
 from replog.client import Change, Watch
-from replog.client.core.shed_exemptions import without_shedding
 from replog.client.data.json_log import LOG_MARK, READ_RECORDS_MAX, JsonLogReader, JsonRecord, ReadRejected
+from replog.client.exempt_calls import without_shedding
 from replog.client.watch import SNAPSHOT_CURSOR
 from replog.errors import CommandFailed, ConfigError
 from replog.service.tools.json import json_form

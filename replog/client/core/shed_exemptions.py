@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
-
-_T = TypeVar("_T")
 
 is_exempt: Final = ContextVar("replog_never_shed", default=False)
 
@@ -25,22 +23,24 @@ def never_shed() -> Iterator[None]:
             is_exempt.reset(token)
 
 
-async def without_shedding(calls: Awaitable[_T]) -> _T:
-    """Await a coroutine under ``never_shed``."""
-    with never_shed():
-        return await calls
-
-
-def is_from_lease_holder(command: bytes) -> bool:
-    """Return whether a command renews or ends the lease of a job or a lock.
+def is_lease_call(method: str, arguments: object) -> bool:
+    """Return whether a call renews or ends the lease of a job or a lock.
 
     Programs and HTTP workers may call these methods of ``Queue`` and ``Locks`` directly. The gateway lacks the
     service's code, so the names decide. A part's method with the same names is exempt too.
     """
+    match arguments:
+        case {"id": _, "attempt": _} | {"name": _, "token": _} | {"name": _, "owner": _}:
+            return method.endswith((".extend", ".ack", ".complete", ".fail", ".renew", ".release"))
+    return False
+
+
+def is_from_lease_holder(command: bytes) -> bool:
+    """Apply ``is_lease_call`` to an encoded command, which may have an idempotency key."""
     with suppress(msgspec.DecodeError, ValueError, TypeError, OverflowError, RecursionError):
         match msgspec.msgpack.decode(command):
             case [[_, _], bytes(keyed)]:
                 return is_from_lease_holder(keyed)
-            case [str(method), {"id": _, "attempt": _} | {"name": _, "token": _} | {"name": _, "owner": _}, *_]:
-                return method.endswith((".extend", ".ack", ".complete", ".fail", ".renew", ".release"))
+            case [str(method), arguments, *_]:
+                return is_lease_call(method, arguments)
     return False

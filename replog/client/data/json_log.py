@@ -14,7 +14,7 @@ import attrs
 import msgspec
 
 from replog.client.client import Client
-from replog.client.core.shed_exemptions import without_shedding
+from replog.client.exempt_calls import without_shedding
 from replog.client.watch import SNAPSHOT_CURSOR
 from replog.errors import CommandFailed, ConfigError, Refused
 from replog.service.tools.json import json_form

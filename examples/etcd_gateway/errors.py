@@ -48,12 +48,12 @@ def status_of(error: replog.ReplogError) -> tuple[Code, str]:
             return Code(error.args[0]), error.args[1]
         case replog.CommandTooLarge():
             return TOO_LARGE
+        case replog.Overloaded():  # it may also be Unavailable
+            return Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests"
         case replog.Unavailable():
             return Code.UNAVAILABLE, "etcdserver: no leader"
         case replog.OutcomeUnknown() | replog.SessionExpired():  # the command may have been applied
             return Code.UNAVAILABLE, "etcdserver: request timed out"
-        case replog.Overloaded():
-            return Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests"
         case replog.StorageFull():
             return Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"
     return Code.INTERNAL, str(error)

@@ -9,10 +9,14 @@ import threading
 import lmdb
 import pytest
 
+import replog
 from replog.process import cgroup
 from replog.storage.state import cache_warming
 from replog.storage.state.cache_warming import PIECE_BYTES, warm_cache
 from replog.storage.state.lmdb_store import LmdbStateStore
+from tests.polling import wait_until
+from tests.ports import reserved_ports
+from tests.unit.node.machines import Ledger
 from tests.unit.storage.state_cases import flush
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports its available memory")
@@ -92,3 +96,18 @@ def test_the_available_memory_counts_the_cgroup(tmp_path, monkeypatch, limit_byt
     assert cgroup.available_memory_bytes(tmp_path / "self") == 0
     (tmp_path / "meminfo").write_text("MemTotal: 9 kB\nMemFree: 1 kB\nMemAvailable: 4 kB\n")
     assert cgroup.available_memory_bytes(tmp_path / "self") == available_bytes
+
+
+def test_a_node_starts_serves_and_stops_while_it_warms_its_state(tmp_path, monkeypatch):
+    members = {"n1": f"127.0.0.1:{reserved_ports(1)[0]}"}
+    replog.format_directory(tmp_path / "n1", node="n1", members=members, cluster="test")
+    may_end, was_released = threading.Event(), []
+    reads = watch_reads(monkeypatch, lambda: was_released.append(may_end.wait(60)))
+    with replog.blocking.open_replica(
+        replog.ReplicaConfig(data_dir=tmp_path / "n1", members=members), Ledger()
+    ) as node:
+        node.submit(b"a", timeout=60)
+        wait_until(lambda: bool(reads))
+    may_end.set()
+    join_warming()
+    assert was_released == [True]

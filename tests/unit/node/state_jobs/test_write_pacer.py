@@ -1,0 +1,36 @@
+"""The pace during one flush, after an earlier flush of a full buffer took 10 s."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.node.state_jobs.write_pacer import WritePacer
+
+
+@pytest.fixture
+def pacer() -> WritePacer:
+    pacer = WritePacer()
+    pacer.on_frozen(1.0, -10.0)
+    pacer.on_flushed(0.0)
+    pacer.on_frozen(1.0, 0.0)
+    pacer.resume_at_s(0.0, 0.0)
+    return pacer
+
+
+def test_a_short_burst_does_not_wait(pacer: WritePacer) -> None:
+    assert pacer.resume_at_s(0.2, 0.0) <= 0.0
+    assert not pacer.has_paced
+
+
+@pytest.mark.parametrize("took_s", [10.0, 15.0])
+def test_the_buffer_outlasts_the_flush_and_is_mostly_used(pacer: WritePacer, took_s: float) -> None:
+    now_s = size = 0.0
+    while now_s < took_s and (size := size + 0.001) < 0.999:
+        now_s = max(now_s, pacer.resume_at_s(size, now_s))
+    assert 0.7 < size < 0.99
+
+
+def test_a_follower_owes_no_wait_once_it_leads(pacer: WritePacer) -> None:
+    assert pacer.resume_at_s(0.9, 1.0) > 1.0
+    pacer.forgive(1.0)
+    assert pacer.resume_at_s(0.9, 1.0) == 1.0

@@ -23,34 +23,7 @@ import crc32c
 import msgspec
 
 from replog.errors import ConfigError
-from replog.node.interface.events import (
-    ChangeMembers,
-    ClientClosed,
-    ClientMessages,
-    ClientOpened,
-    CommitsAwaited,
-    FloorInstalled,
-    HandOver,
-    IdentityAnswered,
-    IdentityUnanswered,
-    IdleCheckDue,
-    LinkDrained,
-    LogFull,
-    LogTrimmed,
-    PeerArriving,
-    PeerClosed,
-    PeerMessages,
-    PeerOpened,
-    PeerProfileChanged,
-    PrepareToStop,
-    RefusedByPeer,
-    SlotDamaged,
-    SlotsRead,
-    StopAccepting,
-    StopApplying,
-    WatermarkReported,
-    Written,
-)
+from replog.node.interface.events import PlainEvent
 from replog.paxos.ballot import NodeId
 from replog.paxos.recovered_state import RecoveredState
 from replog.wire.version_negotiation import RELEASE
@@ -69,35 +42,7 @@ class JobDone(msgspec.Struct, array_like=True, frozen=True, tag=True):
     error: str = ""
 
 
-RecordedEvent = (
-    PeerOpened
-    | PeerProfileChanged
-    | WatermarkReported
-    | RefusedByPeer
-    | IdentityAnswered
-    | IdentityUnanswered
-    | PeerClosed
-    | PeerArriving
-    | PeerMessages
-    | ClientOpened
-    | ClientClosed
-    | ClientMessages
-    | IdleCheckDue
-    | LinkDrained
-    | Written
-    | LogTrimmed
-    | FloorInstalled
-    | SlotsRead
-    | SlotDamaged
-    | LogFull
-    | JobDone
-    | HandOver
-    | ChangeMembers
-    | PrepareToStop
-    | StopAccepting
-    | StopApplying
-    | CommitsAwaited
-)
+RecordedEvent = PlainEvent | JobDone
 
 
 class Call(msgspec.Struct, array_like=True, frozen=True, tag=True):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from replog.node.interface.events import LogFull
 from replog.paxos.options import PaxosOptions
 from replog.paxos.replica import Replica
 from tests.unit.node.drivers import DrivenNode
@@ -26,14 +25,16 @@ def report(node: DrivenNode, flush_ms: int, *, is_paced: bool = False) -> None:
 
 
 @pytest.mark.parametrize(
-    ("is_paced", "other_ms", "is_other_full"),
+    ("is_paced", "other_ms", "is_other_behind"),
     [(False, 10, False), (True, 3000, False), (True, 0, False), (True, 10, True)],
-    ids=["the writers do not wait", "not much quicker", "an earlier release", "a full disk"],
+    ids=["the writers do not wait", "not much quicker", "an earlier release", "a voter that lags"],
 )
-def test_the_leader_stays(cluster: Prioritized, is_paced: bool, other_ms: int, is_other_full: bool) -> None:
+def test_the_leader_stays(cluster: Prioritized, is_paced: bool, other_ms: int, is_other_behind: bool) -> None:
     report(cluster.first_leader, 9000, is_paced=is_paced)
     report(cluster.last, other_ms)
-    cluster.last.driver.put(LogFull(is_other_full))
+    if is_other_behind:
+        cluster.last.driver.apply_queue.stop()
+        cluster.last.driver.replica._health.end_round = lambda: None  # type: ignore[method-assign]
     cluster.wait(1.5 * WAIT_S)
     assert cluster.transfers == 0
 

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 import replog
+import replog.blocking
 from replog.client.data.import_spool import open_spool
 from replog.client.data.repair import open_repairs
 from replog.client.data.table_import import ImportOptions

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 import replog
+import replog.blocking
 from replog.apply.idempotency_table import encode_keyed
 from replog.client.core.load_shedder import SHED_PAUSE_S, LoadShedder
 from replog.client.core.reads import Read, Reads

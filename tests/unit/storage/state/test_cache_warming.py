@@ -10,6 +10,7 @@ import lmdb
 import pytest
 
 import replog
+import replog.blocking
 from replog.process import cgroup
 from replog.storage.state import cache_warming
 from replog.storage.state.cache_warming import PIECE_BYTES, warm_cache

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from replog.process.cgroup import available_memory_bytes
+from replog.process.operating_system import disable_read_ahead
 
 PIECE_BYTES: Final = 256 * 1024
 """The size of one read. A log write on the same disk waits for at most one."""
@@ -28,7 +29,7 @@ def warm_cache(data_path: Path, used_bytes: int, stop: threading.Event) -> None:
     if sys.platform == "linux" and used_bytes <= available_memory_bytes() // 2:
         with suppress(OSError, MemoryError), data_path.open("rb", buffering=0) as file:
             # Read-ahead would cache the file in large units (folios), which makes each later write of a page costlier.
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
+            disable_read_ahead(file.fileno())
             for offset in range(0, used_bytes, PIECE_BYTES):
                 if stop.is_set() or not os.fstat(file.fileno()).st_nlink:
                     return

@@ -117,6 +117,25 @@ def test_reads_are_shed_behind_a_queue_but_not_behind_long_queries(is_overtaken:
     assert bool(shed) != is_overtaken
 
 
+@pytest.mark.parametrize("is_overtaking", [True, False])
+def test_behind_reads_with_a_longer_timeout_shedding_begins_only_after_a_timeout(is_overtaking: bool) -> None:
+    reads, quick = Reads(lambda _: None, replog.ClientOptions(), random.Random(0)), list[Read]()
+    for _ in range(300):
+        reads.add(Read(b"report", 120.0, is_stale=False))
+    reads.take(0.0, is_accepting=True)
+    for tick in range(200):
+        now_s = tick / 20
+        reads.on_answers(QueryAnswers(1 + tick, 1, [b""]), now_s)
+        if tick >= 100 and not reads.shed(now_s + 1, now_s):
+            quick.append(Read(b"get", now_s + 1, is_stale=False))
+            reads.add(quick[-1])
+            number = reads.take(now_s, is_accepting=True)[0].first_id
+            if is_overtaking:
+                reads.on_answers(QueryAnswers(number, 1, [b""]), now_s)
+        reads.end_overdue(now_s, str)
+    assert len(quick) == (100 if is_overtaking else pytest.approx(21, abs=1))
+
+
 def test_reads_are_admitted_again_after_an_overloaded_node_has_gone_silent() -> None:
     """Only an admitted read makes the client poll, notice the silence and try another node."""
     reads, shed = Reads(lambda _: None, replog.ClientOptions(), random.Random(0)), []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from unittest import mock
 
 import msgspec
 import pytest
@@ -72,6 +73,15 @@ def test_tenants_are_served_about_the_same_total_cost() -> None:
         who, cost = turns.take()
         taken[who] += cost
     assert max(taken.values()) - min(taken.values()) <= 11 * TURN_COST
+
+
+def test_large_debts_are_paid_without_a_step_for_each_round() -> None:
+    turns: FairQueue[str] = FairQueue()
+    for item, megabytes in ("a1", 3), ("b1", 2), ("a2", 1), ("b2", 2), ("b3", 1):
+        turns.put(item[0], item, megabytes * 2**20)
+    with mock.patch.object(turns._queues, "move_to_end", wraps=turns._queues.move_to_end) as skip:
+        assert [turns.take() for _ in range(5)] == ["a1", "b1", "b2", "a2", "b3"]
+    assert skip.call_count < 30
 
 
 def test_tenants_with_one_call_in_flight_are_served_in_turn() -> None:

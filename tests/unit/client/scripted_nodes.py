@@ -95,6 +95,12 @@ class ScriptedNode:
             link.close()
 
 
+async def leads(connection: ScriptedConnection) -> None:
+    """Welcome the client and answer every request: the script of a healthy leader."""
+    connection.welcome()
+    await connection.serve()
+
+
 @asynccontextmanager
 async def scripted_nodes(*scripts: Script) -> AsyncIterator[list[ScriptedNode]]:
     """Start one node per script, each on its own port. The nodes report each other as members."""

@@ -24,8 +24,7 @@ from replog.errors import OutcomeUnknown, ReplogError, Unavailable
 from replog.paxos.ballot import Slot
 from replog.wire.client_messages import Entries, Follow, LogEntry, Query, Submit
 
-from .scripted_nodes import ScriptedConnection, ScriptedNode, scripted_nodes
-from .test_finding_the_leader import leads
+from .scripted_nodes import ScriptedConnection, ScriptedNode, leads, scripted_nodes
 from .threads.test_lazy_runner import client_threads
 
 NOBODY = ["127.0.0.1:9"]

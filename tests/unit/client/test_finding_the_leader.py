@@ -13,14 +13,9 @@ from replog.errors import OutcomeUnknown, Unavailable
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import NotLeader, Ping, Pong
 
-from .scripted_nodes import CLUSTER, Script, ScriptedConnection, scripted_nodes
+from .scripted_nodes import CLUSTER, Script, ScriptedConnection, leads, scripted_nodes
 
 TIMEOUT_S = 20.0
-
-
-async def leads(connection: ScriptedConnection) -> None:
-    connection.welcome()
-    await connection.serve()
 
 
 async def says_nothing(connection: ScriptedConnection) -> None:

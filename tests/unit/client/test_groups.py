@@ -10,8 +10,7 @@ from replog.client.io_loop import GROUP_CALLS, in_frames
 from replog.wire.client_messages import ClientMessage, Query
 from replog.wire.codec import HEADER_BYTES, Kind, decode_payload, encode_frame
 
-from .scripted_nodes import scripted_nodes
-from .test_finding_the_leader import leads
+from .scripted_nodes import leads, scripted_nodes
 
 
 async def test_many_concurrent_calls_are_split_into_batches() -> None:

@@ -18,8 +18,7 @@ from replog.client.core.protocol import ClientProtocol
 from tests.loop_clock import pass_time
 from tests.unit.net.test_reactor import Run, run
 
-from .scripted_nodes import Script, ScriptedConnection, ScriptedNode, scripted_nodes
-from .test_finding_the_leader import leads
+from .scripted_nodes import Script, ScriptedConnection, ScriptedNode, leads, scripted_nodes
 
 __all__ = ["run"]
 

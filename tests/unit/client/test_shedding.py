@@ -22,7 +22,7 @@ from replog.recipes.clients.lease_tasks import TaskDriver
 from replog.recipes.clients.lease_threads import ThreadDriver
 from replog.service.calls.method_lookup import method_of
 from replog.wire.client_messages import QueryAnswers
-from tests.unit.client.scripted_nodes import ScriptedConnection, scripted_nodes
+from tests.unit.client.scripted_nodes import leads, scripted_nodes
 from tests.unit.client.sessions import SessionHarness
 
 
@@ -52,13 +52,8 @@ def overload(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LoadShedder, "refusal", lambda self, now_s, _, until_s: refusal(self, now_s, 1_000, until_s))
 
 
-async def lead(connection: ScriptedConnection) -> None:
-    connection.welcome()
-    await connection.serve()
-
-
 async def test_an_async_client_pauses_before_it_raises_and_sends_only_exempt_calls(overload: None) -> None:
-    async with scripted_nodes(lead) as (node,), replog.connect([node.address]) as client:
+    async with scripted_nodes(leads) as (node,), replog.connect([node.address]) as client:
         for call in client.submit, client.query:
             began_s = trio.current_time()
             with pytest.raises(replog.Overloaded):
@@ -81,7 +76,7 @@ async def test_a_blocking_client_sends_only_exempt_calls(overload: None) -> None
                 time.sleep.assert_called_once_with(SHED_PAUSE_S)
             ThreadDriver(client)._perform(Send(b"lease", math.inf), None)
 
-    async with scripted_nodes(lead) as (node,):
+    async with scripted_nodes(leads) as (node,):
         await trio.to_thread.run_sync(run)
     assert {one.payloads[0] for one in node.commands} == {b"lease"}
 

@@ -12,19 +12,21 @@ import shlex
 import subprocess
 import sys
 import textwrap
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from tests.polling import wait_until
 from tests.ports import reserved_ports
 
 from .imports import ROOT
 from .test_operate_pages import PAGES, blocks
 
 pytestmark = [pytest.mark.processes, pytest.mark.long, pytest.mark.timeout(900)]
+wait_for = partial(wait_until, deadline_s=900, interval_s=0.5)
 
 
 def section(page: str, heading: str) -> str:
@@ -34,11 +36,6 @@ def section(page: str, heading: str) -> str:
 def steps(page: str, heading: str) -> list[str]:
     """Return the ``replog`` commands in the shell blocks of a section."""
     return re.findall(r"^ *(replog [^#\n]+)", "".join(blocks(section(page, heading), "sh")), re.MULTILINE)
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    while not condition():
-        time.sleep(0.5)
 
 
 class Hosts:
@@ -111,7 +108,7 @@ def test_deploy_replace_a_node_and_restore_to_a_point_in_time(hosts: Hosts) -> N
         hosts.configure(host, "deploy", "Start three nodes")
         hosts.run(host, check)
         nodes[host] = hosts.start(host, serve if host == 2 else serve_without_file)
-    wait_until(hosts.is_healthy)
+    wait_for(hosts.is_healthy)
     hosts.run(1, "replog submit 5 --timeout 120")
     for command in steps("backup", "Take backups"):
         hosts.run(1, command)
@@ -123,12 +120,12 @@ def test_deploy_replace_a_node_and_restore_to_a_point_in_time(hosts: Hosts) -> N
     hosts.configure(4, "membership", "Replace a dead node")
     hosts.join(4, *steps("membership", "Replace a dead node"))
     hosts.endpoints = hosts.endpoints.replace("10.0.0.3", "10.0.0.4")
-    wait_until(hosts.is_healthy)
+    wait_for(hosts.is_healthy)
 
     hosts.run(1, "replog submit 10 --timeout 120")
     target = datetime.now(UTC).isoformat()
     mistake = json.loads(hosts.run(1, "replog submit 1000 --timeout 120 --json"))["slot"]
-    wait_until(lambda: json.loads(hosts.run(1, "replog status --json"))["saved"]["archived_through"] >= mistake)
+    wait_for(lambda: json.loads(hosts.run(1, "replog status --json"))["saved"]["archived_through"] >= mistake)
     hosts.kill_all()
     for host in (1, 2, 3):
         (hosts.root / f"{host}/data").rename(hosts.root / f"{host}/data-before")
@@ -144,4 +141,4 @@ def test_deploy_replace_a_node_and_restore_to_a_point_in_time(hosts: Hosts) -> N
     assert hosts.run(1, "replog query '' --timeout 120") == "15\n"
     for host in (2, 3):
         hosts.join(host, join.replace("10.0.0.2", f"10.0.0.{host}"), serve)
-    wait_until(hosts.is_healthy)
+    wait_for(hosts.is_healthy)

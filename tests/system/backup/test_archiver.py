@@ -24,8 +24,8 @@ from replog.paxos.membership import Membership
 from replog.state_machine import Command, State, StateMachine
 from replog.storage.datadir.layout import format_directory
 from replog.storage.state.lmdb_store import LmdbStateStore
+from tests.polling import eventually
 from tests.unit.backup.sample_backups import CLUSTER
-from tests.unit.node.in_process_cluster import eventually
 from tests.unit.node.machines import Ledger
 
 pytestmark = pytest.mark.processes

@@ -8,7 +8,6 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -22,6 +21,7 @@ from replog.backup.segment_file import chains, read_segment
 from replog.cli.support import backup_streams
 from replog.errors import Lacking, Refused
 from replog.storage.state.backup_file import BackupFile
+from tests.polling import eventually
 from tests.unit.backup.sample_backups import sample_history, save
 from tests.unit.cli.conftest import Replog, replog
 
@@ -30,12 +30,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 MACHINE = "tests.unit.node.machines:Ledger"
 REPLOG = [sys.executable, "-m", "replog"]
-
-
-async def until(holds: Callable[[], object]) -> None:
-    with trio.fail_after(60):
-        while not holds():  # noqa: ASYNC110 - there is no event to wait for
-            await trio.sleep(0.02)
 
 
 @pytest.fixture
@@ -79,7 +73,7 @@ async def test_the_archiver_waits_out_a_failing_disk_and_a_hung_command(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(archiver.run)
             last = [(await client.submit(b"a" * 100)).slot for _ in range(10)][-1]
-            await until(lambda: shipped and shipped[-1].facts.last_slot >= last)
+            await eventually(lambda: shipped and shipped[-1].facts.last_slot >= last, deadline_s=60)
             nursery.cancel_scope.cancel()
     (chain,) = chains(far)
     assert [slot for segment in chain for slot, _ in read_segment(segment)][:last] == list(range(1, last + 1))
@@ -95,7 +89,7 @@ async def test_a_stopped_archiver_writes_and_ships_its_open_segment(tmp_path: Pa
         async with trio.open_nursery() as nursery:
             nursery.start_soon(archiver.run)
             last = (await client.submit(b"a")).slot
-            await until(lambda: archiver._through >= last)
+            await eventually(lambda: archiver._through >= last, deadline_s=60)
             assert not shipped
             nursery.cancel_scope.cancel()
     assert shipped[0].facts.last_slot >= last
@@ -164,7 +158,7 @@ async def test_sigterm_removes_the_temporary_files_of_a_restore(tmp_path: Path, 
     assert process.stdin is not None
     async with process.stdin:
         await process.stdin.send_all(await trio.Path(backup).read_bytes())
-        await until(lambda: any(files for _, _, files in os.walk(spool) if "piped.backup" in files))
+        await eventually(lambda: any(files for _, _, files in os.walk(spool) if "piped.backup" in files), deadline_s=60)
         process.terminate()
         assert await process.wait() == -signal.SIGTERM
     assert os.listdir(spool) == []

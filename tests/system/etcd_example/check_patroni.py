@@ -31,9 +31,9 @@ from .servers import (
     Endpoint,
     Gateways,
     Json,
-    eventually,
     running_gateways,
     spawn,
+    wait_for,
 )
 
 pytestmark = pytest.mark.timeout(1200)
@@ -180,7 +180,7 @@ def databases(gateways: Gateways, request: pytest.FixtureRequest) -> Iterator[li
 def settled(databases: list[Database]) -> tuple[Database, Database]:
     """Wait for a primary and a standby that streams from it, and return them."""
     orders = [(databases[0], databases[1]), (databases[1], databases[0])]
-    return eventually(lambda: next((pair for pair in orders if pair[1].is_streaming() and pair[0].is_primary()), None))
+    return wait_for(lambda: next((pair for pair in orders if pair[1].is_streaming() and pair[0].is_primary()), None))
 
 
 def replicate_a_row(primary: Database, standby: Database) -> str:
@@ -188,7 +188,7 @@ def replicate_a_row(primary: Database, standby: Database) -> str:
     token = secrets.token_hex()
     assert primary.sql(f"create table if not exists tokens (token text); insert into tokens values ('{token}')")
     query = f"select count(*) from tokens where token = '{token}'"
-    eventually(lambda: standby.sql(query) == "1")
+    wait_for(lambda: standby.sql(query) == "1")
     return query
 
 
@@ -222,7 +222,7 @@ def test_killing_the_primary_promotes_the_standby(victim: str, gateways: Gateway
     else:
         primary.kill()
     killed_s = time.monotonic()
-    eventually(standby.is_primary)
+    wait_for(standby.is_primary)
     print(f"\nkilled {victim}: {standby.name} was promoted after {time.monotonic() - killed_s:.0f} s", end=" ")
     assert standby.sql(query) == "1"
     leader_key = gateways.endpoints["n1"].get(LEADER_KEY)

@@ -8,15 +8,16 @@ import json
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import replog
 import replog.blocking
 from replog.process.operating_system import parent_death_hook
+from tests.polling import wait_until
 from tests.ports import reserved_ports
 
 ROOT = Path(__file__).parents[3]
@@ -26,18 +27,8 @@ ENVIRONMENT = {"PATH": "/usr/bin:/bin", "LC_ALL": "C.UTF-8"}
 """All that a child inherits, so that no proxy, ``ETCD_``, ``PATRONI_`` or ``PG`` variable can redirect it."""
 
 Json = dict[str, Any]
-_T = TypeVar("_T")
-
-
-def eventually(look: Callable[[], _T | None]) -> _T:
-    """Poll until ``look`` returns a true value. A server that is not reachable yet counts as a false one."""
-    deadline_s = time.monotonic() + DEADLINE_S
-    while time.monotonic() < deadline_s:
-        with suppress(OSError, http.client.HTTPException, replog.Unavailable):
-            if found := look():
-                return found
-        time.sleep(0.1)
-    raise AssertionError(f"not within {DEADLINE_S:.0f} s")
+UNREACHABLE = (OSError, http.client.HTTPException, replog.Unavailable)
+wait_for = partial(wait_until, deadline_s=DEADLINE_S, interval_s=0.1, ignoring=UNREACHABLE)
 
 
 def b64(text: str | bytes) -> str:
@@ -116,7 +107,7 @@ class Gateways:
             command += [f"--data-dir={self.folder / node}", f"--port={self.endpoints[node].port}"]
             self.processes[node] = spawn(command, self.folder / f"{node}.log", cwd=ROOT / "examples")
         for node in nodes:
-            eventually(lambda node=node: self._is_serving(node))
+            wait_for(lambda node=node: self._is_serving(node))
 
     def _is_serving(self, node: str) -> bool:
         assert self.processes[node].poll() is None, self.log(node)
@@ -131,7 +122,7 @@ class Gateways:
 
     def leader(self) -> str:
         with replog.blocking.connect(list(self.addresses.values())) as client:
-            return eventually(lambda: client.status().leader)
+            return wait_for(lambda: client.status().leader)
 
     def make_leader(self, node: str) -> None:
         def has_become_leader() -> bool:
@@ -140,7 +131,7 @@ class Gateways:
             return client.status().leader == node
 
         with replog.blocking.connect(list(self.addresses.values())) as client:
-            eventually(has_become_leader)
+            wait_for(has_become_leader)
 
 
 @contextmanager
@@ -172,5 +163,5 @@ def running_etcd(folder: Path) -> Iterator[Endpoint]:
             assert process.poll() is None, (folder / "etcd.log").read_text()
             return client.is_healthy()
 
-        eventually(is_serving)
+        wait_for(is_serving)
         yield client

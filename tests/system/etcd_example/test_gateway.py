@@ -29,8 +29,8 @@ from .servers import (
     Json,
     b64,
     events_of,
-    eventually,
     running_gateways,
+    wait_for,
 )
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -73,7 +73,7 @@ def test_the_member_list_has_the_url_of_every_gateway(gateways: Gateways, gatewa
     gateway.get("any")  # the list is read locally, so catch up first
     members = gateway.call("cluster/member/list")["members"]
     assert {one["name"]: one["clientURLs"] for one in members} == {n: [e.url] for n, e in gateways.endpoints.items()}
-    assert eventually(lambda: gateway.call("maintenance/status").get("leader")) in {one["ID"] for one in members}
+    assert wait_for(lambda: gateway.call("maintenance/status").get("leader")) in {one["ID"] for one in members}
 
 
 def test_an_error_has_the_format_of_etcd(gateway: Endpoint) -> None:
@@ -217,7 +217,7 @@ def test_an_expired_lease_deletes_its_key(gateway: Endpoint) -> None:
         return lease if gateway.send("/v3/kv/put", {"key": b64("leased"), "lease": lease})[0] == 200 else None
 
     with gateway.watch(key=b64("leased"), filters=["NOPUT"], prev_kv=True) as results:
-        lease = eventually(put_with_a_new_lease)
+        lease = wait_for(put_with_a_new_lease)
         event = next(events_of(results))
     assert (event["type"], event["prev_kv"]["lease"]) == ("DELETE", lease)
     assert gateway.get("leased") is None
@@ -231,7 +231,7 @@ def test_keys_leases_and_watches_survive_a_killed_leader(gateways: Gateways) -> 
     with first.watch(key=b64("survivor")) as results:
         before = second.put("survivor", "1", lease=lease)
         gateways.stop(leader)
-        eventually(second.is_healthy)
+        wait_for(second.is_healthy)
         after = second.put("survivor", "2", ignore_lease=True)
         assert revisions(results, 2) == [before, after]
     assert first.call("lease/keepalive", ID=lease)["result"]["TTL"] == "3600"

@@ -9,12 +9,12 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -23,6 +23,7 @@ import replog.blocking
 from examples import accounts_v2
 from examples.scheduler import Scheduler
 from replog.testing import Sandbox
+from tests.polling import wait_until
 from tests.ports import reserved_ports
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -30,18 +31,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.processes]
 EXAMPLES = Path(__file__).parents[3] / "examples"
 DEADLINE_S = 120.0
 NODES = ("n1", "n2", "n3")
-_T = TypeVar("_T")
-
-
-def eventually(look: Callable[[], _T | None]) -> _T:
-    """Poll until ``look`` returns a true value. A server that is not reachable yet counts as a false one."""
-    deadline_s = time.monotonic() + DEADLINE_S
-    while time.monotonic() < deadline_s:
-        with suppress(OSError, replog.Unavailable):
-            if found := look():
-                return found
-        time.sleep(0.1)
-    raise AssertionError(f"not within {DEADLINE_S:.0f} s")
+UNREACHABLE = (OSError, replog.Unavailable)
+wait_for = partial(wait_until, deadline_s=DEADLINE_S, interval_s=0.1, ignoring=UNREACHABLE)
 
 
 class Deployment:
@@ -83,7 +74,7 @@ class Deployment:
 
     def leader(self) -> str:
         with replog.blocking.connect(list(self.members.values())) as client:
-            return eventually(lambda: client.status().leader)
+            return wait_for(lambda: client.status().leader)
 
 
 @pytest.fixture
@@ -151,7 +142,7 @@ def start_flags(deployment: Deployment) -> dict[str, int]:
     for node, port in ports.items():
         deployment.start(node, "-m", "uvicorn", "feature_flags:app", f"--port={port}", "--timeout-graceful-shutdown=1")
     for port in ports.values():
-        eventually(lambda port=port: request(port, "GET", "/flags/dark")[0] == 404)  # type: ignore[misc]
+        wait_for(lambda port=port: request(port, "GET", "/flags/dark")[0] == 404)  # type: ignore[misc]
     return ports
 
 
@@ -207,11 +198,11 @@ def test_the_scheduler_runs_each_job_once_across_a_killed_leader(deployment: Dep
 
     for node in NODES:
         deployment.start(node, str(EXAMPLES / "scheduler.py"))
-    eventually(lambda: len(reports()) >= 2)
+    wait_for(lambda: len(reports()) >= 2)
     leader = deployment.leader()
     deployment.stop(leader, signal.SIGKILL)
     before = reports()
-    eventually(lambda: reports().keys() >= set(range(min(before), max(before) + 4)))
+    wait_for(lambda: reports().keys() >= set(range(min(before), max(before) + 4)))
     assert max(reports().values()) > max(before.values())
     assert [node for node, process in deployment.processes.items() if process.poll() is not None] == [leader]
 
@@ -241,12 +232,12 @@ def test_version_2_of_the_accounts_is_deployed_node_by_node(deployment: Deployme
         for count, node in enumerate(sorted(NODES, key=lambda node: node != leader), 1):
             deployment.stop(node, signal.SIGKILL if node == leader else signal.SIGTERM)
             serve(node, "accounts_v2")
-            eventually(lambda: deployment.replog("status").returncode == 0)
+            wait_for(lambda: deployment.replog("status").returncode == 0)
             assert client.call(accounts.add, "bob", -1) == -count  # Version 1 allows an overdraft.
         with pytest.raises(replog.ReplogError, match="version 2"):
             client.call(accounts.freeze, "ann")
 
-        eventually(lambda: deployment.replog("upgrade", "activate", "2").returncode == 0)
+        wait_for(lambda: deployment.replog("upgrade", "activate", "2").returncode == 0)
         assert client.call(accounts.add, "ann", 1) == 6
         with pytest.raises(replog.Rejected, match="too low"):
             client.call(accounts.add, "bob", -1)

@@ -19,7 +19,7 @@ from anyio.from_thread import start_blocking_portal
 import replog
 from tests.ports import reserved_ports
 
-from .test_applications import DEADLINE_S, eventually
+from .test_applications import DEADLINE_S, wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -140,7 +140,7 @@ def test_workers_share_a_module_level_client(
     monkeypatch.setenv("REPLOG_ENDPOINTS", endpoints)
     workers: set[str] = set()
     with gunicorn(tmp_path, application, "--workers=2", *flags) as server, ThreadPoolExecutor(8) as pool:
-        eventually(lambda: workers.update(pool.map(server.visit, map(str, range(16)))) or len(workers) == 2)
+        wait_for(lambda: workers.update(pool.map(server.visit, map(str, range(16)))) or len(workers) == 2)
 
 
 @pytest.fixture
@@ -156,7 +156,7 @@ def test_a_reload_hands_the_replica_to_the_new_worker(replica_folder: Path) -> N
     flags = ["--threads=2", f"--graceful-timeout={DEADLINE_S:.0f}"]
     with gunicorn(replica_folder, EMBEDDED, *flags) as server, ThreadPoolExecutor(1) as pool:
         slow = pool.submit(server.visit, "slow")
-        eventually((replica_folder / "slow").exists)
+        wait_for((replica_folder / "slow").exists)
         server.process.send_signal(signal.SIGHUP)
         assert slow.result(DEADLINE_S) != server.visit("after")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import urllib.error
 import urllib.request
-from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,6 +13,7 @@ import trio
 import replog
 from replog.client import ask_status
 from replog.local_cluster import LocalCluster
+from tests.polling import eventually
 
 from .account_machines import Strict
 from .load import wait_for_log_event
@@ -22,12 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.processes]
 OLD, NEW = (f"tests.system.processes.account_machines:{name}" for name in ("Lenient", "Strict"))
 PATIENT = replog.ClientOptions(timeout_s=120.0)
 SETTINGS = {"admin": {"address": "127.0.0.1:0"}, "node": {"stop_timeout_s": 40.0}}
-
-
-async def until(is_true: Callable[[], Awaitable[object]]) -> None:
-    with trio.fail_after(120):
-        while not await is_true():  # noqa: ASYNC110 - another process
-            await trio.sleep(0.05)
+until = partial(eventually, deadline_s=120, interval_s=0.05)
 
 
 async def deploy(cluster: LocalCluster, name: str, machine: str) -> None:

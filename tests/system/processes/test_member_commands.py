@@ -18,6 +18,7 @@ from replog.errors import ChangeRefused
 from replog.joining.membership_changes import adding, removing, submit_change
 from replog.storage.datadir.layout import IDENTITY_FILE
 from replog.storage.log.records import PROMISE_KEY
+from tests.polling import eventually
 from tests.ports import reserved_ports
 from tests.unit.cli.conftest import CommandResult, Replog
 from tests.unit.cli.conftest import replog as replog
@@ -46,9 +47,7 @@ class Operator:
         """Run a command in a subprocess, and kill it as soon as ``holds()`` is true."""
         command = [sys.executable, "-m", "replog", *words, "--endpoints", self._endpoints]
         process = await trio.lowlevel.open_process(command)
-        with trio.fail_after(DEADLINE_S):
-            while not holds():  # noqa: ASYNC110 - another process: there is no event to wait for
-                await trio.sleep(0.001)
+        await eventually(holds, deadline_s=DEADLINE_S, interval_s=0.001)
         process.kill()
         await process.wait()
 

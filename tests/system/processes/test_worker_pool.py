@@ -5,7 +5,7 @@ from __future__ import annotations
 import statistics
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from typing import Any
 
@@ -14,6 +14,7 @@ import pytest
 
 import replog
 from replog.recipes import Job, Store
+from tests.polling import eventually
 from tests.repository.imports import ROOT
 
 from . import pool_worker
@@ -53,12 +54,6 @@ class Pool(ExitStack):
         return [worker.wait(120) for worker in self.workers.values()]
 
 
-async def until(condition: Callable[[], Awaitable[object]]) -> None:
-    with anyio.fail_after(300):
-        while not await condition():  # noqa: ASYNC110 - the state of other processes
-            await anyio.sleep(0.05)
-
-
 def test_a_pool_finishes_all_other_jobs_through_a_leader_kill() -> None:
     async def main() -> None:
         async def has_started() -> bool:
@@ -81,10 +76,10 @@ def test_a_pool_finishes_all_other_jobs_through_a_leader_kill() -> None:
             bad = [await client.call(App.jobs.push, kind) for kind in errors]
             good = [await client.call(App.jobs.push, "works") for _ in range(30)]
             with Pool(cluster.endpoints) as pool:
-                await until(has_started)
+                await eventually(has_started, deadline_s=300, interval_s=0.05)
                 cluster.kill(await cluster.leader(timeout_s=120))
                 good += [await client.call(App.jobs.push, "works") for _ in range(30)]
-                await until(is_drained)
+                await eventually(is_drained, deadline_s=300, interval_s=0.05)
                 pool.replace_exited()
                 assert await anyio.to_thread.run_sync(pool.stop) == [0, 0, 0]
             assert pool_worker.EXIT_CODE in pool.exit_codes
@@ -119,13 +114,13 @@ def test_a_job_costs_at_most_five_commands_with_100_idle_workers() -> None:
             jobs, submit, pushed = Store.queue.jobs(client), client.submit, 0
             for _ in range(100):
                 tasks.start_soon(work)
-            await until(is_quiet)
+            await eventually(is_quiet, deadline_s=300, interval_s=0.05)
             client.submit = counted  # type: ignore[method-assign]
             costs = []
             for pushed in range(1, 11):
                 commands.clear()
                 await client.call(Store.queue.push, pushed)
-                await until(is_quiet)
+                await eventually(is_quiet, deadline_s=300, interval_s=0.05)
                 costs.append(len(commands))
             jobs.stop()
         assert statistics.median(costs) <= 5  # after a stall, the queue wakes further workers

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Awaitable, Callable
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from threading import Thread
@@ -22,6 +21,7 @@ from shop_sm.web.services.change_feed_follower import Feed
 from shop_sm.web.services.demo_catalogue import load_demo_catalogue
 from shop_sm.web.services.payments import TestProvider
 from shop_sm.web.services.retrying_client import RetryingShop
+from tests.polling import eventually
 from tests.unit.node.in_process_cluster import running_cluster
 
 from .processes import PATIENCE_S, captured
@@ -31,12 +31,6 @@ pytestmark = pytest.mark.slow
 
 class ShopVersion1(Shop, version=1, min_version=1):
     """The shop as a cluster runs it before the upgrade."""
-
-
-async def until(condition: Callable[[], Awaitable[bool]]) -> None:
-    with trio.fail_after(PATIENCE_S):
-        while not await condition():  # noqa: ASYNC110 - the condition is in another task or on the cluster
-            await trio.sleep(0.05)
 
 
 async def test_an_idle_feed_waits_for_the_watch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -57,12 +51,12 @@ async def test_an_idle_feed_waits_for_the_watch(tmp_path: Path, monkeypatch: pyt
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(Feed(RetryingShop(log), TestProvider(ledger)).follow, counted_wait)
-            await until(lambda: trio.to_thread.run_sync(lambda: wakeups > 0))
+            await eventually(lambda: wakeups > 0, deadline_s=PATIENCE_S)
             await trio.sleep(1)
             assert wakeups == 1, "only the watch's snapshot"
             await shop.place_order("o-1", "ann", [("sencha", 1)])
             await shop.pay_order("o-1", 1_280, "EUR", "o-1~1")
-            await until(lambda: trio.to_thread.run_sync(lambda: captured(ledger) == {"o-1~1"}))
+            await eventually(lambda: captured(ledger) == {"o-1~1"}, deadline_s=PATIENCE_S)
             nursery.cancel_scope.cancel()
 
 
@@ -83,7 +77,7 @@ async def test_a_web_process_expires_orders_until_version_2(tmp_path: Path, monk
                 return isinstance(order, OrderAnswer) and order.status is Status.EXPIRED
 
             await shop.place_order(name, "ann", [("sencha", 1)], pay_within_ms=100)
-            await until(is_expired)
+            await eventually(is_expired, deadline_s=PATIENCE_S)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(version.follow, log, RetryingShop(log))
@@ -119,7 +113,7 @@ async def test_the_webhooks_command_stops_at_410_and_replays(tmp_path: Path) -> 
         await shop.register_customer("c-1", "Ann")
 
         async def register_more() -> None:
-            await until(lambda: trio.to_thread.run_sync(lambda: received == [1]))
+            await eventually(lambda: received == [1], deadline_s=PATIENCE_S)
             for name in ("Bob", "Cy"):
                 await shop.register_customer(name, name)
 

@@ -29,6 +29,7 @@ from shop_sm.cli.audit import audit_all
 from shop_sm.queries import TotalsQuery, encode_query
 from shop_sm.tools.cdnow_dataset import Import, read_purchases, sample_file
 from shop_sm.tools.cdnow_import import Loader, Progress
+from tests.polling import eventually
 
 MACHINE = "shop_sm:Shop"
 DEADLINE_S = 120.0
@@ -106,9 +107,7 @@ class Customers:
     async def wait_for_more_orders(self) -> None:
         """Wait until another third of the sample is placed."""
         goal = self.placed + len(self._purchases) // 3
-        with trio.fail_after(DEADLINE_S):
-            while self.placed < goal:  # noqa: ASYNC110 - told by a callback a thousand times a second
-                await trio.sleep(0.002)
+        await eventually(lambda: self.placed >= goal, deadline_s=DEADLINE_S, interval_s=0.002)
 
 
 async def drill(folder: Path, *, orders: int | None = None, say: Callable[[str], None] = lambda _text: None) -> Counted:

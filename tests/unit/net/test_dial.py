@@ -21,9 +21,10 @@ from replog.net.rpc import ask
 from replog.wire.client_messages import Ping, Pong
 from replog.wire.codec import Kind, Welcome, encode_frame
 from tests.loop_clock import pass_time
+from tests.polling import eventually
 from tests.unit.client.admin.test_requests import answers
 from tests.unit.client.scripted_nodes import scripted_nodes
-from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, ROOT_HOST, eventually, running_cluster
+from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, ROOT_HOST, running_cluster
 
 NAME = "three.addresses.test"
 SYN_SENT = "02"

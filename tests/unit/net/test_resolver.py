@@ -17,7 +17,8 @@ from replog.net.dial import connected_socket
 from replog.net.resolver import FRESH_S, NAMES, Address, Resolver, UnknownHost, look_up
 from replog.net.rpc import ask
 from replog.wire.client_messages import Status, StatusRequest
-from tests.unit.node.in_process_cluster import DEADLINE_S, eventually
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import DEADLINE_S
 
 NAME = "slow.name.test"
 

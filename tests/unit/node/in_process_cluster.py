@@ -29,6 +29,7 @@ from replog.sim.disk import SimLogStore
 from replog.state_machine import StateMachine
 from replog.storage.datadir.known_peers import KnownPeers
 from replog.storage.state.memory_store import MemoryStateStore
+from tests.polling import eventually
 from tests.ports import reserved_ports
 
 from .machines import Ledger
@@ -67,15 +68,6 @@ class MemoryState(MemoryStateStore):
     """An in-memory state store that also reports a file size."""
 
     file_bytes = 0
-
-
-async def eventually(holds: Callable[[], object], what: str = "") -> None:
-    """Poll until the condition holds. Other tasks and sockets change it, so there is no event to wait for."""
-    with trio.move_on_after(DEADLINE_S):
-        while not holds():  # noqa: ASYNC110 - see above
-            await trio.sleep(0.005)
-        return
-    raise AssertionError(f"not within {DEADLINE_S:.0f} s: {what or holds}")
 
 
 @attrs.define(eq=False)

@@ -26,8 +26,9 @@ from replog.state_machine import Command, State, StateView
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Follow, Ping, Query, QueryAnswers, StatusRequest, Submit
 from replog.wire.codec import Hello, Kind, decode_payload, encode_frame
+from tests.polling import eventually
 
-from .in_process_cluster import DEADLINE_S, Member, eventually, running_cluster
+from .in_process_cluster import DEADLINE_S, Member, running_cluster
 from .machines import Ledger
 from .test_failures import Broken, broken, within
 from .transport.test_transport import is_dropped, is_serving, say_hello

@@ -15,8 +15,9 @@ from replog.client import Client, Consistency, ask_status, ask_transfer, decode_
 from replog.client.admin.requests import report_backup_progress
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Overloaded, Refused, StorageFull, Unavailable
 from tests.loop_clock import pass_time
+from tests.polling import eventually
 
-from .in_process_cluster import DEADLINE_S, InProcessCluster, eventually, running_cluster
+from .in_process_cluster import DEADLINE_S, InProcessCluster, running_cluster
 
 
 async def submit_all(client: Client, payloads: list[bytes]) -> dict[bytes, bytes]:

@@ -24,8 +24,9 @@ from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.codec import Kind, Welcome, decode_payload, encode_frame
+from tests.polling import eventually
 
-from .in_process_cluster import CLUSTER, DEADLINE_S, eventually, running_cluster
+from .in_process_cluster import CLUSTER, DEADLINE_S, running_cluster
 from .machines import Ledger
 from .transport.test_transport import hello_of, is_dropped, say_hello
 

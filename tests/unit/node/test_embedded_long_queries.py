@@ -14,9 +14,10 @@ import replog
 from replog.embedding import local_reads
 from replog.errors import Unavailable
 from replog.storage.datadir.create import format_directory
+from tests.polling import eventually
 from tests.unit.apply.long_query_kit import ROWS, Accounts, make_every_slice_short, query_threads, request, result
 
-from .in_process_cluster import DEADLINE_S, eventually
+from .in_process_cluster import DEADLINE_S
 from .test_embedding import config_of
 
 pytestmark = pytest.mark.slow

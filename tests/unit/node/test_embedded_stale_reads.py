@@ -14,8 +14,9 @@ from replog.config import NodeOptions
 from replog.errors import Unavailable
 from replog.state_machine import Command, State
 from replog.storage.datadir.create import format_directory
+from tests.polling import eventually
 
-from .in_process_cluster import DEADLINE_S, eventually
+from .in_process_cluster import DEADLINE_S
 from .machines import AllDivergeLedger
 from .test_embedding import config_of
 

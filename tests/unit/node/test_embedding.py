@@ -28,8 +28,9 @@ from replog.sim.recording_replay import replay_record
 from replog.state_machine import Command, State
 from replog.storage.datadir.layout import format_directory
 from tests.loop_clock import LoopClock
+from tests.polling import eventually
 
-from .in_process_cluster import CLUSTER, DEADLINE_S, eventually, running_cluster
+from .in_process_cluster import CLUSTER, DEADLINE_S, running_cluster
 from .machines import Ledger
 
 

@@ -18,8 +18,9 @@ from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.storage.log.space import LogLimits
 from replog.wire.client_messages import Ping
+from tests.polling import eventually
 
-from .in_process_cluster import DEADLINE_S, InProcessCluster, Member, eventually, running_cluster
+from .in_process_cluster import DEADLINE_S, InProcessCluster, Member, running_cluster
 from .machines import AllDivergeLedger, OneDivergesLedger
 
 

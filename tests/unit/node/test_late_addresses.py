@@ -14,9 +14,10 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member, Membership
 from replog.storage.datadir.inspection import inspect
 from replog.storage.datadir.layout import format_directory
+from tests.polling import eventually
 from tests.system.faults.directories import adopt, unpack
 
-from .in_process_cluster import CLUSTER, eventually
+from .in_process_cluster import CLUSTER
 from .machines import Ledger
 
 ARCHIVE = Path(__file__).parents[1] / "storage" / "before_addresses_directory.tar.xz"

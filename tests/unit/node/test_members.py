@@ -17,8 +17,9 @@ from replog.joining import join_directory, rejoin_directory
 from replog.node.interface.events import ChangeMembers
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member
+from tests.polling import eventually
 
-from .in_process_cluster import DEADLINE_S, ROOT_HOST, InProcessCluster, eventually, running_cluster
+from .in_process_cluster import DEADLINE_S, ROOT_HOST, InProcessCluster, running_cluster
 
 
 def numbers(*nodes: int) -> tuple[NodeId, ...]:

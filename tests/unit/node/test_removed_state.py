@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from .in_process_cluster import MemoryState, eventually, running_cluster
+from tests.polling import eventually
+
+from .in_process_cluster import MemoryState, running_cluster
 
 
 @pytest.mark.slow

@@ -19,9 +19,10 @@ from replog.paxos.ballot import node_name
 from replog.state_machine import StateMachine
 from replog.wire.codec import Hello, Welcome, hello_of
 from replog.wire.version_negotiation import BASE_PROFILE, RELEASE, Profile
+from tests.polling import eventually
 from tests.unit.apply.accounts import Accounts, AccountsOnlyV2, AccountsV2, BrokenMigration
 
-from .in_process_cluster import InProcessCluster, Member, eventually, running_cluster
+from .in_process_cluster import InProcessCluster, Member, running_cluster
 from .transport.test_transport import is_dropped, say_hello
 
 NEW = NEWEST_CLUSTER_VERSION

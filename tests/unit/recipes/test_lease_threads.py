@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import signal
 import threading
-import time
-from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
@@ -15,6 +13,7 @@ import pytest
 import replog
 from replog.recipes import LeaseLost
 from replog.recipes.clients import lease_machine
+from tests.polling import wait_until
 
 from .sandbox_clients import LEASE, App, BlockingSandboxClient, rows
 
@@ -22,13 +21,6 @@ from .sandbox_clients import LEASE, App, BlockingSandboxClient, rows
 @pytest.fixture
 def client() -> BlockingSandboxClient:
     return BlockingSandboxClient()
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline_s = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.005)
 
 
 def test_an_interrupted_take_makes_its_job_ready_again(client: BlockingSandboxClient) -> None:
@@ -61,7 +53,7 @@ def test_a_thread_that_gives_up_at_the_time_limit_fails_its_job(client: Blocking
     client.call(App.quick.push, "hangs")
     for job in App.quick.jobs(client):
         with suppress(LeaseLost), job:  # a busy machine can stall for the whole limit before the block
-            until(lambda job=job: job.is_lost)
+            wait_until(lambda job=job: job.is_lost)
         if dead := client.call(App.quick.dead):
             break
     assert "time limit" in dead[0].error
@@ -75,7 +67,7 @@ def test_a_lock_is_released_after_an_outage_that_outlasts_its_block(
         client.error = replog.Unavailable
     assert client.call(App.locks.holder, "printer")
     client.error = None
-    until(lambda: client.call(App.locks.holder, "printer") is None)
+    wait_until(lambda: client.call(App.locks.holder, "printer") is None)
 
 
 def test_a_waiter_renews_its_place_and_leaves_at_its_timeout(
@@ -94,7 +86,7 @@ def test_a_waiter_renews_its_place_and_leaves_at_its_timeout(
     client.sent, client.on_applied = [], release_after_a_renewal
     with App.locks.hold(client, "printer", ttl=timedelta(seconds=10)):
         assert client.sent[:3] == ["locks.acquire", "locks.acquire", "locks.release"]
-        until(lambda: "locks.renew" in client.sent)
+        wait_until(lambda: "locks.renew" in client.sent)
 
 
 @pytest.mark.parametrize("is_signal", [False, True])

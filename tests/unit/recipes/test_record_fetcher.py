@@ -19,7 +19,8 @@ from replog.recipes import HistoryReplaced, Trimmed
 from replog.recipes.clients import checkpoint_transfer
 from replog.recipes.parts import log
 from replog.sandbox_io.async_client import AsyncSandboxClient
-from tests.unit.node.in_process_cluster import DEADLINE_S, eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
 
 from .log_fixtures import FastSandbox, Journal, Journal2, ListStore, Message, Note
 

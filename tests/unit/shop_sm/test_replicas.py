@@ -19,7 +19,8 @@ from shop_sm import Shop, ShopClient, commands, replicas
 from shop_sm.commands import COMMANDS_VERSION
 from shop_sm.queries import CommandsQuery, decode_query
 from shop_sm.replicas import CheckedLog, Survey, survey_replicas, wait_for_replicas
-from tests.unit.node.in_process_cluster import DEADLINE_S, eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
 
 WRITTEN = Path(__file__).with_name("commands.txt")
 

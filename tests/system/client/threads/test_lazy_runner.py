@@ -11,7 +11,8 @@ import sys
 
 import pytest
 
-from tests.unit.client.threads.leader import DEADLINE_S, Leader
+from tests.polling import DEADLINE_S
+from tests.unit.client.threads.leader import Leader
 
 pytestmark = pytest.mark.slow
 

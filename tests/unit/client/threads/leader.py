@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
@@ -15,8 +14,6 @@ from replog.paxos.ballot import Slot
 from replog.wire.client_messages import Query, QueryAnswers, Submit
 
 from ..scripted_nodes import ScriptedConnection, scripted_nodes
-
-DEADLINE_S = 60.0
 
 
 class Leader:
@@ -81,10 +78,3 @@ def running_leader() -> Iterator[Leader]:
         leader.address, leader.in_thread = nodes[0].address, portal.call
         yield leader
     assert not leader.faults
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.001)

@@ -11,8 +11,9 @@ import pytest
 
 from replog import blocking
 from replog.errors import Unavailable
+from tests.polling import DEADLINE_S, wait_until
 
-from .leader import DEADLINE_S, Leader, wait_until
+from .leader import Leader
 
 
 def client_threads() -> set[threading.Thread]:

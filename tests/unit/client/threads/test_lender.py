@@ -21,9 +21,10 @@ from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Unavai
 from replog.net.link import Link
 from replog.wire.client_messages import MembersChanged
 from tests.call_counts import without_garbage_collection
+from tests.polling import DEADLINE_S, wait_until
 
 from ..scripted_nodes import ScriptedConnection
-from .leader import DEADLINE_S, Leader, wait_until
+from .leader import Leader
 
 PATIENT = ClientOptions(
     timeout_s=DEADLINE_S, dial_timeout_s=DEADLINE_S, hung_after_s=DEADLINE_S, watch_interval_s=10 * DEADLINE_S

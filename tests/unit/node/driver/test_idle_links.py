@@ -15,7 +15,8 @@ from replog.node.driver.peer_handler import SilentLinks
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import Message, SnapshotChunk
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
-from tests.unit.node.in_process_cluster import DEADLINE_S, ROOT_HOST, Member, eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import DEADLINE_S, ROOT_HOST, Member, running_cluster
 from tests.unit.node.transport.test_transport import ANYTHING, hello_of, is_dropped, say_hello
 
 N2, N3 = NodeId(2), NodeId(3)

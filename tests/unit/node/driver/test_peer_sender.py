@@ -9,7 +9,8 @@ import pytest
 from replog.node.driver.peer_sender import DELAY_FACTOR_MAX, KEPT_MESSAGES_MAX, KEPT_TIMES_MAX, Thrifty
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import FetchSnapshot, Message
-from tests.unit.node.in_process_cluster import DEADLINE_S, eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
 
 KEEP_S = 0.002
 PEERS = frozenset({NodeId(2), NodeId(3)})

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from replog.node.monitoring.status_provider import metrics
-from tests.unit.node.in_process_cluster import eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import running_cluster
 
 from .test_queues import App
 

@@ -21,7 +21,8 @@ from replog.node.monitoring.status_provider import encode_status_part, metrics
 from replog.service.calls.method_lookup import method_of
 from replog.service.values.value_codecs import pack
 from replog.testing import Sandbox
-from tests.unit.node.in_process_cluster import eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import running_cluster
 from tests.unit.node.machines import Ledger
 from tests.unit.service.billing import SandboxClient
 

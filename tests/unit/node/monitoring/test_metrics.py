@@ -30,7 +30,8 @@ from replog.process import operating_system
 from replog.storage.log.group_commit import GroupCommit, WriterStatistics
 from replog.wire.status import Activity
 from tests.loop_clock import pass_time
-from tests.unit.node.in_process_cluster import DEADLINE_S, Member, eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import DEADLINE_S, Member, running_cluster
 
 LINE = re.compile(r'[a-z_]+(\{[a-z]+="[^"]*"(,le="[^"]+")?\}|\{le="[^"]+"\})? [-+0-9.e]+')
 

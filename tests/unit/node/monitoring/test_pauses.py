@@ -10,7 +10,8 @@ import pytest
 import trio
 
 from replog.node.monitoring.event_loop_stalls import STALL_SHOWN_S, EventLoopStalls
-from tests.unit.node.in_process_cluster import eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import running_cluster
 
 
 @pytest.mark.parametrize("is_inside_turn", [False, True])

@@ -14,7 +14,8 @@ from replog.client.admin.status_poll import poll_cluster
 from replog.node.monitoring.status_provider import metrics
 from replog.recipes import Job, Queue
 from replog.storage.state.memory_store import MemoryStateStore
-from tests.unit.node.in_process_cluster import eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import running_cluster
 
 
 class App(replog.Service):

@@ -11,7 +11,8 @@ import pytest
 from replog.node.monitoring.catch_up_tracker import CatchUpTracker
 from replog.node.monitoring.health import ready_checks
 from replog.paxos.catch_up.requester import CatchUpRequester
-from tests.unit.node.in_process_cluster import eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import running_cluster
 
 
 def test_a_node_that_starts_behind_reports_lag_until_it_has_caught_up() -> None:

@@ -25,8 +25,9 @@ from replog.paxos.disk_rollback import EMPTY_WATERMARK, Watermark
 from replog.wire.client_messages import NotLeader, Query, QueryAnswers, Status, StatusRequest
 from replog.wire.status import NodeStatus, encode_status
 from tests.certificates import cluster_certificates
+from tests.polling import eventually
 from tests.unit.node.drivers import DrivenNode, Drivers
-from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, MemoryLog, MemoryState, eventually, running_cluster
+from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, MemoryLog, MemoryState, running_cluster
 
 N2 = NodeId(2)
 LONG_S = 1e6

@@ -17,14 +17,8 @@ from replog.paxos.ballot import Ballot, Slot, node_name
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import Batch, encode_value
-from tests.unit.node.in_process_cluster import (
-    DEADLINE_S,
-    Crashed,
-    InProcessCluster,
-    Member,
-    eventually,
-    running_cluster,
-)
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import DEADLINE_S, Crashed, InProcessCluster, Member, running_cluster
 
 pytestmark = pytest.mark.slow
 

@@ -36,7 +36,8 @@ from replog.wire.addresses import split_address
 from replog.wire.client_messages import STATUS_PARTS, Ping, Pong, Status, StatusRequest
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
 from tests.certificates import CLIENTS_ONLY, DAY, cluster_certificates, forge
-from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, Member, eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, Member, running_cluster
 from tests.unit.node.machines import Ledger
 
 NAME = CLUSTER.hex()

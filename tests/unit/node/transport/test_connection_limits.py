@@ -14,7 +14,8 @@ from replog.node.transport.connection_limits import ConnectionLimiter, Connectio
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import ONE_SHOT_CLIENT_NAME, Hello, Kind, encode_frame
 from replog.wire.principal import ANONYMOUS, Principal
-from tests.unit.node.in_process_cluster import eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import running_cluster
 
 from .test_transport import ANYTHING, is_dropped, raw_socket, receive_messages, say_hello
 

@@ -27,7 +27,8 @@ from replog.paxos.disk_rollback import Watermark
 from replog.wire.client_messages import Follow, Ping, Pong, Query, Submit, TransferRequest
 from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
 from tests.loop_clock import pass_time
-from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, Member, MemoryLog, eventually, running_cluster
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, Member, MemoryLog, running_cluster
 
 ANYTHING = frozenset(Kind)
 

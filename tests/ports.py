@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from contextlib import ExitStack, suppress
 
-from replog.ports import free_ports, is_free, reserve_port
+from replog.ports import _PORTS, is_free, reserve_port
 from replog.process.operating_system import lock_name
 
 CURRENT_TEST = ExitStack()
@@ -22,10 +22,11 @@ def reserved_ports(count: int, owner: ExitStack = CURRENT_TEST) -> list[int]:
     """
     ports: list[int] = []
     while len(ports) < count:
-        (port,) = free_ports(1)
+        port = random.Random().choice(_PORTS)  # ``free_ports`` would shuffle the whole range for each port
         with suppress(OSError):  # Another process took the port after it was found to be free.
-            owner.enter_context(reserve_port(port))
-            ports.append(port)
+            if is_free(port):
+                owner.enter_context(reserve_port(port))
+                ports.append(port)
     return ports
 
 

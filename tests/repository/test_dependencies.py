@@ -17,6 +17,9 @@ OWN = {"replog", "shop_sm", "bench", "examples", "tests", "changes"}
 """A program of the compatibility suite imports ``tests.verification.changes`` as ``changes``, beside an old tree."""
 ALL_GROUPS = [requirement for group in GROUPS.values() for requirement in group]
 FASTAPI = [text for text in GROUPS["dev"] if text.startswith("fastapi")]
+PINS = [
+    pin for path in ROOT.glob("constraints/*.txt") for pin in re.findall(r"(?m)^([\w.-]+)==(\S+)", path.read_text())
+]
 
 
 @pytest.mark.slow
@@ -50,8 +53,7 @@ def test_every_imported_package_is_declared(folder: str, requirements: list[str]
 @pytest.mark.parametrize("text", CORE + ALL_EXTRAS + ALL_GROUPS)
 def test_the_pinned_version_satisfies_the_declared_bound(text: str) -> None:
     requirement = Requirement(text)
-    constraints = "".join(path.read_text() for path in ROOT.glob("constraints/*.txt"))
-    pinned = re.findall(rf"^{canonicalize_name(requirement.name)}==(\S+)", constraints, re.MULTILINE)
+    pinned = [version for name, version in PINS if name == canonicalize_name(requirement.name)]
     assert pinned
     assert all(version in requirement.specifier for version in pinned)
     assert lowest_pin(text).startswith(f"{requirement.name}==")

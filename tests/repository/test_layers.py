@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 import subprocess
 import sys
 from graphlib import CycleError, TopologicalSorter
@@ -91,6 +92,7 @@ EXCEPTIONS = {
 MODULES = {module_of(path): path for path in files("replog", "shop_sm")}
 
 
+@functools.cache
 def _project_imports(path: Path) -> set[str]:
     """Return the project's modules that ``path`` imports, including imports for the type checker."""
     return (imported_modules(path) & MODULES.keys()) - {module_of(path), module_of(path.with_name("__init__.py"))}

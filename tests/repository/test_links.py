@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 import re
 from pathlib import Path
 
@@ -29,13 +30,23 @@ def links(page: Path) -> list[str]:
     return re.findall(r"\]\((?!\w+:)([^)\s]+)\)", re.sub(r"`[^`\n]+`", "", prose(page)))
 
 
+@functools.cache
+def anchors(page: Path) -> frozenset[str]:
+    return frozenset(map(anchor, re.findall(r"^#+ (.+)$", prose(page), re.MULTILINE)))
+
+
+@functools.cache
+def flags_of(command: str) -> frozenset[str]:
+    return frozenset(flag for argument in commands.arguments(commands.commands()[command]) for flag in argument.names)
+
+
 def exists(target: str, page: Path) -> bool:
     """Return whether the file that ``target`` names relative to ``page`` exists, and has the heading it names."""
     name, _, fragment = target.partition("#")
     path = page.parent / name if name else page
     if not path.exists() or not fragment:
         return path.exists()
-    return fragment in map(anchor, re.findall(r"^#+ (.+)$", prose(path), re.MULTILINE))
+    return fragment in anchors(path.resolve())
 
 
 @each_page
@@ -56,7 +67,7 @@ def test_the_commands_and_flags_that_a_page_names_exist(page: Path) -> None:
     for text in re.findall(r"`(replog [a-z][^`\n]*)`", page.read_text()):
         names = [name for name in known if f"{text} ".startswith(f"{name} ") or name.startswith(f"{text} ")]
         assert names, text
-        flags = {flag for name in names for argument in commands.arguments(known[name]) for flag in argument.names}
+        flags = {flag for name in names for flag in flags_of(name)}
         assert set(re.findall(r"(?<= )--[a-z-]+", text)) <= flags | {"--help"}, text
 
 

@@ -4,6 +4,7 @@ import enum
 import math
 from contextlib import AsyncExitStack
 from datetime import timedelta
+from functools import cache
 from typing import Literal
 
 import attrs
@@ -31,6 +32,7 @@ New = attrs.make_class(
 )
 
 
+@cache
 def service(value_type):
     return type("Exchange", (replog.Service,), {"orders": Log[value_type]()})
 

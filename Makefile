@@ -25,8 +25,7 @@ bench: env  ## measure shop orders, raw puts and a failover on three local nodes
 	$(BIN)/python -m bench quick
 
 test: env  ## run lint, the quick tests of every part, and a few seeds of each simulation
-	$(MAKE) --no-print-directory --jobs 2 lint sim-quick
-	$(TESTS) --dist loadfile -m "not long and not slow and not web"
+	$(MAKE) --no-print-directory --jobs 2 lint sim-quick short-tests
 
 quick: env  ## run the quick tests of the core parts only, for the edit loop
 	$(BIN)/python -m pytest -q -n 2 $(QUICK) -m "not long and not slow"
@@ -72,6 +71,9 @@ clean:  ## remove the environment, the site and the tools' caches
 	touch $@
 
 # The parts of the targets above, and the other checks
+
+short-tests: env
+	$(TESTS) --shard-files -m "not long and not slow and not web"
 
 slow-tests: env
 	$(TESTS) -m "slow and not long and not web"

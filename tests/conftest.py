@@ -8,7 +8,7 @@ import hypothesis
 import pytest
 from hypothesis.internal.conjecture import junkdrawer
 
-from tests import collection, fork_server, isolation, loop_clock, ports
+from tests import collection, fork_server, isolation, loop_clock, ports, shards
 from tests.system.faults.required_tests import pytest_runtest_logreport, pytest_sessionfinish, pytest_terminal_summary
 
 __all__ = ["pytest_addoption", "pytest_runtest_logreport", "pytest_sessionfinish", "pytest_terminal_summary"]
@@ -50,6 +50,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite", action="store_true", help="write down what each scenario tells as what it should tell"
     )
+    parser.addoption("--shard-files", action="store_true", help="with -n, let only one worker import each test file")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -57,6 +58,8 @@ def pytest_configure(config: pytest.Config) -> None:
     isolation.reset_signals(is_worker=hasattr(config, "workerinput"))
     isolation.reset_environment()
     config.pluginmanager.register(collection)
+    if config.option.shard_files:
+        shards.configure(config)
     hypothesis.settings.register_profile(
         "untimed", hypothesis.settings(), deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
     )

@@ -62,7 +62,7 @@ def reset_environment() -> None:
 
 
 def fix_hypothesis_constants() -> None:
-    """Let hypothesis take constants only from the modules that are imported now, which are the same in every worker.
+    """Let hypothesis take constants only from the modules that are imported now, which are the same in every run.
 
     It mixes the constants of imported modules into its examples. A lazy import in an earlier test would change all
     later examples, even in a derandomized run.

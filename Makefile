@@ -79,13 +79,13 @@ slow-tests: env
 	$(TESTS) -m "slow and not long and not web"
 
 sim-quick: env
-	$(BIN)/replog sim --jobs 1 --seeds 0:20
-	$(BIN)/replog sim --jobs 1 --seeds 0:4 $(SHOP)
+	$(BIN)/replog sim --jobs 1 --seeds 0:5
+	$(BIN)/replog sim --jobs 1 --seeds 0:1 $(SHOP)
 	$(BIN)/replog sim --jobs 1 --seeds 0:1 $(RECIPES)
 
 sim-slow: env
-	$(BIN)/replog sim --seeds 20:500
-	$(BIN)/replog sim --seeds 4:200 $(SHOP)
+	$(BIN)/replog sim --seeds 5:500
+	$(BIN)/replog sim --seeds 1:200 $(SHOP)
 	$(BIN)/replog sim --seeds 1:40 $(RECIPES)
 	$(BIN)/replog sim --seeds 0:10 $(LOG)
 
@@ -217,8 +217,8 @@ deployment: .venv/.deployment  # validate the Dockerfile, the Compose file and t
 drill: env  # back up a shop under load, destroy it, restore it to a point in time and compare (one minute)
 	$(BIN)/python -m tests.unit.backup.drill
 
-newest-python: env  # run the tests of `make quick` on the newest Python from PATH, pyenv or micromamba; needs a package index
-	$(BIN)/python -m tests.repository.newest_python -q -n 2 $(QUICK) -m "not long and not slow"
+newest-python: env  # run the tests of `make quick` and some slow ones on the newest Python from PATH, pyenv or micromamba; needs a package index
+	$(BIN)/python -m tests.repository.newest_python -q -n 2 $(QUICK) -m "not long and (not slow or slow(newest_python=True))"
 
 lowest: env  # test the built wheel at the lowest allowed dependency versions; needs a package index
 	$(BIN)/python -m tests.repository.lowest

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from math import ceil
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,6 +21,7 @@ def histogram_of(some: list[int]) -> Histogram:
     return made
 
 
+@pytest.mark.slow
 @given(st.lists(values, min_size=1, max_size=50), st.floats(0.0, 1.0))
 def test_a_quantile_is_off_by_four_percent_at_most(some: list[int], quantile: float) -> None:
     """A reported quantile is within 4% of the exact value at that rank."""

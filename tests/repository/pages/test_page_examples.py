@@ -36,11 +36,10 @@ def _can_isolate() -> bool:
         return False
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(
-    "page", [README, *(pytest.param(page, marks=pytest.mark.slow) for page in (TUTORIAL, *GUIDES))]
-)
+@pytest.mark.parametrize("page", LESSONS)
 def test_the_code_blocks_of_a_page_run_as_documented(page: str, tmp_path: Path) -> None:
     """A module that needs a missing package is only compiled, and the test then ends as skipped."""
     command = [sys.executable, "-m", "tests.repository.pages.page_runner", str(ROOT / page), str(tmp_path / "lesson")]

@@ -33,6 +33,7 @@ def test_help_lists_every_command_without_importing_it() -> None:
         assert len(line.split()) >= 5, f"{word} is not explained: {line}"
 
 
+@pytest.mark.slow
 def test_a_closed_pipe_exits_with_141_and_no_message() -> None:
     """A closed pipe, as in ``replog log tail | head``, exits with 141 and prints nothing on stderr."""
     script = (
@@ -128,6 +129,7 @@ def command(tokens): return run(app, tokens)
     assert _run_probe(tmp_path, text).returncode == 7
 
 
+@pytest.mark.slow
 def test_a_second_ctrl_c_does_not_change_the_message_or_exit_code(tmp_path: Path) -> None:
     """A second Ctrl-C while the first is being reported does not change the message or the exit code."""
     text = """

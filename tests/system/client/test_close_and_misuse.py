@@ -107,6 +107,7 @@ asyncio.run(main())
     assert (ended.stdout, ended.stderr) == ("7\n", "")
 
 
+@pytest.mark.slow
 def test_blocking_connect_raises_if_no_file_descriptor_is_left() -> None:
     """``connect`` raises instead of hanging if no file descriptor is left for the client's event loop."""
     program = """

@@ -13,6 +13,7 @@ import pytest
 from .manifests import ROOT, compose, dockerfile, replica_pod, resource
 
 
+@pytest.mark.slow
 def test_unready_pods_are_started_and_can_find_each_other() -> None:
     """No pod is ready before the cluster is founded, and founding needs every founder."""
     stateful_set, service = resource("StatefulSet")["spec"], resource("Service")

@@ -47,6 +47,7 @@ def test_every_example_is_tested() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_both_survivors_of_the_embedded_shop_have_both_orders() -> None:
     first, *rest = lines_of("examples/embedded_shop.py")
     survivors = sorted({"n1", "n2", "n3"} - {first.removeprefix("placed o-1, then stopped the leader ")})

@@ -27,7 +27,7 @@ from .test_log import MOMENTS_MIN, crash_images, formatted, work
 
 pytestmark = pytest.mark.power_cut
 
-SEEDS = (None, 1, 2)
+SEEDS = (pytest.param(None, marks=pytest.mark.slow), 1, pytest.param(2, marks=pytest.mark.slow))
 
 
 @pytest.fixture(autouse=True)

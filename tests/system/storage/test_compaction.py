@@ -94,6 +94,7 @@ def test_closing_during_a_compaction_reallocates_the_freed_blocks(quick_path: Pa
             assert [key for key, _value in store.scan(b"", None)] == keys[:70]
 
 
+@pytest.mark.slow
 def test_a_stalled_reader_is_reported_and_detached(quick_path: Path) -> None:
     with closing(LmdbStateStore.open(quick_path / "state")) as store:
         commit(store, {b"key": b"old"})

@@ -113,6 +113,7 @@ async def test_an_account_with_an_unnormalized_name_can_still_log_in(site: ShopS
     assert found.json["customer"] == "c-1"
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_name_normalization_is_idempotent(name: str) -> None:
     """Name normalization is idempotent."""

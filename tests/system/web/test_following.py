@@ -50,6 +50,7 @@ async def test_a_payment_is_captured_once_after_the_web_process_dies(
     assert site.log.shop.violations() == []
 
 
+@pytest.mark.slow
 async def test_captures_that_time_out_do_not_delay_other_payments(
     site: ShopSite, autojump_clock: trio.testing.MockClock
 ) -> None:
@@ -87,6 +88,7 @@ async def test_captures_that_time_out_do_not_delay_other_payments(
     assert len(site.payments()) == 42
 
 
+@pytest.mark.slow
 async def test_a_hung_provider_call_does_not_block_other_payments(
     site: ShopSite, autojump_clock: trio.testing.MockClock
 ) -> None:

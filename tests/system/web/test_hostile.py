@@ -29,6 +29,7 @@ def check(answer: Answer) -> None:
         assert problem["detail"]
 
 
+@pytest.mark.slow
 async def test_a_404_page_has_security_headers_and_does_not_redirect(site: ShopSite) -> None:
     """A 404 page has the usual security headers and does not redirect, whatever the ``Host`` header says."""
     names = ("content-security-policy", "x-content-type-options", "referrer-policy")

@@ -64,6 +64,7 @@ def orders(site: ShopSite) -> int:
     return sum(one.orders for one in site.log.shop.totals().currencies)
 
 
+@pytest.mark.slow
 async def test_a_guest_cart_becomes_the_customers_cart_at_sign_up(site: ShopSite) -> None:
     """A guest's cookie cart becomes the customer's cart at sign-up, and the order empties it."""
     visit = site.visit()
@@ -233,6 +234,7 @@ async def test_an_overlong_address_is_refused_and_stays_in_the_form(site: ShopSi
     assert form["ship_to"] in answer.words
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("length", "fit"), [(4, 100), (60, 61)])
 async def test_a_full_guest_cart_refuses_another_item(site: ShopSite, length: int, fit: int) -> None:
     """A full guest cart refuses another item, because a browser would silently drop an oversized cookie."""
@@ -248,6 +250,7 @@ async def test_a_full_guest_cart_refuses_another_item(site: ShopSite, length: in
     assert visit.cookies == before
 
 
+@pytest.mark.slow
 async def test_a_guest_item_is_added_once_the_customers_cart_has_room(site: ShopSite) -> None:
     """A guest item that does not fit into the customer's cart at login is listed, and is added once there is room."""
     ann, guest, shop = await site.customer(), site.visit(), site.log.shop
@@ -362,6 +365,7 @@ async def test_a_declined_card_may_be_followed_by_another(site: ShopSite) -> Non
     assert len(site.payments()) == 1
 
 
+@pytest.mark.slow
 async def test_a_card_is_accepted_beyond_the_limit_of_recorded_attempts(site: ShopSite) -> None:
     """An order records a limited number of payment attempts. Beyond the limit, the page reuses one of them."""
     visit = site.visit()
@@ -661,6 +665,7 @@ async def test_variants_are_linked_and_the_catalogue_shows_the_lowest_price(site
         assert re.findall(r'href="/products/([^"]*)"', page.text) == ["mug", "mug~blue", "mug~moss", "mug~rust"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plain", [(), ("mug",)])
 async def test_variants_are_grouped_across_page_boundaries(site: ShopSite, plain: tuple[str, ...]) -> None:
     """A product's variants appear once and with their combined stock, wherever the page boundary falls."""
@@ -784,6 +789,7 @@ async def pages_of(visit: FakeBrowser, url: str, button: str) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 async def test_paging_links_show_every_order_and_product_once(site: ShopSite) -> None:
     """Following the paging links of each order and product list shows every entry exactly once."""
     shop, merchant = site.log.shop, await site.merchant()

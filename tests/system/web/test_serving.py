@@ -132,6 +132,7 @@ def test_a_client_that_never_reads_its_response_is_disconnected(monkeypatch: pyt
     asyncio.run(visit())
 
 
+@pytest.mark.slow
 def test_a_client_that_stops_reading_a_stream_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     """The response never completes, so only the paused writing shows that the client has stopped."""
     monkeypatch.setattr("replog.gateway.limited_protocol.READ_WITHIN_S", 0.05)

@@ -60,6 +60,7 @@ def sender_with_events(site: ShopSite, folder: Path, endpoint: Endpoint, count: 
     return WebhookSender(RetryingShop(site.log), "http://other.test", [SECRET], folder / "state", send=endpoint)
 
 
+@pytest.mark.slow
 async def test_a_failing_event_is_retried_for_days_and_can_be_replayed(
     site: ShopSite, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:

@@ -194,6 +194,7 @@ def test_code_without_a_version_of_the_log_gives_no_answer(replog: Replog, new_l
     assert (done.code, done.out, "needs another version" in done.err) == (4, "", True)
 
 
+@pytest.mark.slow
 def test_writes_that_no_digest_verifies_are_left_out(replog: Replog, new_log: NewLog) -> None:
     log = new_log(Rounding())
     log.submit(create(1))
@@ -251,6 +252,7 @@ def test_bisect_names_the_call_within_its_slot(replog: Replog, new_log: NewLog, 
     assert [(row["key"], row["after"]["amount"]) for row in found["rows"]] == [(2, "-89")]
 
 
+@pytest.mark.slow
 def test_bisect_needs_a_good_start_and_a_bad_end(replog: Replog, new_log: NewLog) -> None:
     log = new_log(Billing())
     created = log.submit(create(1), call(Billing.add_later, 1, Decimal(-11)))

@@ -51,6 +51,7 @@ def test_directories_of_two_clusters_are_not_reported_as_a_quorum(quick_path: Pa
         survey(both, lambda _text: None)
 
 
+@pytest.mark.slow
 def test_logs_are_compared_by_the_slot_before_a_no_op(quick_path: Path) -> None:
     """A no-op is the same in every log, so the survey compares the slot before it. Both logs are compacted."""
     both = []
@@ -63,6 +64,7 @@ def test_logs_are_compared_by_the_slot_before_a_no_op(quick_path: Path) -> None:
         survey(both, lambda _text: None)
 
 
+@pytest.mark.slow
 def test_log_time_distinguishes_clusters_with_no_common_slot(quick_path: Path) -> None:
     """Log time never decreases, so a lower slot with a later time belongs to another cluster."""
     long = logged(quick_path / "n1", membership=FIVE, node=NodeId(1), commands=299)
@@ -73,6 +75,7 @@ def test_log_time_distinguishes_clusters_with_no_common_slot(quick_path: Path) -
         survey([long, short], lambda _text: None)
 
 
+@pytest.mark.slow
 def test_the_genesis_in_a_state_distinguishes_two_clusters(quick_path: Path) -> None:
     """The genesis in a state tells two clusters apart when their logs share no slot and have plausible times."""
     both = []

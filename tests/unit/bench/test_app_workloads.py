@@ -138,6 +138,7 @@ def run(kind: type[Workload[Any]], fault: str) -> None:
     asyncio.run(load_and_verify())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "fault"),
     [
@@ -169,6 +170,7 @@ def test_a_ratio_whose_interval_includes_1_is_reported_as_level(
     assert (rate, ratio.split()[0], cpu) == ("7", text, ["1,200 + 30; 50", ""])
 
 
+@pytest.mark.slow
 def test_a_wrong_price_ends_the_load() -> None:
     with pytest.raises(ExceptionGroup) as raised:
         run(Orders, "wrong price")
@@ -180,6 +182,7 @@ def test_a_failing_worker_ends_the_load_instead_of_blocking_it() -> None:
         run(Jobs, "worker fails")
 
 
+@pytest.mark.slow
 def test_the_grown_shop_has_random_ids_and_uses_all_customers() -> None:
     ledger = GrownOrderLedger(ShopTotals(0, Counter()), 100_000)
     orders = dict(ledger.next_order() for _ in range(2000))
@@ -192,6 +195,7 @@ def test_a_shop_without_its_earlier_orders_is_not_measured() -> None:
         run(GrownOrders, fault="")
 
 
+@pytest.mark.slow
 def test_each_slice_of_the_grown_shop_waits_for_its_background_work() -> None:
     async def load() -> None:
         backend, workload, orders = MemoryBackend(""), GrownOrders(attrs.evolve(PLAN, keys=1)), 1

@@ -56,6 +56,7 @@ def test_the_interval_covers_the_true_ratio_95_times_in_100(true_ratio: float, i
     assert 0.92 <= covered / len(bounds) <= 0.98
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("true_ratio", "verdict"), [(0.95, "lower"), (1.05, "higher")])
 def test_five_percent_is_detected_under_drift(true_ratio: float, verdict: str) -> None:
     assert sum(simulate(seed, true_ratio, instance_bias=0.01).verdict == verdict for seed in range(100)) >= 90

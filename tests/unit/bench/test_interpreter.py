@@ -43,6 +43,7 @@ def test_the_python_option_is_read_before_argument_parsing(words: list[str], pat
     assert chosen(words) == path
 
 
+@pytest.mark.slow
 def test_every_command_summary_fits_on_one_help_line(capsys: pytest.CaptureFixture[str]) -> None:
     """Each command's summary fits on one line of an 80-column help page."""
     build_app()(["--help"])

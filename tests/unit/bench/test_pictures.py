@@ -80,6 +80,7 @@ def test_labels_do_not_overlap_in_a_crowded_chart() -> None:
     assert check_labels_do_not_overlap(MANY) <= len(MANY_CLIENTS) + 2 * len(SYSTEM_TITLES)
 
 
+@pytest.mark.slow
 def test_a_label_of_a_point_at_the_edge_stays_inside() -> None:
     """Labels stay inside the axes, so that they do not cover the title."""
     figure = Figure()

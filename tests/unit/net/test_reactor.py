@@ -231,6 +231,7 @@ async def test_input_that_arrives_during_a_batch_is_read_at_once_but_starves_no_
     assert len(batches) in (expected, 2 * expected)  # trio may run the reactor's task once more before this one
 
 
+@pytest.mark.slow
 async def test_a_cluster_runs_without_a_pollable_selector(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(selectors, "DefaultSelector", selectors.SelectSelector)
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:

@@ -86,6 +86,7 @@ def test_small_and_large_frames_arrive_under_asyncio(certificates: Path) -> None
     asyncio.run(_talk(certificates))
 
 
+@pytest.mark.slow
 async def test_unsent_bytes_are_buffered_and_count_towards_the_budget(certificates: Path) -> None:
     """Bytes that the socket does not accept are buffered in order and count towards the budget until drained."""
     budget = MemoryBudget(10**9)

@@ -179,6 +179,7 @@ async def test_a_partly_applied_slot_is_never_durable(tmp_path: Path, monkeypatc
         assert [await client.query(payload) for payload in batch] == [b"1"] * 4
 
 
+@pytest.mark.slow
 async def test_nothing_is_sent_when_a_write_ends_after_the_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -208,6 +209,7 @@ async def test_nothing_is_sent_when_a_write_ends_after_the_failure(
         assert not begun
 
 
+@pytest.mark.slow
 async def test_a_flush_that_ends_after_the_failure_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -233,6 +235,7 @@ async def test_a_flush_that_ends_after_the_failure_changes_nothing(
         assert not begun
 
 
+@pytest.mark.slow
 async def test_a_reentrant_driver_turn_fails_an_assertion(tmp_path: Path) -> None:
     """A reentrant driver turn fails an assertion, because it would see partly updated state."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -242,6 +245,7 @@ async def test_a_reentrant_driver_turn_fails_an_assertion(tmp_path: Path) -> Non
         assert any(isinstance(inner, AssertionError) for inner in within(await victim.ended()))
 
 
+@pytest.mark.slow
 async def test_an_unknown_event_stops_the_node_but_not_the_program(tmp_path: Path) -> None:
     """An unknown event from a thread stops only the node, although its handler runs in trio's own task."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -252,6 +256,7 @@ async def test_an_unknown_event_stops_the_node_but_not_the_program(tmp_path: Pat
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
 
 
+@pytest.mark.slow
 async def test_a_failed_node_answers_no_read(tmp_path: Path) -> None:
     """A failed node does not answer even an in-process query from the embedding program."""
     async with running_cluster(tmp_path) as cluster:

@@ -258,6 +258,7 @@ def test_a_state_job_that_runs_out_of_a_resource_is_retried() -> None:
         jobs.on_done(Flush(), None, Lacking("no memory"), cluster.clock.now_s)
 
 
+@pytest.mark.slow
 def test_the_role_check_does_not_rescan_a_long_frame_in_each_turn() -> None:
     """The role check for a restricted client does not rescan the rest of a long frame in every turn."""
     looked_at = 0

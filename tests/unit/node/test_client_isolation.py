@@ -58,6 +58,7 @@ async def test_a_session_cannot_be_used_or_closed_by_guessing_its_number(tmp_pat
         link.close()
 
 
+@pytest.mark.slow
 async def test_replies_go_only_to_the_holder_of_the_session_secret(tmp_path: Path) -> None:
     """The leader refuses a client that has a session's key but not its secret. Replies go only to the owner."""
     async with running_cluster(tmp_path) as cluster:
@@ -110,6 +111,7 @@ async def test_replies_larger_than_a_frame_reach_their_client(tmp_path: Path) ->
         assert client.reconnects == reconnects
 
 
+@pytest.mark.slow
 async def test_a_call_with_more_commands_than_the_reply_cache_holds_completes(tmp_path: Path) -> None:
     """A call with more commands than ``replies_kept_max`` completes.
 

@@ -33,6 +33,7 @@ async def submit_all(client: Client, payloads: list[bytes]) -> dict[bytes, bytes
     return replies
 
 
+@pytest.mark.slow
 async def test_a_command_is_run_on_every_replica(tmp_path: Path) -> None:
     """A receipt has the reply and the log position, and all replicas reach the same digest."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -69,6 +70,7 @@ async def test_a_node_dates_a_backup_by_its_own_clock(tmp_path: Path) -> None:
         assert (await ask_status(member.address)).archived_through == 0
 
 
+@pytest.mark.slow
 async def test_many_callers_share_frames_and_slots(tmp_path: Path) -> None:
     """The client batches concurrent commands into few submissions, so the network cost is not per command."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -80,6 +82,7 @@ async def test_many_callers_share_frames_and_slots(tmp_path: Path) -> None:
         await cluster.wait_until_converged()
 
 
+@pytest.mark.slow
 async def test_many_commands_of_one_caller_keep_their_order(tmp_path: Path) -> None:
     """``submit_many`` returns receipts in order, with ascending log positions."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -90,6 +93,7 @@ async def test_many_commands_of_one_caller_keep_their_order(tmp_path: Path) -> N
         assert await client.submit_many([]) == []
 
 
+@pytest.mark.slow
 async def test_large_commands_are_split_across_frames(tmp_path: Path) -> None:
     """The client splits large commands into frames that stay within the node's size limit."""
     async with (
@@ -103,6 +107,7 @@ async def test_large_commands_are_split_across_frames(tmp_path: Path) -> None:
         assert {receipt.reply for receipt in receipts} == {b"1"}
 
 
+@pytest.mark.slow
 async def test_concurrent_reads_are_split_across_frames(tmp_path: Path) -> None:
     """The client splits concurrent reads into frames that stay within the node's size limit."""
     async with (
@@ -139,6 +144,7 @@ async def test_query_answers_arrive_even_if_together_they_exceed_the_write_buffe
             await client.query(b"?40000000")
 
 
+@pytest.mark.slow
 async def test_a_linearizable_read_sees_an_acknowledged_command(tmp_path: Path) -> None:
     """A linearizable read from another client, connected to a follower, sees the command."""
     async with running_cluster(tmp_path) as cluster:
@@ -149,6 +155,7 @@ async def test_a_linearizable_read_sees_an_acknowledged_command(tmp_path: Path) 
                 assert await reader.query(b"a") == b"%d" % number
 
 
+@pytest.mark.slow
 async def test_a_stale_read_needs_no_leader_or_quorum(tmp_path: Path) -> None:
     """A stale read needs no leader and no quorum."""
     async with running_cluster(tmp_path) as cluster:
@@ -162,6 +169,7 @@ async def test_a_stale_read_needs_no_leader_or_quorum(tmp_path: Path) -> None:
             assert await client.query(b"a", consistency="stale") == b"1"
 
 
+@pytest.mark.slow
 async def test_a_command_that_raises_is_rolled_back_and_returns_the_error(tmp_path: Path) -> None:
     """A command that raises is rolled back, the client gets the exception's text, and the cluster keeps serving."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -172,6 +180,7 @@ async def test_a_command_that_raises_is_rolled_back_and_returns_the_error(tmp_pa
         await cluster.wait_until_converged()
 
 
+@pytest.mark.slow
 async def test_a_query_that_raises_returns_the_error(tmp_path: Path) -> None:
     """A query that raises fails with the exception's text, and later queries are answered."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -189,6 +198,7 @@ async def test_an_unknown_consistency_level_raises_value_error(tmp_path: Path) -
             await client.query(b"a", consistency="eventual")  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 async def test_a_command_above_the_limit_is_never_sent(tmp_path: Path) -> None:
     """A command of exactly the maximum size succeeds, and the client rejects one that is a byte larger."""
     async with running_cluster(tmp_path, node={"command_bytes_max": 10_000}) as cluster, cluster.client() as client:
@@ -201,6 +211,7 @@ async def test_a_command_above_the_limit_is_never_sent(tmp_path: Path) -> None:
         assert await client.query(b"a") == b"0"
 
 
+@pytest.mark.slow
 async def test_a_read_above_the_limit_is_never_sent(tmp_path: Path) -> None:
     """The client rejects an oversized query, because the node would close the connection on every retry."""
     async with running_cluster(tmp_path, node={"command_bytes_max": 10_000}) as cluster, cluster.client() as client:
@@ -269,6 +280,7 @@ async def test_following_a_compacted_slot_is_refused(tmp_path: Path, down: int) 
                 pass
 
 
+@pytest.mark.slow
 async def test_each_node_reports_its_own_status(tmp_path: Path) -> None:
     """Each connected node describes itself."""
     async with running_cluster(tmp_path) as cluster:
@@ -287,6 +299,7 @@ async def test_each_node_reports_its_own_status(tmp_path: Path) -> None:
             assert len(bytes.fromhex(status.digest)) == 16
 
 
+@pytest.mark.slow
 async def test_leadership_is_handed_over_on_demand(tmp_path: Path) -> None:
     """Leadership moves to the named node, even if the client is connected to a follower and must be redirected."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -301,6 +314,7 @@ async def test_leadership_is_handed_over_on_demand(tmp_path: Path) -> None:
             await client.transfer_leadership("two")
 
 
+@pytest.mark.slow
 async def test_a_follower_asked_directly_refuses_a_transfer_and_names_the_leader(tmp_path: Path) -> None:
     """A transfer request to one specific follower is not redirected. The refusal names the leader."""
     async with running_cluster(tmp_path) as cluster:
@@ -371,6 +385,7 @@ async def test_commands_run_exactly_once_across_leader_failovers(tmp_path: Path)
         await cluster.wait_until_converged()
 
 
+@pytest.mark.slow
 async def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
     """A command sent without a quorum raises ``OutcomeUnknown``. It may be applied later, but at most once."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -450,6 +465,7 @@ async def test_a_busy_leader_applies_backpressure_and_keeps_connections_alive(tm
                 assert set(replies) == {b"1"}
 
 
+@pytest.mark.slow
 async def test_commands_are_refused_while_all_disks_are_full(tmp_path: Path) -> None:
     """With all disks full, the cluster refuses commands but serves reads. It recovers once there is free space."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -480,6 +496,7 @@ async def _submit_until_refused(client: Client) -> None:
             await client.submit(b"again", timeout=1.0)
 
 
+@pytest.mark.slow
 async def test_a_leader_with_a_full_disk_hands_over(tmp_path: Path) -> None:
     """A leader with a full disk gives up leadership, and the other nodes keep committing commands."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -490,6 +507,7 @@ async def test_a_leader_with_a_full_disk_hands_over(tmp_path: Path) -> None:
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
 
 
+@pytest.mark.slow
 async def test_a_full_disk_compacts_slots_kept_beyond_the_tail(tmp_path: Path) -> None:
     """A node with a full disk compacts the slots that it kept beyond the tail, even if no new command arrives."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:

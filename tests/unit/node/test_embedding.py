@@ -401,6 +401,7 @@ async def test_an_unresolvable_bind_name_raises_unavailable(
 # --- the client under asyncio and in blocking programs ---
 
 
+@pytest.mark.slow
 async def test_the_client_works_under_asyncio(tmp_path: Path) -> None:
     """The client works under asyncio: concurrent calls, a leadership transfer, cancellation and ``follow``."""
 
@@ -436,6 +437,7 @@ async def test_the_client_works_under_asyncio(tmp_path: Path) -> None:
         await trio.to_thread.run_sync(asyncio.run, program(cluster.endpoints))
 
 
+@pytest.mark.slow
 async def test_the_blocking_client_can_be_called_from_many_threads(tmp_path: Path) -> None:
     """The blocking client has the same methods as the async client, and many threads may call it at once."""
 

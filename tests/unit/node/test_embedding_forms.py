@@ -131,6 +131,7 @@ def test_a_failed_read_raises_a_specific_error(run: Run, single: replog.ReplicaC
     run(program)
 
 
+@pytest.mark.slow
 def test_a_stale_read_under_asyncio_runs_in_the_calling_thread(single: replog.ReplicaConfig) -> None:
     async def program() -> None:
         async with asyncio.timeout(DEADLINE_S), replog.open_replica(single, NamedLedger()) as replica:

@@ -180,6 +180,7 @@ async def test_every_log_event_of_an_embedded_replica_names_its_node(
     assert len({line["node"] for line in lines if line["event"] == "peer_connected"}) == 2
 
 
+@pytest.mark.slow
 async def test_a_replica_survives_logging_errors(config: replog.ReplicaConfig) -> None:
     """A replica survives a logging configuration that raises, for example on a broken pipe, and counts lost lines."""
 
@@ -198,6 +199,7 @@ async def test_a_replica_survives_logging_errors(config: replog.ReplicaConfig) -
     assert losses[LOG_LINES_LOST] > lost
 
 
+@pytest.mark.slow
 async def test_a_slow_driver_turn_logs_a_warning(
     config: replog.ReplicaConfig, lines: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -85,6 +85,7 @@ async def test_an_exception_in_a_task_stops_the_node_with_that_error(tmp_path: P
         await cluster.wait_until_converged()
 
 
+@pytest.mark.slow
 async def test_disk_stalled_is_logged_while_a_write_blocks_the_event_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -236,6 +237,7 @@ async def test_a_corrupt_chosen_slot_is_repaired_before_it_is_applied(tmp_path: 
         assert "damage_repaired" in {line["event"] for line in lines}
 
 
+@pytest.mark.slow
 async def test_the_scrub_repairs_a_corrupt_slot_that_nothing_reads(tmp_path: Path) -> None:
     """The scrub finds and repairs a corrupt slot that nothing reads, while the peers still have a copy."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -264,6 +266,7 @@ async def test_a_corrupt_promise_makes_a_node_abstain(tmp_path: Path) -> None:
         assert "promise" in status.problem
 
 
+@pytest.mark.slow
 async def test_a_node_whose_state_diverges_from_the_majority_stops(tmp_path: Path) -> None:
     """A node whose state diverges from the majority stops and reports the slot. The others keep serving."""
     async with (
@@ -285,6 +288,7 @@ async def test_a_node_whose_state_diverges_from_the_majority_stops(tmp_path: Pat
         assert len(cluster.running) == 2
 
 
+@pytest.mark.slow
 async def test_all_nodes_keep_running_and_report_when_all_digests_differ(tmp_path: Path) -> None:
     """If all digests differ, no majority is right. Every node keeps running and reports it in its status and log."""
     with capture_logs() as logs:
@@ -350,6 +354,7 @@ async def test_status_distinguishes_the_log_quota_from_a_full_disk(tmp_path: Pat
         await eventually(lambda: not with_quota.node.status().is_quota_full)
 
 
+@pytest.mark.slow
 async def test_a_graceful_stop_transfers_leadership_and_flushes(tmp_path: Path) -> None:
     """A graceful stop transfers leadership and flushes, so clients wait for no timeout and no replay is needed."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:

@@ -61,6 +61,7 @@ def test_a_quick_flush_on_a_node_that_has_run_for_long_gets_the_shortest_pause()
     assert cluster.until(lambda: jobs.is_durable) == pytest.approx(0.25, abs=0.1)  # simulated time
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("took_s", "gaps_s"), [(0.3, [2.5 / 3] * 3), (1.5, [0.0, 0.0, 3.5])])
 def test_members_take_turns_unless_their_flushes_are_too_long(monkeypatch, took_s, gaps_s) -> None:
     monkeypatch.setattr("replog.node.state_jobs.scheduler.CHEAP_FLUSH_KEYS", 0)

@@ -47,6 +47,7 @@ async def submit(client: Client, words: list[bytes]) -> None:
         await client.submit(word, timeout=DEADLINE_S)
 
 
+@pytest.mark.slow
 async def test_one_node_grows_to_three(tmp_path: Path) -> None:
     """New nodes that know only the founder's address can join. The other members learn their addresses from the log."""
     async with running_cluster(tmp_path, count=1, newcomers=2) as cluster, cluster.client(1) as client:
@@ -79,6 +80,7 @@ async def test_a_client_keeps_working_after_all_members_are_replaced(tmp_path: P
         assert reply == b"11"
 
 
+@pytest.mark.slow
 async def test_a_client_learns_new_members_over_its_existing_connection(tmp_path: Path) -> None:
     """A client learns the new members of {1} -> {1,2,3} over its existing connection to n1.
 
@@ -222,6 +224,7 @@ async def test_a_client_grows_a_cluster(tmp_path: Path) -> None:
         await cluster.wait_until_converged()
 
 
+@pytest.mark.slow
 async def test_a_dead_node_is_replaced_in_one_step(tmp_path: Path) -> None:
     """n4 replaces the lost n3 in one change, so there are never two or four voters."""
     async with running_cluster(tmp_path, count=3, newcomers=1) as cluster, cluster.client(1, 2) as client:
@@ -268,6 +271,7 @@ async def test_an_invalid_change_is_refused_with_a_code_and_advice(tmp_path: Pat
                 await client.change_members(**wrong)
 
 
+@pytest.mark.slow
 async def test_one_of_two_concurrent_changes_with_the_same_if_version_is_refused(tmp_path: Path) -> None:
     """Of two concurrent changes with the same ``if_version``, the log order picks one, and the other is refused."""
     async with running_cluster(tmp_path, count=3) as cluster, cluster.client() as one, cluster.client() as other:

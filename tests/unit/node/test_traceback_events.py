@@ -11,6 +11,7 @@ from replog.errors import CommandFailed
 from .in_process_cluster import running_cluster
 
 
+@pytest.mark.slow
 async def test_followers_do_not_log_a_failed_command(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
 

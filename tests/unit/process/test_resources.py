@@ -318,6 +318,7 @@ def test_a_small_cgroup_limit_is_reported_but_ignored_by_has_memory(monkeypatch:
     assert "cgroup" not in "".join(small_limits())
 
 
+@pytest.mark.slow
 async def test_status_requests_reuse_the_memory_probe(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The node probes again once the result is older than the interval."""
     probes: list[int] = []

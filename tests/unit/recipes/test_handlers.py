@@ -160,6 +160,7 @@ def test_a_job_stays_dead_after_on_dead(app: Sandbox) -> None:
     assert len(events(app)) == 1
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize("fault", ["literal", "address", "rejection", "in place", "recursion", "exit"])
 @pytest.mark.parametrize("handler", ["on_done", "on_dead"])
 def test_a_failed_handler_is_undone_and_requeue_runs_only_it(app: Sandbox, handler: str, fault: str) -> None:
@@ -213,6 +214,7 @@ def failing(error: Exception) -> tuple[Sandbox, Any]:
     return app, App
 
 
+@pytest.mark.slow(newest_python=True)
 def test_only_a_query_sees_the_exception_of_a_handler() -> None:
     digests = set()
     for error, text in [
@@ -553,6 +555,7 @@ def report(old: Any, new: Any) -> Any:
     return compare(new._replog_layout, Deployed("", layout.version, schema_at(layout, layout.version)))
 
 
+@pytest.mark.slow(newest_python=True)
 def test_a_handler_on_a_deployed_queue_needs_a_version() -> None:
     found = report(V1, unversioned := next_version(1))
     assert [one.subject for one in found.changes if one.verdict == "missing"] == ["handler charges.on_done"]
@@ -566,6 +569,7 @@ def test_a_handler_on_a_deployed_queue_needs_a_version() -> None:
     assert report(unversioned, next_version(1)).changes == []
 
 
+@pytest.mark.slow(newest_python=True)
 def test_another_result_type_needs_the_previous_class() -> None:
     def changed(**keywords: Any) -> Any:
         class V3(replog.Service, **keywords):
@@ -589,6 +593,7 @@ def test_another_result_type_needs_the_previous_class() -> None:
         app.upgrade()
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize("keywords", [{"since": 2}, {"since": 1, "previous": V1}])
 def test_a_new_worker_works_across_the_activation(keywords: dict[str, Any]) -> None:
     new = next_version(version=2, **keywords)
@@ -615,6 +620,7 @@ def test_a_new_queue_with_handlers_takes_no_job_below_version_12() -> None:
         unfinalized(Billing(), 11).call(charges.push, "a")
 
 
+@pytest.mark.slow(newest_python=True)
 def test_a_part_has_handlers_and_a_subclass_overrides_them() -> None:
     class Outbox(replog.Part):
         jobs = Queue[str]()

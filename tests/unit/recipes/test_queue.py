@@ -142,6 +142,7 @@ def test_a_released_job_can_be_discarded(app: Sandbox) -> None:
 # --- leases and the time limit ---
 
 
+@pytest.mark.slow(newest_python=True)
 def test_a_worker_learns_of_a_job_that_it_cannot_decode() -> None:
     channels = enum.Enum("Channel", "MAIL SMS")
 
@@ -224,6 +225,7 @@ def test_the_longest_time_limit_works() -> None:
     assert app.call(Patient.mail._next, "me", "").term == LeasePeriod(30 * SECOND)
 
 
+@pytest.mark.slow(newest_python=True)
 def test_the_largest_job_can_be_taken_and_a_larger_one_is_rejected(app: Sandbox) -> None:
     assert "value must" in app.call(App.push_large, JOB_BYTES_MAX)
     assert app.call(mail.scan) == []

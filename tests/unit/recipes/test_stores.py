@@ -275,6 +275,7 @@ def listed_fields(sandbox):
     return {step for _, step, _ in sandbox.call(After.orders._checkpoints.current).writer.fields}
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize("kind", ["units", None])
 @pytest.mark.parametrize(
     ("old_type", "new_type", "unused", "used"),
@@ -328,6 +329,7 @@ async def test_only_the_same_store_and_version_inherit_fields_in_a_trimmed_log(
     assert sandbox.call(After.orders._checkpoints.current).kind == "units"
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize("is_used", [False, True])
 @pytest.mark.parametrize("trims", [(), (False,), (True,), (False, False), (True, True)])
 @pytest.mark.parametrize(
@@ -534,6 +536,7 @@ async def test_a_failed_snapshot_is_retried_with_backoff_and_ends_no_block(autoj
     assert (progress(sandbox), len(events("checkpoint_failed"))) == ((4, 3), 7)
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize(("chunk_s", "restore_s"), [(4, 0), (0, 30)])
 async def test_a_slow_store_catches_up_although_checkpoints_are_due(
     autojump_clock, events, sandbox, monkeypatch, chunk_s, restore_s

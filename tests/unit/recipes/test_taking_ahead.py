@@ -161,6 +161,7 @@ def test_a_blocking_worker_gives_back_at_break() -> None:
     assert states(client.app) == [("ready", 0)] * 2
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize("attempts_max", [1, 2, 3, 5])
 @pytest.mark.parametrize("time_limit", [None, LEASE / 2])
 @pytest.mark.parametrize("queue_class", [Queue, OwnTake])

@@ -116,6 +116,7 @@ def test_a_kept_index_is_never_rewritten(monkeypatch):
     assert all(kept() == before for _ in steps(sandbox))
 
 
+@pytest.mark.slow(newest_python=True)
 def test_a_write_behind_the_cursor_can_show_that_an_index_has_changed(monkeypatch):
     sandbox = filled(monkeypatch)
     last = max(versions.migration.steps for versions in steps(filled(monkeypatch)) if versions.is_preparing)

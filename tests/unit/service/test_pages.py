@@ -63,6 +63,7 @@ RANGES = [
 ]
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize("is_deleting", [False, True])
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("limit", [1, 3, 10**30])

@@ -432,6 +432,7 @@ def _allowed(value: Any, info: pydantic.ValidationInfo) -> Any:
     return value
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize(
     "validator",
     [

@@ -21,11 +21,13 @@ def sample() -> list[cdnow_dataset.Purchase]:
         return cdnow_dataset.read_purchases(path)
 
 
+@pytest.mark.slow
 def test_the_sample_has_the_known_totals() -> None:
     """The sample has 6,919 orders from 2,357 customers, with 16,479 CDs for 244,091.94 dollars."""
     assert cdnow_dataset.totals_of(sample()) == cdnow_dataset.SAMPLE_TOTALS
 
 
+@pytest.mark.slow
 def test_equal_lines_are_different_orders() -> None:
     """Identical lines in the file get distinct order ids."""
     purchases = sample()
@@ -35,6 +37,7 @@ def test_equal_lines_are_different_orders() -> None:
     assert len({imported.order_id(purchase.line) for purchase in purchases}) == len(purchases)
 
 
+@pytest.mark.slow
 @given(units=st.integers(1, 10_000), cents=st.integers(0, 10**9))
 def test_any_order_splits_into_at_most_two_prices_exactly(units: int, cents: int) -> None:
     """The lines add up to the order's units and amount."""
@@ -45,6 +48,7 @@ def test_any_order_splits_into_at_most_two_prices_exactly(units: int, cents: int
     assert all(quantity > 0 for _, quantity in parts)
 
 
+@pytest.mark.slow
 def test_the_import_stocks_exactly_what_its_orders_consume() -> None:
     """For each product, the import adds exactly as much stock as its orders consume."""
     imported = cdnow_dataset.Import("sample", sample())

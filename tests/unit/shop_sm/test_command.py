@@ -70,6 +70,7 @@ def test_every_output_has_a_json_form(shop: Shop) -> None:
     assert day["day"] == "2024-01-01"
 
 
+@pytest.mark.slow
 def test_a_truncated_list_prints_the_option_for_the_next_page(shop: Shop) -> None:
     """A truncated list prints the ``--after`` option for the next page, and paging returns each product once."""
     skus = [f"tea-{number:02}" for number in range(7)]
@@ -141,6 +142,7 @@ def test_every_command_in_the_tree_has_a_handler() -> None:
         assert callable(getattr(importlib.import_module(f"shop_sm.cli.{word}"), word))
 
 
+@pytest.mark.slow
 def test_help_lists_every_group_and_top_level_command(shop: Shop) -> None:
     """``shop --help`` lists every command group and top-level command."""
     text = shop("--help").out
@@ -231,6 +233,7 @@ def test_a_price_is_parsed_with_the_decimals_of_its_currency(shop: Shop) -> None
         assert (told.code, "is not an ISO 4217 currency code" in told.err) == (ExitCode.USAGE, True)
 
 
+@pytest.mark.slow
 def test_product_put_keeps_omitted_fields(shop: Shop) -> None:
     """``product put`` keeps the fields that are not given. Changing the currency requires a new price."""
     put = ("product", "put", "tea")
@@ -352,6 +355,7 @@ def test_only_the_password_command_changes_a_password(shop: Shop, log: MemoryLog
     assert "customer add" in shop("customer", "password", "c-2", "--password-file", new).err
 
 
+@pytest.mark.slow
 def test_order_refund_covers_a_cancelled_part_the_remainder_or_both(shop: Shop, log: MemoryLog) -> None:
     """``order refund`` records the refund of a cancelled part, of the remainder, or of both at once."""
     stock_shop(shop)
@@ -375,6 +379,7 @@ def test_order_refund_covers_a_cancelled_part_the_remainder_or_both(shop: Shop, 
     assert shop("totals", "--json").fields["currencies"][0]["refund_due_minor"] == 0
 
 
+@pytest.mark.slow
 def test_a_refund_needs_no_amount_unless_parts_were_cancelled(shop: Shop, log: MemoryLog) -> None:
     stock_shop(shop)
     for order in ("whole", "parts"):
@@ -392,6 +397,7 @@ def test_a_refund_needs_no_amount_unless_parts_were_cancelled(shop: Shop, log: M
     assert shop("order", "show", "parts", "--json").fields["owed_minor"] == 750
 
 
+@pytest.mark.slow
 def test_a_retried_refund_returns_its_original_result(shop: Shop, log: MemoryLog) -> None:
     """A retried refund returns its original result, even if the same amount is now owed for another part.
 
@@ -434,6 +440,7 @@ def test_a_refund_with_nothing_owed_is_refused_with_the_reason(shop: Shop, log: 
     assert "no paid cancellation b2" in shop(*refund, "--for", "b2", "--for", "b1").err
 
 
+@pytest.mark.slow
 def test_a_refund_or_payment_of_the_wrong_amount_is_refused(shop: Shop, log: MemoryLog) -> None:
     """A refund or payment is refused if ``--amount`` differs from the amount due.
 

@@ -138,6 +138,7 @@ def test_mapped_columns_and_a_total_that_does_not_divide(run_import: Import, sho
     assert exported(shop, "order", "quantity", "price") == ["-2 0.33", "-1 0.34", "2 3.33", "1 3.34"]
 
 
+@pytest.mark.slow
 def test_a_repeat_changes_nothing_and_an_edit_is_reported_by_line(run_import: Import, log: MemoryLog) -> None:
     assert (run_import("order", SALES, "--dry-run", "--json").fields["new"], log.submitted) == (3, 0)
     run_import("order", SALES)
@@ -152,6 +153,7 @@ def test_a_repeat_changes_nothing_and_an_edit_is_reported_by_line(run_import: Im
     assert (done.code, done.fields["written"], done.fields["currencies"][0]["revenue_minor"]) == (0, 1, 650)
 
 
+@pytest.mark.slow
 def test_update_replaces_the_untouched_orders(run_import: Import, shop: Shop, log: MemoryLog) -> None:
     run_import("order", SALES)
     done = run_import("order", SALES, "--currency", "EUR", "--update")
@@ -190,6 +192,7 @@ def test_cluster_failures_neither_lose_nor_duplicate_an_order(
     assert (fields["written"], log.shop.totals().currencies[0].revenue_minor) == (30, 60)
 
 
+@pytest.mark.slow
 def test_shopify_orders(run_import: Import, shop: Shop, log: MemoryLog) -> None:
     assert run_import("order", SHOPIFY_ORDERS, "--currency", "EUR").code == ExitCode.USAGE
     done = run_import("order", SHOPIFY_ORDERS)
@@ -233,6 +236,7 @@ def test_woocommerce_products(run_import: Import, shop: Shop) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_product_edits_need_the_update_option_and_sales_are_not_edits(run_import: Import, shop: Shop) -> None:
     content = "sku,name,price,stock\nA,Awl,2.00,5\nB,Bit,3.00,0\n"
     assert "line 4: sku 'A' is also on line 2" in run_import("product", content + "A,Awl,2.00,1\n").err
@@ -248,6 +252,7 @@ def test_product_edits_need_the_update_option_and_sales_are_not_edits(run_import
     assert "3 products, 13 units in stock worth 35.50 USD" in run_import("product", edited, "--update").out
 
 
+@pytest.mark.slow
 def test_exports_import_into_the_same_and_into_an_empty_shop(run_import: Import, shop: Shop, log: MemoryLog) -> None:
     run_import("order", SHOPIFY_ORDERS)
     run_import("order", SALES)
@@ -330,6 +335,7 @@ def test_load_refuses_a_file_rather_than_drop_a_line_or_column(
     assert (done.code, cause in done.err) == (ExitCode.USAGE, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--no-history",)])
 def test_loaded_orders_can_be_shipped_returned_cancelled_and_refunded(
     shop: Shop, log: MemoryLog, tmp_path: Path, options: tuple[str, ...]
@@ -348,6 +354,7 @@ def test_loaded_orders_can_be_shipped_returned_cancelled_and_refunded(
     assert shop("load", tmp_path / "old.txt").code == 0
 
 
+@pytest.mark.slow
 def test_a_reimport_after_a_return_reports_the_orders_as_unchanged(
     run_import: Import, shop: Shop, log: MemoryLog
 ) -> None:

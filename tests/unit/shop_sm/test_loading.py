@@ -69,6 +69,7 @@ async def test_an_interrupted_load_resumes_and_gives_the_exact_totals(seed: int,
     assert log.shop.violations() == []
 
 
+@pytest.mark.slow
 async def test_a_finished_load_run_again_sends_nothing() -> None:
     imported, log = first_orders(300), MemoryLog()
     await Loader(ShopClient(log), imported, outstanding=8).load()
@@ -124,6 +125,7 @@ async def test_an_edited_file_is_reported_by_line_and_not_loaded(version: int, e
     assert (await loader.read_back()).currencies["USD"].revenue_minor == 2_000
 
 
+@pytest.mark.slow
 async def test_a_history_load_marks_orders_delivered_and_lists_no_products() -> None:
     imported, log = first_orders(50), MemoryLog(ShopUnderTest(version=2))
     await Loader(ShopClient(log), imported, as_history=True).load()

@@ -15,6 +15,7 @@ from .shop_under_test import stocked_shop
 ORDER = encode_command(PlaceOrder("o-1", "ann", [Wanted("tea", 2)]))
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.binary(max_size=200))
 @example(b"")

@@ -142,6 +142,7 @@ def test_a_comma_groups_the_digits_of_a_currency_without_decimals() -> None:
         Notation().money("price", "1.200", "JPY")
 
 
+@pytest.mark.slow
 @given(st.text("='+-@ \t\"1.0E,a\uff1d"))
 @example('="1"')
 @example("1E+5")

@@ -246,6 +246,7 @@ def test_9_a_value_accepted_by_one_acceptor_is_not_chosen() -> None:
     assert turn.chosen_through is None
 
 
+@pytest.mark.slow
 def test_10_an_order_needs_no_prepare_and_a_read_changes_no_state() -> None:
     """Under a stable leader no order is preceded by a Prepare, and a read changes no state."""
     trio = ThreeReplicas()

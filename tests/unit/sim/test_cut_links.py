@@ -12,6 +12,7 @@ from tests.unit.paxos.build import N1, N2, N3
 from .wide_area import WideArea
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ways", [[(N1, N3)], [(N3, N1)], [(N1, N3), (N3, N1)]])
 def test_the_voter_in_the_middle_takes_over_despite_priorities(ways) -> None:
     cluster = WideArea(priorities={1: 2, 3: 1})
@@ -24,6 +25,7 @@ def test_the_voter_in_the_middle_takes_over_despite_priorities(ways) -> None:
     assert (cluster.elections, cluster[3].unreached_leader) == (1, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 40))])
 def test_five_voters_settle_on_a_leader_that_no_voter_outreaches(seed: int) -> None:
     cluster = WideArea(seed, voters=5, priorities={1: seed % 3, 4: seed % 2})
@@ -39,6 +41,7 @@ def test_five_voters_settle_on_a_leader_that_no_voter_outreaches(seed: int) -> N
     assert cluster.elections == elections
 
 
+@pytest.mark.slow
 def test_a_voter_that_vanishes_and_returns_moves_no_leader() -> None:
     cluster = WideArea()
     cluster.cut(3, 1, 2)
@@ -48,6 +51,7 @@ def test_a_voter_that_vanishes_and_returns_moves_no_leader() -> None:
     assert cluster.elections == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cut_s", "healed_s", "elections"), [(1.0, 0.5, 0), (2.5, 5.0, 1)])
 def test_a_flapping_link_moves_the_leader_once_at_most(cut_s: float, healed_s: float, elections: int) -> None:
     cluster = WideArea(priorities={1: 1})

@@ -275,6 +275,7 @@ def test_replay_reports_changed_code_at_the_first_differing_event(
     assert "writes" in difference.recorded
 
 
+@pytest.mark.slow
 def test_replay_reports_a_removed_event_in_its_driver_iteration(tmp_path: Path) -> None:
     """If an event is removed from the recording, the replay reports a difference in that driver iteration."""
     path, accepting = first_accept(record_runs(tmp_path))
@@ -359,6 +360,7 @@ def test_a_restart_keeps_only_the_previous_runs_recording(tmp_path: Path) -> Non
     assert not path.with_name(path.name + ".before.newest").exists()
 
 
+@pytest.mark.slow
 def test_a_node_continues_after_a_failed_recording_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a failed write the node continues, and the part that was already recorded can be replayed."""
     write, left = os.write, [40]
@@ -374,6 +376,7 @@ def test_a_node_continues_after_a_failed_recording_write(tmp_path: Path, monkeyp
     assert 0 < told.turns < 40
 
 
+@pytest.mark.slow
 def test_the_replay_command_exits_with_0_if_identical_and_1_if_different(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -128,6 +128,7 @@ def test_a_cluster_of_seven_changes_membership() -> None:
     assert "change_members" in result.faults
 
 
+@pytest.mark.slow
 def test_a_state_machine_that_is_not_deterministic_is_found() -> None:
     """The digest checker detects replicas that store different random numbers."""
     result = run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:StoresRandom")
@@ -153,6 +154,7 @@ def test_data_cached_in_the_state_machine_instance_is_detected() -> None:
     assert violation.checker == "equal digest"
 
 
+@pytest.mark.slow
 def test_state_api_misuse_is_detected_at_the_first_command() -> None:
     """Misuse of the state API is a violation, although the command fails identically on every replica."""
     result = run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:StoresStr")
@@ -161,6 +163,7 @@ def test_state_api_misuse_is_detected_at_the_first_command() -> None:
     assert result.violation.sentence.endswith("TypeError: put: a value is bytes, not str")
 
 
+@pytest.mark.slow
 def test_ctrl_c_in_a_command_ends_the_run_without_a_violation() -> None:
     """Treating Ctrl-C as a command failure would make one replica diverge and cause a false violation."""
     with pytest.raises(KeyboardInterrupt):
@@ -186,6 +189,7 @@ def test_a_custom_state_machine_without_a_workload_gets_random_commands() -> Non
     assert result.commands_applied > 0
 
 
+@pytest.mark.slow
 def test_the_progress_check_fails_if_no_node_can_vote() -> None:
     """The progress check fails if no node can vote."""
     simulation = Simulation(0, replicas=3, workload=RegisterWorkload(), steps=200, trace=None)
@@ -321,6 +325,7 @@ def test_the_replay_command_repeats_the_membership_option(membership: str, capsy
     assert (replayed["violation"]["checker"], replayed["steps"]) == (violation["checker"], report["steps"])
 
 
+@pytest.mark.slow
 def test_a_violation_exits_with_1_and_reports_the_replay_command(capsys: pytest.CaptureFixture[str]) -> None:
     """A violation gives exit code 1, and the report has the seed, the checker and the replay command."""
     words = ("--replicas", "3", "--state-machine", "tests.unit.sim.broken_machines:StoresRandom", "--jobs", "1")
@@ -333,6 +338,7 @@ def test_a_violation_exits_with_1_and_reports_the_replay_command(capsys: pytest.
     )
 
 
+@pytest.mark.slow
 def test_a_failed_subprocess_start_raises_lacking_instead_of_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     """If the subprocess that replays the log cannot start, the simulator raises ``Lacking``, not a violation."""
 

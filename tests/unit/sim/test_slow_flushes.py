@@ -43,7 +43,8 @@ class SlowDisks(WideArea):
         return (applier.commands_applied - first) / seconds, longest_s
 
 
-@pytest.mark.parametrize(("full_s", "power"), [(4.0, 1.0), pytest.param(8.0, 0.0, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize(("full_s", "power"), [(4.0, 1.0), (8.0, 0.0)])
 def test_writers_never_stop_and_the_disk_stays_busy(monkeypatch, full_s, power):
     cluster = SlowDisks(monkeypatch, power=power, voters=1)
     cluster.full_s[1] = full_s

@@ -105,6 +105,7 @@ def test_a_violation_names_the_mistake_in_the_state_machine(parts: dict[str, str
     assert said in violation.sentence
 
 
+@pytest.mark.slow
 def test_commands_and_queries_that_always_fail_are_reported_in_the_findings(run) -> None:  # type: ignore[no-untyped-def]
     """Commands and queries that always fail are no violation, but the findings report their errors."""
     findings = run(1, query="view.put(b'k', b'v')", apply="raise KeyError('no such account')").findings

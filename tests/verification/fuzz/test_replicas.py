@@ -197,7 +197,7 @@ class World:
             host.down_until_s = self.now_s + self.random.uniform(0.01, 0.8)
 
 
-@pytest.mark.parametrize("seed", range(LIVES))
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, LIVES))])
 def test_replicas_agree_in_randomized_runs(seed: int) -> None:
     """Whatever the weather, whoever the members are."""
     world = World(seed)

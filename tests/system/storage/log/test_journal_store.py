@@ -20,6 +20,7 @@ from tests.unit.storage.log.test_journal_opening import JOURNALED, killed, opene
 from tests.unit.storage.log.test_space import BALLOT, _fill, _fill_with_ballast, record
 
 
+@pytest.mark.slow
 def test_lmdb_space_is_reserved_before_a_group_is_journaled(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The store reserves LMDB space before it journals a group, so a checkpoint succeeds on a full disk (J9).
 

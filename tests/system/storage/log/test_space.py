@@ -187,6 +187,7 @@ class _QuotaOs:
         return os.statvfs_result(told)
 
 
+@pytest.mark.slow
 def test_an_exhausted_file_system_quota_raises_storage_full(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An exhausted file system quota causes ``StorageFull``, not a fatal error, even while a reader pins pages.
 
@@ -209,6 +210,7 @@ def test_an_exhausted_file_system_quota_raises_storage_full(quick_path: Path, mo
         store.write([LogWrite(None, (record(last + 1, 20_000),), Slot(last))])
 
 
+@pytest.mark.slow
 def test_recovery_on_a_full_disk_raises_a_retryable_error(quick_path: Path) -> None:
     """A starting node does not wait for space, so it raises ``Lacking`` to signal that a restart may succeed."""
     with (

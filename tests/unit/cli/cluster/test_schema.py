@@ -381,6 +381,7 @@ def test_the_cluster_shows_an_index_function_that_changes_one_row(project: Proje
     assert (result.code, "index by_stock" in result.out) == (1, True)
 
 
+@pytest.mark.slow
 def test_a_removed_field_gets_the_advice_to_keep_the_old_class(project: Project) -> None:
     project.edit({"    tags: tuple[Tag, ...] = ()\n": "", ', tags=(Tag("new"),)': ""})
     printed = project.check(project.file).out

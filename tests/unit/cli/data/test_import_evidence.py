@@ -28,6 +28,7 @@ def parts_file(*lines: str) -> str:
     return "\n".join(["key\tname\tweight\tprice", *lines, ""])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_a_file_of_the_csv_module_arrives_wherever_its_evidence_is(run_import: Import, seed: int) -> None:
     random = Random(seed)

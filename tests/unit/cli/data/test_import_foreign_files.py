@@ -53,6 +53,7 @@ def test_a_spelling_with_one_meaning_needs_no_option(run_import: Import, hint: A
     assert target.rows(target.table) == {1: value}, done.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hint", "text", "readings"),
     [
@@ -122,6 +123,7 @@ def test_options_decide_a_cell_between_tabs(
     assert (done.code, list(target.rows(target.table).values())) == (0 if values else 2, values)
 
 
+@pytest.mark.slow
 def test_a_node_of_release_0_4_checks_csv_with_a_note_and_gets_no_flat_json(run_import: Import) -> None:
     def outcome(text: str) -> tuple[int, bool]:
         return (done := run_import(service(int, int), "rows", text)).code, "release 0.4" in done.err
@@ -227,6 +229,7 @@ def test_an_export_of_foreign_spellings_comes_back(run_import: Import) -> None:
     assert_comes_back(run_import, bytes, row, {text.encode(): row(text, [text.encode()]) for text in texts})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", ["", "key,row\n"])
 def test_a_file_without_line_ends_is_refused_in_little_memory(run_import: Import, start: str) -> None:
     target, content = service(int, int), (start + "12," * 10**6).encode()

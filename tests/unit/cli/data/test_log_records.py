@@ -158,6 +158,7 @@ def test_the_input_keeps_its_types_across_an_activation(shell):
     assert shell.values("notes") == [{"body": "a"}] * 8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trimmed", [0, 9, 14])
 def test_tail_selects_like_a_slice(shell, monkeypatch, trimmed):
     monkeypatch.setattr("replog.client.data.json_log.READ_RECORDS_MAX", 4)

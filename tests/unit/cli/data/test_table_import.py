@@ -135,6 +135,7 @@ def test_an_export_comes_back_with_its_indexes(run_import: Import, kind: str) ->
     assert state_of(target) == state_of(source)
 
 
+@pytest.mark.slow
 def test_every_documented_json_form_comes_back(run_import: Import) -> None:
     row = record(**{f"f{at}": hint for at, (hint, _, _) in enumerate(FORMS)})
     values = (shape_of(hint).structure(shape_of(hint).unstructure(value)) for hint, value, _ in FORMS)
@@ -260,6 +261,7 @@ def test_a_prefix_selects_one_tenant(run_import: Import) -> None:
 # --- other programs' files ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("separator", ",;\t|")
 @pytest.mark.parametrize(
     ("encoding", "end", "quoting"),
@@ -430,6 +432,7 @@ def test_a_last_row_of_totals_does_not_become_a_row(run_import: Import, rows: st
     assert (done.code, len(state_of(target)), "line 3, column 1" in done.err) == (code, 2 - code, code == 2)
 
 
+@pytest.mark.slow
 def test_an_empty_cell_is_ambiguous_if_all_cells_have_quotes(run_import: Import) -> None:
     row, text = record(name=str, city=str | None), '"key","name","city"\n"1","",""\n'
     done = run_import(service(int, row), "rows", text)
@@ -445,6 +448,7 @@ def test_a_line_of_json_is_not_rounded_to_microseconds(run_import: Import) -> No
     assert (done.code, "line 1" in done.err, "line 2" in done.err) == (2, False, True)
 
 
+@pytest.mark.slow
 def test_null_is_none_only_in_an_export(run_import: Import) -> None:
     text = 'key,text,item count\n1,null,\n2,"""a""",\n'
     done = run_import(service(int, Sparse), "rows", text)
@@ -618,6 +622,7 @@ def test_a_failure_midway_says_which_rows_are_in_and_a_repeat_adds_the_rest(
     assert (again["unchanged"], again["written"], len(target.rows(Billing.invoices))) == (3, 4, 8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 def test_batches_in_flight_leave_the_rows_up_to_a_line_and_count_them(
     run_import: Import, monkeypatch: pytest.MonkeyPatch, seed: int

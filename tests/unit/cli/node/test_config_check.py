@@ -68,6 +68,7 @@ def test_a_good_file_has_no_warnings(replog: Replog, file: Path) -> None:
     assert "n1=10.0.0.1:7101, n2=10.0.0.2:7101" in done.out
 
 
+@pytest.mark.slow
 def test_the_last_line_says_whether_the_check_found_a_problem(replog, file):
     write(file)
     assert "no problem" not in replog("config", "check", file).out
@@ -108,6 +109,7 @@ def test_an_unknown_setting_gives_the_same_error_as_serve(replog: Replog, file: 
     assert "[paxos] hartbeat_interval_s is not a setting; did you mean heartbeat_interval_s?" in done.err
 
 
+@pytest.mark.slow
 def test_an_unformatted_directory_is_a_problem(replog: Replog, file: Path) -> None:
     """The check fails with the same message as ``serve``, so a startup script does not start the node."""
     write(file)
@@ -136,6 +138,7 @@ def test_session_settings_that_differ_from_the_clusters_give_a_warning(replog: R
     assert warnings(replog, file) == []
 
 
+@pytest.mark.slow
 def test_a_copied_directory_is_a_problem(replog: Replog, file: Path) -> None:
     """The check rejects a copied data directory as ``serve`` does, and does not recreate the origin file."""
     write(file)
@@ -170,6 +173,7 @@ def test_a_missing_or_mismatched_certificate_is_a_problem(replog: Replog, file: 
         assert [problem in one for one in found] == [True] * bool(problem), found
 
 
+@pytest.mark.slow
 def test_members_without_an_address_are_a_problem(replog: Replog, file: Path) -> None:
     """A member without an address is a problem. An unknown node is only a warning, as it may have joined recently."""
     write(file, members={"n1": "10.0.0.1:1", "n4": "10.0.0.4:1", "n5": "10.0.0.5:1"})
@@ -179,6 +183,7 @@ def test_members_without_an_address_are_a_problem(replog: Replog, file: Path) ->
     assert "members names n4, n5, unknown to this node" in warnings(replog, file)[0]
 
 
+@pytest.mark.slow
 def test_the_check_uses_the_membership_in_the_log_not_the_founders(replog: Replog, file: Path) -> None:
     """The check uses the membership in the log. Using the founders would block startup after a membership change."""
     write(file, members={"n1": MEMBERS["n1"], "n2": MEMBERS["n2"], "n4": "10.0.0.4:7101"})
@@ -191,6 +196,7 @@ def test_the_check_uses_the_membership_in_the_log_not_the_founders(replog: Replo
     assert (problems(replog, file), warnings(replog, file)) == ([], [])
 
 
+@pytest.mark.slow
 def test_the_old_config_file_stays_valid_after_a_rejoin(replog: Replog, file: Path) -> None:
     """After a rejoin, the old configuration file stays valid, because the log has the new id and its address."""
     write(file)

@@ -59,6 +59,7 @@ def _folder_of_my_module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(sys, "path", list(sys.path))
 
 
+@pytest.mark.slow
 def test_a_state_machine_in_the_working_directory_is_found(replog: Replog) -> None:
     """``replog sim`` imports from the working directory as ``replog dev`` does, which the README relies on."""
     done = replog("sim", "--state-machine", "module_of_mine:Counter", "--seeds", 7, "--steps", 200, "--jobs", 1)

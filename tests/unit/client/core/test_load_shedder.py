@@ -109,6 +109,7 @@ def test_shedding_ends_although_the_round_trip_takes_most_of_the_timeout() -> No
     assert set(counts) == {"success"}
 
 
+@pytest.mark.slow(newest_python=True)
 def test_an_outage_ends_shedding_but_a_failover_does_not() -> None:
     assert not outcomes(lambda _: 3, speed=lambda at_s: at_s < 20, judged_s=(26, 30))
     assert not outcomes(lambda _: 10, speed=lambda at_s: not 30 < at_s < 32, judged_s=(25, 50))["late"]

@@ -62,6 +62,7 @@ def test_a_watcher_that_stops_reading_gets_no_more_than_a_window(monkeypatch):
     assert 1 + len(link.state.queued) == 6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_each_change_arrives_once_despite_pauses_and_lost_connections(seed):
     rng, link, written, most = random.Random(seed), Distant(0), [], 0

@@ -62,6 +62,7 @@ def test_a_small_submission_is_charged_a_minimum_weight() -> None:
 # --- fair queueing ---
 
 
+@pytest.mark.slow
 def test_tenants_are_served_about_the_same_total_cost() -> None:
     """Each tenant is served about the same total cost, regardless of the size and number of its items."""
     turns: FairQueue[tuple[str, int]] = FairQueue()
@@ -279,6 +280,7 @@ def test_an_empty_read_counts_against_the_rate_limit() -> None:
     assert sum(isinstance(told, QueryAnswers) for told in greedy.received) <= 101
 
 
+@pytest.mark.slow
 def test_connections_of_one_identity_share_one_fair_queue() -> None:
     """All connections of one client identity share one fair queue.
 

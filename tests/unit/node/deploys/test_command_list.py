@@ -183,6 +183,7 @@ def test_a_member_that_catches_up_with_the_new_code_also_refuses_the_earlier_cal
     assert call(cluster, "put")
 
 
+@pytest.mark.slow
 def test_after_a_rollback_the_command_is_new_again() -> None:
     cluster = running()
     deploy(cluster, New, 1, 2, 3)

@@ -54,6 +54,7 @@ def with_odd_member(usual, odd):
     return cluster, leader, cluster.start(number, odd(), cluster.codes[number])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "usual", "odd"),
     [
@@ -97,6 +98,7 @@ def test_release_0_5_exchanges_a_sample(differs) -> None:
     assert (bool(running.outcome.problem), f"n{member.number}" in running.outcome.warning) == (differs, True)
 
 
+@pytest.mark.slow
 def test_a_preparation_that_had_no_trial_waits_until_the_members_agree() -> None:
     cluster, leader, member = with_odd_member(second(), second(lambda row: row % 49))
     assert leader.driver.upgrades._proposer.propose(BeginActivation(2, 1, 0, False), cluster.clock.now_s)

@@ -83,6 +83,7 @@ def test_a_preparation_starts_again_with_other_code(nodes: int, is_unsure: bool)
         assert len(list(node.store.scan(b"rows#", b"rows$"))) == ROWS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", [UpgradeAction.ACTIVATE, UpgradeAction.REINDEX])
 def test_the_steps_start_again_when_the_code_in_force_changes_under_the_same_leader(action: UpgradeAction) -> None:
     cluster = deployed(3)

@@ -74,6 +74,7 @@ def test_an_erasure_restarts_the_comparison_once_and_only_counts_one_after_its_s
     assert [passes(through) for through in (slot, slot, slot + 1000, slot + 1000)] == [False, True, False, False]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("tenant", "batch"), [("a", 300), ("z", 2500)], ids=["inside the table", "at its end"])
 def test_an_erasures_comparison_ends_beside_a_bulk_writer(tenant, batch):
     class Events(replog.Service):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from replog import open_replica
 from replog.apply.deploys.revealed_record import RECORD_BYTES
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
@@ -53,6 +55,7 @@ async def test_a_node_in_a_forked_child_does_not_write_the_record(tmp_path):
         assert memory == before
 
 
+@pytest.mark.slow
 async def test_a_stopping_voter_stops_accepting_before_it_stops_applying(tmp_path, monkeypatch):
     async with running_cluster(tmp_path) as cluster:
         (follower, _) = await cluster.followers()

@@ -90,6 +90,7 @@ def test_an_abort_stops_an_activation_whose_trial_its_leader_has_not_seen(one_ro
     assert ask(cluster, cluster.wait_for_leader(), 2, aborts=0).state is UpgradeState.REFUSED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("was_prepared", [False, True])
 def test_an_abort_needs_every_member_only_after_a_preparation(was_prepared) -> None:
     leader = (cluster := deployed(3)).wait_for_leader()
@@ -137,6 +138,7 @@ def test_an_abort_without_a_preparation_spares_a_dry_run() -> None:
     cluster.until(lambda: ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN, aborts=0).state is UpgradeState.PASSED)
 
 
+@pytest.mark.slow
 def test_the_abort_of_a_preparation_stops_an_earlier_dry_run() -> None:
     leader = (cluster := deployed(3)).wait_for_leader()
     ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN)
@@ -154,6 +156,7 @@ def test_an_abort_stops_a_trial_at_cluster_version_12(one_row_a_slice) -> None:
     assert ask(cluster, leader, 2, aborts=0).state is UpgradeState.REFUSED
 
 
+@pytest.mark.slow
 def test_an_abort_stops_an_activation_that_is_not_applied_yet() -> None:
     leader = (cluster := deployed(3)).wait_for_leader()
     pass_trial(cluster, leader)
@@ -235,6 +238,7 @@ def with_words_deployed(rows: int) -> Cluster:
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_insert", [False, True])
 def test_only_an_insert_adds_steps_and_they_stay_few(is_insert) -> None:
     Request(cluster := with_words_deployed(1500), UpgradeAction.ACTIVATE, 2).ask()
@@ -395,6 +399,7 @@ class Dated(replog.Service, version=2, previous=Numbers):
     events.migrate(to=2, old=int, up=lambda _: date.today() + timedelta(days=30))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("backup_turns", [(), (2,), range(100)])
 @pytest.mark.parametrize("new", [Words, Dated])

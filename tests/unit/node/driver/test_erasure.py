@@ -107,6 +107,7 @@ def test_a_witness_keeps_the_slots_that_a_full_voter_lacks(monkeypatch: pytest.M
     assert follower.driver.replica.chosen_through >= request.through
 
 
+@pytest.mark.slow
 def test_both_ends_of_a_snapshot_transfer_wait_for_it() -> None:
     transfer = LossyTransfer()
     cluster, ends = transfer.cluster, (transfer.sender, transfer.receiver)

@@ -39,6 +39,7 @@ def test_an_idle_cluster_sends_only_heartbeats() -> None:
     assert sent == pytest.approx({Heartbeat: 60, HeartbeatReply: 60}, abs=6)
 
 
+@pytest.mark.slow
 def test_verifying_replies_adds_no_turns_or_calls_to_an_idle_cluster() -> None:
     def idle_cost(code: str) -> tuple[int, int]:
         cluster = idle_cluster(code)

@@ -157,6 +157,7 @@ def test_a_zero_delay_sends_a_proposal_to_all_peers() -> None:
     assert Wire(keep_s=0.0).propose(1) == PEERS
 
 
+@pytest.mark.slow
 async def test_a_replica_whose_messages_are_deferred_applies_the_last_command(tmp_path: Path) -> None:
     """With real nodes, every replica applies the last command although no further command follows it."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:

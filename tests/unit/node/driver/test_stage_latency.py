@@ -16,6 +16,7 @@ from replog.wire.status import SlowSlot
 from tests.unit.node.in_process_cluster import running_cluster
 
 
+@pytest.mark.slow
 async def test_a_receipt_has_a_latency_breakdown_only_if_timing_is_enabled(tmp_path: Path) -> None:
     """Only a client that enables ``timing`` gets the breakdown, and its stages add up to the total."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as other:
@@ -31,6 +32,7 @@ async def test_a_receipt_has_a_latency_breakdown_only_if_timing_is_enabled(tmp_p
         assert (await other.submit(b"c")).timing is None
 
 
+@pytest.mark.slow
 async def test_the_stage_histograms_add_up_to_the_total(tmp_path: Path) -> None:
     """The stage histograms add up to the total, and the status lists the slowest slots. Followers measure nothing."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:

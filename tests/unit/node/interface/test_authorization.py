@@ -401,6 +401,7 @@ async def test_a_denied_client_call_raises_not_allowed(tmp_path: Path, proved: l
                     await refused
 
 
+@pytest.mark.slow
 async def test_a_peer_handshake_needs_that_nodes_own_certificate(tmp_path: Path, proved: list[Principal]) -> None:
     """A peer handshake is refused if the certificate belongs to a client, even an admin, or to another node."""
     async with running_cluster(tmp_path) as cluster:

@@ -51,6 +51,7 @@ def test_every_core_and_log_statistic_is_exposed() -> None:
     assert fields - read == {"goal", "oldest_write_at_s"}  # exposed as `is_left_behind` and `oldest_write_age_s`
 
 
+@pytest.mark.slow
 async def test_every_metric_is_exported_in_valid_syntax(tmp_path: Path) -> None:
     """The leader and the followers export every metric in valid syntax, and the counters match the workload."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -148,6 +149,7 @@ async def test_a_node_without_a_quorum_is_live_but_not_ready(tmp_path: Path) -> 
         await eventually(lambda: is_ready(member), "it is ready again")
 
 
+@pytest.mark.slow
 async def test_a_crashed_peers_reported_lag_keeps_growing(tmp_path: Path) -> None:
     """The leader computes a crashed peer's lag from its last reported position, so the lag keeps growing.
 

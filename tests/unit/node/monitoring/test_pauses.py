@@ -43,6 +43,7 @@ def test_a_harmless_pause_is_not_in_the_status_and_hides_no_harmful_one() -> Non
     assert [event.kwargs["seconds"] for event in log.warning.call_args_list] == [0.25, 0.5]
 
 
+@pytest.mark.slow
 async def test_a_paused_node_says_so(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         node = (await cluster.leader()).node

@@ -92,6 +92,7 @@ class LossyTransfer:
         return len(self.sender.driver.jobs._snapshots._kept)
 
 
+@pytest.mark.slow
 def test_a_snapshot_stays_open_while_its_receiver_backs_off() -> None:
     """A transfer resumes after a backoff that is longer than ``image_idle_max_s``, and its end closes the snapshot."""
     transfer = LossyTransfer()

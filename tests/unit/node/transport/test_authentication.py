@@ -100,6 +100,7 @@ async def is_serving(member: Member, shown: Path) -> bool:
     return decode_payload(Kind.NODE, payload, list) == [Pong(7)]
 
 
+@pytest.mark.slow
 async def test_a_cluster_runs_over_tls(tmp_path: Path, certificates: Path) -> None:
     """Nodes connect to each other over TLS, and peers and clients are identified by their certificates."""
     async with running_cluster(tmp_path, tls=certificates) as cluster, cluster.client() as client:
@@ -260,6 +261,7 @@ async def test_invalid_tls_data_after_the_handshake_closes_the_connection(
         assert await is_serving(cluster[1], certificates / "ops")
 
 
+@pytest.mark.slow
 async def test_a_node_queries_peers_with_its_already_loaded_credentials(tmp_path: Path) -> None:
     """A node queries its peers with the credentials that it has loaded, because its files may be half replaced."""
     folder = cluster_certificates(tmp_path / "certificates", NAME, nodes=2)
@@ -270,6 +272,7 @@ async def test_a_node_queries_peers_with_its_already_loaded_credentials(tmp_path
         assert set((await _ask_all(node.transport.trust, cluster.endpoints))["nodes"]) == {"n1", "n2"}
 
 
+@pytest.mark.slow
 async def test_a_tls_mismatch_gives_a_clear_error(tmp_path: Path, certificates: Path) -> None:
     """A TLS mismatch gives a clear error, whether the client or the node lacks TLS."""
     async with running_cluster(tmp_path, count=1, tls=certificates) as cluster:

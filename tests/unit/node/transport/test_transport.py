@@ -288,6 +288,7 @@ async def test_a_client_with_too_many_unread_replies_is_disconnected(tmp_path: P
         assert await is_serving(leader)
 
 
+@pytest.mark.slow
 async def test_backpressure_bounds_the_reply_buffer_of_a_client_that_does_not_read(tmp_path: Path) -> None:
     """The node applies backpressure to a client that does not read its replies, so the reply buffer stays bounded."""
     limits = {"client_buffer_bytes_max": 2_000_000}
@@ -451,6 +452,7 @@ async def test_status_reports_which_peers_are_reachable(tmp_path: Path) -> None:
         await eventually(lambda: all(not any(member.node.status().links.values()) for member in cluster.members))
 
 
+@pytest.mark.slow
 async def test_both_ends_report_the_same_reason_for_a_refused_connection(tmp_path: Path) -> None:
     """The reformatted node and its peers report the same reason, whichever of them dials."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -467,6 +469,7 @@ async def test_both_ends_report_the_same_reason_for_a_refused_connection(tmp_pat
         )
 
 
+@pytest.mark.slow
 async def test_refusing_an_impostor_does_not_change_the_real_members_status(tmp_path: Path) -> None:
     """Refusing an impostor does not change the status of the real member's connection."""
     async with running_cluster(tmp_path) as cluster:

@@ -134,6 +134,7 @@ def test_records_are_read_across_a_ring_wraparound() -> None:
     assert len(places) > 10
 
 
+@pytest.mark.slow
 def test_the_record_size_limit_is_exact() -> None:
     """A ring of production size accepts a record of 256 KiB, and rejects a body that is one byte larger."""
     ring = Ring(RING.id, 8 * 2**20)
@@ -233,6 +234,7 @@ def test_garbage_in_a_torn_record_never_loses_an_earlier_record(ground: str) -> 
         assert len(found.bodies) == 1 or found.bodies[1] == body(written.sequence + 1, ONE_BLOCK)
 
 
+@pytest.mark.slow
 def test_a_second_torn_record_is_also_treated_as_the_end_of_the_journal() -> None:
     """Record numbers are never reused, so the sectors of a first torn record count as old for the second one (J6)."""
     for first, second in itertools.product(range(1, 255, 7), repeat=2):

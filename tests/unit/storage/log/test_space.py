@@ -129,6 +129,7 @@ def test_a_log_that_retains_slots_stays_within_its_bound(
 # --- full disks and quotas ---
 
 
+@pytest.mark.slow
 def test_a_log_at_its_quota_stores_promises_and_recovers_after_compaction(quick_path: Path) -> None:
     """The log reports that it is nearly full before writes fail.
 
@@ -179,6 +180,7 @@ def test_a_restore_onto_a_full_disk_is_refused(tmp_path: Path) -> None:
         found_cluster(tmp_path / "node", node=NODE, membership=MEMBERSHIP, cluster=b"", bring_in=full)
 
 
+@pytest.mark.slow
 def test_the_log_reuses_free_pages_when_its_memory_map_cannot_grow(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

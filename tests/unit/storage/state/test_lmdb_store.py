@@ -158,6 +158,7 @@ def test_a_failure_to_create_the_directory_names_its_path(tmp_path: Path) -> Non
 # --- flush ---
 
 
+@pytest.mark.slow
 def test_reads_stay_correct_while_the_memory_map_grows(path: Path) -> None:
     """Reads stay correct while a flush on another thread enlarges the memory map."""
     store = open_store(path)
@@ -227,6 +228,7 @@ def test_a_scan_does_not_load_replaced_or_deleted_values(path: Path) -> None:
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_reverse", [False, True])
 def test_popping_from_a_queue_reads_few_rows_despite_unflushed_deletes(
     path: Path, is_reverse: bool, monkeypatch: pytest.MonkeyPatch
@@ -369,6 +371,7 @@ def test_late_records_are_iterated_once_and_not_by_begin_flush(path: Path) -> No
 # --- snapshots and installing ---
 
 
+@pytest.mark.slow
 def test_a_snapshot_is_unchanged_by_flushes_between_its_chunks(path: Path, tmp_path: Path) -> None:
     """A snapshot stays unchanged although the sender flushes between its chunks."""
     sender, receiver = open_store(path), open_store(tmp_path / "receiver")
@@ -509,6 +512,7 @@ def test_a_crash_during_an_install_leaves_the_old_or_new_state(path: Path, tmp_p
         store.close()
 
 
+@pytest.mark.slow
 def test_opening_deletes_a_partial_snapshot_only_if_corrupt_or_stale(path: Path, tmp_path: Path) -> None:
     """Opening deletes a partly received snapshot only if it is corrupt or no newer than the state."""
     sender, receiver = open_store(tmp_path / "sender"), open_store(path)
@@ -535,6 +539,7 @@ def test_opening_deletes_a_partial_snapshot_only_if_corrupt_or_stale(path: Path,
     sender.close()
 
 
+@pytest.mark.slow
 def test_a_new_transfer_discards_the_stored_rows_of_an_earlier_one(path: Path, tmp_path: Path) -> None:
     """The receiver discards the stored rows of an earlier transfer, because the new snapshot may not contain them."""
     sender, receiver = open_store(tmp_path / "sender"), open_store(path)
@@ -557,6 +562,7 @@ def test_a_new_transfer_discards_the_stored_rows_of_an_earlier_one(path: Path, t
     receiver.close()
 
 
+@pytest.mark.slow
 def test_a_chunk_can_be_retried_after_storage_full(path: Path, tmp_path: Path) -> None:
     """A chunk that failed with ``StorageFull`` can be retried, and the installed state is complete."""
     sender, receiver = open_store(tmp_path / "sender"), open_store(path)
@@ -579,6 +585,7 @@ def test_a_chunk_can_be_retried_after_storage_full(path: Path, tmp_path: Path) -
     receiver.close()
 
 
+@pytest.mark.slow
 def test_begin_install_can_be_retried_after_storage_full(path: Path, tmp_path: Path) -> None:
     """``begin_install`` can be retried after ``StorageFull``, whichever of its writes ran out of space."""
     store, empty = open_store(path), tmp_path / "empty"
@@ -602,6 +609,7 @@ def test_begin_install_can_be_retried_after_storage_full(path: Path, tmp_path: P
     store.close()
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_in_any_part_of_a_snapshot_is_found(path: Path, tmp_path: Path) -> None:
     """The receiver detects a bit flip in a frame's length, digest or body."""
     sender = open_store(path)
@@ -675,6 +683,7 @@ def test_a_new_reader_waits_while_the_data_file_is_replaced(
     assert tables == [str(path / "lock.mdb")]
 
 
+@pytest.mark.slow
 def test_a_stalled_reader_holding_the_lock_does_not_block_an_install(path: Path, tmp_path: Path) -> None:
     """If a stalled reader holds the directory lock, the install proceeds without the lock after half a second."""
     store, sender = open_store(path), open_store(tmp_path / "sender")

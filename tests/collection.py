@@ -4,15 +4,24 @@ from __future__ import annotations
 
 import gc
 import random
+import sys
 from collections.abc import Iterator
 
 import pytest
+from hypothesis import strategies
+from hypothesis.internal.constants_ast import constants_from_module
 
 from replog.cli_kit.runner import GARBAGE_OBJECTS
 
 
 def _worker(config: pytest.Config) -> str:
     return getattr(config, "workerinput", {}).get("workerid", "")
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_setupnodes() -> None:
+    """Build the Unicode tables in hypothesis's cache before the workers start, so that each need not build them."""
+    strategies.text().validate()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -38,5 +47,14 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Iterator[None]:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Restore the one order that xdist requires of all workers."""
-    if _worker(config):
+    if worker := _worker(config):
         items.sort(key=lambda item: item.path.parts)
+        _cache_hypothesis_constants(worker)
+
+
+def _cache_hypothesis_constants(worker: str) -> None:
+    """Parse the imported modules for hypothesis in this worker's own order, so that the workers share that work."""
+    modules = [module for name, module in sys.modules.copy().items() if name.startswith(("replog.", "shop_sm."))]
+    random.Random(worker).shuffle(modules)
+    for module in modules:
+        constants_from_module(module)

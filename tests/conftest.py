@@ -8,7 +8,7 @@ import hypothesis
 import pytest
 from hypothesis.internal.conjecture import junkdrawer
 
-from tests import collection, fork_server, isolation, loop_clock, ports, shards
+from tests import collection, fork_server, isolation, loop_clock, pickled_reports, ports, shards
 from tests.system.faults.required_tests import pytest_runtest_logreport, pytest_sessionfinish, pytest_terminal_summary
 
 __all__ = ["pytest_addoption", "pytest_runtest_logreport", "pytest_sessionfinish", "pytest_terminal_summary"]
@@ -58,6 +58,7 @@ def pytest_configure(config: pytest.Config) -> None:
     isolation.reset_signals(is_worker=hasattr(config, "workerinput"))
     isolation.reset_environment()
     config.pluginmanager.register(collection)
+    config.pluginmanager.register(pickled_reports)
     if config.option.shard_files:
         shards.configure(config)
     hypothesis.settings.register_profile(

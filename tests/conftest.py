@@ -60,7 +60,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(collection)
     config.pluginmanager.register(pickled_reports)
     if config.option.shard_files:
-        shards.configure(config)
+        shards.configure(config, FORKED)
     hypothesis.settings.register_profile(
         "untimed", hypothesis.settings(), deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
     )

@@ -14,10 +14,14 @@ from pathlib import Path
 import pytest
 
 
-def configure(config: pytest.Config) -> None:
-    """Register the hooks of a worker or of the controller. A run without workers needs none."""
+def configure(config: pytest.Config, forked: tuple[str, ...]) -> None:
+    """Register the hooks of a worker or of the controller. A run without workers needs none.
+
+    The files whose paths start with one of ``forked`` share a shard, so that only one worker starts their fork servers.
+    """
     if worker := getattr(config, "workerinput", None):
-        config.pluginmanager.register(_Worker(int(worker["workerid"].removeprefix("gw")), worker["workercount"]))
+        shard = int(worker["workerid"].removeprefix("gw"))
+        config.pluginmanager.register(_Worker(shard, worker["workercount"], forked))
     elif config.option.numprocesses:
         config.option.dist = "each"  # each worker runs all that it has collected
         config.option.maxworkerrestart = "0"  # a replacement would have a new id, and so another shard
@@ -25,13 +29,14 @@ def configure(config: pytest.Config) -> None:
 
 
 class _Worker:
-    def __init__(self, shard: int, shard_count: int) -> None:
-        self._shard, self._shard_count = shard, shard_count
+    def __init__(self, shard: int, shard_count: int, forked: tuple[str, ...]) -> None:
+        self._shard, self._shard_count, self._forked = shard, shard_count, forked
 
     def pytest_ignore_collect(self, collection_path: Path, config: pytest.Config) -> bool | None:
         """Ignore the files of other shards, and leave the decision on all other paths to pytest."""
         name = collection_path.relative_to(config.rootpath).as_posix()
-        is_foreign = name.endswith(".py") and zlib.crc32(name.encode()) % self._shard_count != self._shard
+        key = "forked" if name.startswith(self._forked) else name
+        is_foreign = name.endswith(".py") and zlib.crc32(key.encode()) % self._shard_count != self._shard
         return is_foreign or None
 
 

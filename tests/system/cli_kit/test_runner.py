@@ -116,6 +116,7 @@ def test_sighup_without_a_terminal_is_ignored_during_import(tmp_path: Path) -> N
     assert _run_probe(tmp_path, text, before=["setsid"]).returncode == 7
 
 
+@pytest.mark.slow
 def test_ctrl_c_during_a_command_raises_keyboard_interrupt(tmp_path: Path) -> None:
     """While a command runs, Ctrl-C raises ``KeyboardInterrupt``, which the command may handle."""
     text = """

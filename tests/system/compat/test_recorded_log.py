@@ -24,7 +24,11 @@ from .releases import RELEASES, Release
 NEWEST = {"catalog": (catalog.CatalogV3, 3), "events": (events.EventsV2, 2)}
 each_log = pytest.mark.parametrize(
     ("release", "service"),
-    [pytest.param(one, service, id=f"{one.commit}-{service}") for one in RELEASES for service in one.services],
+    [
+        pytest.param(one, service, id=f"{one.commit}-{service}", marks=() if one is RELEASES[-1] else pytest.mark.slow)
+        for one in RELEASES
+        for service in one.services
+    ],
 )
 
 

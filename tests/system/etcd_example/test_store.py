@@ -75,6 +75,7 @@ def test_a_lease_that_ran_out_during_an_outage_gets_its_ttl_again() -> None:
     assert keys_in(sandbox) == []
 
 
+@pytest.mark.slow
 def test_the_history_is_bounded_and_its_oldest_revision_is_readable() -> None:
     sandbox = Sandbox(ShortHistory())
     sandbox.call(Store.put, m.PutRequest(b"old"))

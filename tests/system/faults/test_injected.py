@@ -87,12 +87,19 @@ def traced(
 
 
 @pytest.mark.injected
-@pytest.mark.parametrize("first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(10, COUNT, 10))])
+@pytest.mark.parametrize(
+    ("first", "end"),
+    [
+        (0, 3),
+        pytest.param(3, 10, marks=pytest.mark.slow),
+        *(pytest.param(first, first + 10, marks=pytest.mark.long) for first in range(10, COUNT, 10)),
+    ],
+)
 @pytest.mark.parametrize(
     "fault", [one if one == "EIO" else pytest.param(one, marks=pytest.mark.slow) for one in FAULTS]
 )
 def test_a_failed_storage_call_exits_and_loses_no_acknowledged_write(
-    quick_path: Path, storage_calls: list[str], words: tuple[str, ...], fault: str, first: int
+    quick_path: Path, storage_calls: list[str], words: tuple[str, ...], fault: str, first: int, end: int
 ) -> None:
     """A failed storage call makes the process exit with code 5, or 3 for a full disk.
 
@@ -102,7 +109,7 @@ def test_a_failed_storage_call_exits_and_loses_no_acknowledged_write(
     places = [place for place, name in enumerate(storage_calls) if name in names][:COUNT]
     assert len(places) == COUNT
     original = formatted(quick_path / "original")
-    for place in places[first : first + 10]:
+    for place in places[first:end]:
         name = storage_calls[place]
         nth = storage_calls[: place + 1].count(name)  # strace counts each system call separately
         directory = quick_path / f"{place}-{name}-{nth}"

@@ -70,6 +70,7 @@ def test_old_slots_give_the_old_rows_and_one_digest(old: Path, name: str, machin
     assert len(appliers[0].digest) == 16
 
 
+@pytest.mark.slow
 def test_a_restore_counts_the_old_commands_that_fail(old: Path) -> None:
     slots = [(Slot(slot), value) for slot, value in enumerate(history(old, "tally").values, 1)]
     replayed = replay(Applier(Tally(), MemoryStateStore(), OPTIONS), slots)

@@ -112,6 +112,7 @@ def test_a_stalled_reader_is_reported_and_detached(quick_path: Path) -> None:
         assert reader.returncode == 0
 
 
+@pytest.mark.slow
 def test_free_pages_of_the_state_count_towards_the_reserve_of_the_log(quick_path: Path) -> None:
     limits = LogLimits(reserve_bytes=16 * MIB, journal=False)
     with small_disk(quick_path / "disk", "48m") as disk:

@@ -86,6 +86,7 @@ async def test_nfc_and_nfd_credentials_log_in_to_the_same_account(site: ShopSite
         assert found.json["customer"] == made.json["customer"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     ["Ann\u200b", " Ann\n", "A\0nn", "\uff21nn", "An\u034fn", "\u202eAnn", "Ann\u3164", "A\ufe0fnn", "Ann\u2800"],
@@ -120,6 +121,7 @@ def test_name_normalization_is_idempotent(name: str) -> None:
     assert normalize_name(normalize_name(name)) == normalize_name(name)
 
 
+@pytest.mark.slow
 async def test_a_new_session_is_valid_despite_a_lagging_replica(
     site: ShopSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -182,6 +182,7 @@ async def test_an_empty_idempotency_key_is_refused(site: ShopSite) -> None:
     assert (await ann.get("/api/orders")).json["orders"] == []
 
 
+@pytest.mark.slow
 async def test_editing_an_outdated_product_revision_returns_412(site: ShopSite) -> None:
     """An edit based on an outdated product revision gets 412, in the API and on the merchant's pages.
 

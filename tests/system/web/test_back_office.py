@@ -57,6 +57,7 @@ async def test_the_merchant_finds_any_order(tmp_path: Path, version: int) -> Non
         assert ("Customer Bob" in page.words, "Card number" in page.words) == (True, False)
 
 
+@pytest.mark.slow
 async def test_a_refund_needs_confirmation_and_is_paid_once(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:

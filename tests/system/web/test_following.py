@@ -22,6 +22,7 @@ from .asgi_clients import Answer, ShopSite, open_site
 from .test_pages import buy, order_of
 
 
+@pytest.mark.slow
 async def test_a_payment_is_captured_once_after_the_web_process_dies(
     site: ShopSite, autojump_clock: trio.testing.MockClock
 ) -> None:

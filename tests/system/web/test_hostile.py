@@ -41,6 +41,7 @@ async def test_a_404_page_has_security_headers_and_does_not_redirect(site: ShopS
         assert [answer.headers[name] for name in names] == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("raw", "status"),
     [

@@ -455,6 +455,7 @@ async def test_pages_enforce_access_control_and_escape_names(site: ShopSite) -> 
     assert "Page not found" in (await site.visit().get("/nothing")).text
 
 
+@pytest.mark.slow
 async def test_the_merchant_manages_products_stock_orders_and_terms(site: ShopSite) -> None:
     """The merchant adds a product, adds stock once despite a double click, ships an order and sets tax and shipping."""
     visit, merchant = site.visit(), await site.merchant()

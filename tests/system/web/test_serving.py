@@ -101,6 +101,7 @@ def test_accepted_sockets_have_tcp_nodelay() -> None:
     assert kept == [1]
 
 
+@pytest.mark.slow
 def test_a_client_that_never_reads_its_response_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     """The server disconnects a client that never reads its response.
 

@@ -288,6 +288,7 @@ def test_ordinary_code_is_sure(projects: Projects, source: str) -> None:
     assert not projects.examine({"bank.py": source + MACHINE, "broken.py": "exec(]"}).doubt
 
 
+@pytest.mark.slow(newest_python=True)
 def test_the_python_version_and_the_release_change_the_fingerprint(monkeypatch: pytest.MonkeyPatch) -> None:
     before = fingerprint_of(StateMachine, "1.0")
     assert fingerprint_of(StateMachine, "1.1") != before

@@ -376,6 +376,7 @@ def test_a_failed_scan_does_not_affect_the_next_command(monkeypatch: pytest.Monk
     assert Run(apply)(b"fail", b"k") == [b"", b"k"]
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize("kind", ["put", "delete"])
 def test_a_rejected_write_has_no_effect(kind: str) -> None:
     """A write that raised has no effect, even if the state machine catches the error and continues."""

@@ -31,6 +31,7 @@ def test_a_backup_round_trips_all_rows_and_internal_records(quick_path: Path) ->
     assert store.durable_through == facts.slot == life.applier.applied_through
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_or_wrong_file_length_is_detected(quick_path: Path) -> None:
     """A flipped bit in the header, its padding or the state is detected. So is a truncated or extended file."""
     path = quick_path / "one.backup"

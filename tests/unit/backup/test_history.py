@@ -213,6 +213,7 @@ def test_writes_that_no_digest_verifies_are_left_out(replog: Replog, new_log: Ne
     assert (done.code, done.out, "no digest" in done.err) == (4, "", True)
 
 
+@pytest.mark.slow
 def test_a_gap_is_reported(replog: Replog, new_log: NewLog) -> None:
     log, segments = new_log(Billing()), []
     for payload in (create(1), add(1, 1), add(1, 2)):
@@ -309,6 +310,7 @@ def test_bisect_passes_over_an_invariant_that_a_later_version_has_dropped(replog
     assert run(replog, log, CheckedBoth, "bisect", "--invariant", "has_invoices").code == 4
 
 
+@pytest.mark.slow
 def test_bisect_warns_that_an_exception_may_be_a_mistake_in_the_invariant(replog: Replog, new_log: NewLog) -> None:
     log = new_log(Billing())
     log.submit(create(1), add(1, -11))

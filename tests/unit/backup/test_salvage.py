@@ -40,6 +40,7 @@ def test_logs_of_two_clusters_with_the_same_name_are_told_apart(quick_path: Path
             survey([other, anew], lambda _text: None)
 
 
+@pytest.mark.slow
 def test_directories_of_two_clusters_are_not_reported_as_a_quorum(quick_path: Path) -> None:
     """Directories of two clusters are not reported as a quorum. The advice to start them would mix the clusters."""
     three = Membership(version=1, voters=tuple(map(NodeId, range(1, 4))))
@@ -92,6 +93,7 @@ def test_the_genesis_in_a_state_distinguishes_two_clusters(quick_path: Path) -> 
         survey(both, lambda _text: None)
 
 
+@pytest.mark.slow
 def test_genesis_files_distinguish_clusters_with_compacted_logs(quick_path: Path) -> None:
     """The genesis files tell two clusters apart when both logs are compacted and have plausible times."""
     both = [
@@ -166,6 +168,7 @@ def test_the_states_membership_is_used_if_newer_than_the_logs(quick_path: Path) 
     assert survey([directory], lambda _text: None).membership == TRIO
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("state", "through"), [(None, 0), (4, 4), (10, None)], ids=["no state", "a state below the logs", "a whole state"]
 )

@@ -80,6 +80,7 @@ def test_a_segment_without_a_predecessor_starts_a_new_chain(tmp_path: Path) -> N
     assert chain_from(tmp_path, CLUSTER_ID, Slot(55)) == second
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_anywhere_raises_an_error_that_names_the_file(tmp_path: Path) -> None:
     """A flipped bit anywhere in a segment raises an error that names the file, before any slot is returned."""
     (segment,) = written(tmp_path, 1, 1)

@@ -65,6 +65,7 @@ def rehearse(replog: Replog, log: Log, machine: type, *more: object) -> CommandR
     return replog("upgrade", "rehearse", log.backup, "--archive", log.archive, "--state-machine", name, *more)
 
 
+@pytest.mark.slow
 def test_the_activation_runs_the_migration_and_shows_rows(replog: Replog, log: Log) -> None:
     assert "add --activate" in rehearse(replog, log, BillingV2).err
     done = rehearse(replog, log, BillingV2, "--activate", "--json")
@@ -80,6 +81,7 @@ class Dated(BillingV2):
     by_day = BillingV2.invoices.index(lambda _: date.today(), since=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "problem"),
     [

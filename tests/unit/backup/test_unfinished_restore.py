@@ -74,6 +74,7 @@ def history(quick_path: Path) -> History:
     return History(quick_path)
 
 
+@pytest.mark.slow
 def test_each_build_continues_and_a_wrong_one_changes_nothing(history: History) -> None:
     assert [history.saved_slot_after(build) for build in (Changed, Ledger, Ledger, Changed)] == [None, 6, 6, 8]
     with pytest.raises(Refused, match="restore"):

@@ -52,6 +52,7 @@ def test_every_command_summary_fits_on_one_help_line(capsys: pytest.CaptureFixtu
         assert any(name in line and summary in line for line in said.splitlines()), name
 
 
+@pytest.mark.slow
 def test_shared_options_have_help_texts(capsys: pytest.CaptureFixture[str]) -> None:
     """The shared options have help texts too."""
     build_app(["reads"])(["reads", "--help"])

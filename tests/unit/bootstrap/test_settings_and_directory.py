@@ -69,6 +69,7 @@ def test_founders_must_be_strings() -> None:
         BootstrapOptions(cluster="c", founders=[7101])
 
 
+@pytest.mark.slow
 def test_config_check_accepts_an_empty_directory_and_no_file(variables: pytest.MonkeyPatch, replog: Replog) -> None:
     variables.setenv("REPLOG_BOOTSTRAP_FOUNDERS", "web-3=127.0.0.1:7101")
     variables.setenv("REPLOG_STATE_MACHINE", "shop_sm:Shop")

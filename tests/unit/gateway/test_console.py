@@ -157,6 +157,7 @@ def test_jobs_are_listed_by_state(site: Site) -> None:
     ]
 
 
+@pytest.mark.slow(newest_python=True)
 def test_the_page_of_a_queue_with_dead_jobs_leads_to_the_bulk_commands(site: Site) -> None:
     for method in ("requeue_dead", "discard_dead"):
         (link,) = site.get("jobs?queue=mail").links(f"method?name=mail.{method}")
@@ -220,6 +221,7 @@ def test_a_page_says_when_the_cluster_is_down(site: Site, monkeypatch: pytest.Mo
     assert (found.status, "no leader" in found.html, "<main data-live>" in found.html) == (503, True, True)
 
 
+@pytest.mark.slow(newest_python=True)
 def test_a_table_with_an_underscore_is_hidden_whatever_its_stored_name() -> None:
     class Vault(replog.Part):
         _codes = replog.Table[str, str](name="codes")

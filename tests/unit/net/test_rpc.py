@@ -55,6 +55,7 @@ async def test_a_closed_port_is_reported_as_connection_refused() -> None:
     assert answer.problem == "connection refused"
 
 
+@pytest.mark.slow
 async def test_an_answer_may_be_as_large_as_a_frame() -> None:
     """A one-shot request can read any reply that a node may send, because both ends use the same size limit."""
     with fake_cluster(1) as (node,):

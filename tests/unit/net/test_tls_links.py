@@ -198,6 +198,7 @@ def test_reload_notices_a_change_that_keeps_the_size_and_the_time_of_a_file(tmp_
         credentials.reload()
 
 
+@pytest.mark.slow
 def test_a_node_refuses_to_reload_a_certificate_with_another_identity(tmp_path: Path) -> None:
     """A node refuses to reload a certificate with another identity, because its peers would reject it.
 

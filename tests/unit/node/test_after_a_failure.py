@@ -147,6 +147,7 @@ async def test_an_exception_in_a_driver_turn_stops_the_node_without_corruption(
         await cluster.wait_until_converged()
 
 
+@pytest.mark.slow
 async def test_a_partly_applied_slot_is_never_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """When the store fails in the middle of a slot, none of the slot's writes survive.
 

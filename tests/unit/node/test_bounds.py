@@ -58,6 +58,7 @@ def test_sessions_per_connection_are_limited() -> None:
     assert leader.driver.applier.sessions_open == SESSIONS_A_LINK_MAX
 
 
+@pytest.mark.slow
 def test_closed_sessions_do_not_count_towards_the_connections_limit() -> None:
     """Closed sessions do not count towards a connection's limit, so a client can keep opening new ones on it."""
     cluster = Drivers()
@@ -159,6 +160,7 @@ def test_the_decoder_rejects_a_frame_with_too_many_messages(kind: Kind) -> None:
         decode_payload(kind, msgspec.msgpack.encode([[25, 1]] * (MESSAGES_MAX + 1)), list)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "message",
     [Query(1, True, [b""] * 60_000), ChangeMembersRequest(1, (NodeId(1),) * MEMBERS_MAX, (NodeId(2),) * MEMBERS_MAX)],
@@ -198,6 +200,7 @@ class LargeReplyMachine(StateMachine):
         return bytes(2**20)
 
 
+@pytest.mark.slow
 def test_query_answer_bytes_per_turn_are_limited_and_the_rest_follow() -> None:
     """One turn builds a limited volume of query answers and sends them. Later turns deliver the rest in order."""
     cluster = Drivers(machine=lambda _clock: LargeReplyMachine())

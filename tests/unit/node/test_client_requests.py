@@ -50,6 +50,7 @@ async def test_a_single_node_cluster_commits_commands(tmp_path: Path) -> None:
         assert (await client.submit(b"a")).reply == b"1"
 
 
+@pytest.mark.slow
 async def test_a_node_dates_a_backup_by_its_own_clock(tmp_path: Path) -> None:
     """The node dates a backup by its own clock, because the reporter's clock may differ.
 

@@ -115,6 +115,7 @@ async def test_a_node_with_an_unknown_genesis_accepts_peers_of_only_one_genesis(
         assert await is_dropped(first)
 
 
+@pytest.mark.slow
 async def test_a_joining_node_knows_the_genesis_before_it_has_a_log(tmp_path: Path, unused_ports: list[int]) -> None:
     """A joining node knows the genesis before it has any log, because its first peer may be of an older cluster."""
     address = f"127.0.0.1:{unused_ports[0]}"
@@ -155,6 +156,7 @@ def directory_of_other_cluster(directory: Path, *founders: int) -> Path:
     return directory
 
 
+@pytest.mark.slow
 async def test_join_and_rejoin_refuse_another_clusters_directory(tmp_path: Path) -> None:
     """Join and rejoin refuse another cluster's directory and change nothing.
 

@@ -60,6 +60,7 @@ class SlowLedger(Ledger):
         return super().apply(state, command)
 
 
+@pytest.mark.slow
 async def test_a_slow_start_is_not_taken_for_a_step_of_the_clock(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -169,6 +170,7 @@ async def test_a_failed_start_leaves_no_write_only_in_the_journal(tmp_path: Path
         assert (await replica.submit(b"a")).reply == b"2"
 
 
+@pytest.mark.slow
 async def test_a_single_replica_shuts_down_without_waiting_for_a_transfer(
     tmp_path: Path, unused_ports: list[int]
 ) -> None:
@@ -232,6 +234,7 @@ async def test_cancelling_the_block_flushes_the_state_and_releases_the_directory
         assert int(await replica.query(b"a")) in (20, 21)
 
 
+@pytest.mark.slow
 async def test_a_replica_failure_cancels_the_block_and_raises_its_error(
     tmp_path: Path, unused_ports: list[int]
 ) -> None:

@@ -161,6 +161,7 @@ def test_a_stale_read_never_sees_a_partially_applied_slot(single: replog.Replica
     asyncio.run(program())
 
 
+@pytest.mark.slow
 def test_a_linearizable_read_waits_for_a_command_whose_caller_gave_up(single: replog.ReplicaConfig) -> None:
     """Otherwise the program could read that the command did not run, just before it does."""
 
@@ -420,6 +421,7 @@ def test_one_asyncio_task_may_open_a_replica_and_another_close_it(single: replog
 # --- blocking programs ---
 
 
+@pytest.mark.slow
 def test_a_blocking_replica_serves_many_threads_and_reports_its_terms(single: replog.ReplicaConfig) -> None:
     with ThreadPoolExecutor(4) as threads:
         with blocking.open_replica(single, Ledger(), options=replog.ClientOptions(timeout_s=DEADLINE_S)) as replica:

@@ -170,6 +170,7 @@ async def test_a_node_removed_while_it_was_down_learns_of_it_and_exits(tmp_path:
         assert isinstance(await cluster[3].ended(), MemberRemoved)
 
 
+@pytest.mark.slow
 async def test_the_leader_reports_a_learners_lag(tmp_path: Path) -> None:
     """The leader reports no lag for a learner that is down, and a lag of 0 once the learner has caught up."""
     async with running_cluster(tmp_path, count=1, newcomers=1) as cluster, cluster.client(1) as client:
@@ -302,6 +303,7 @@ async def test_of_two_directories_with_one_node_id_the_unrecorded_one_is_refused
             await asked(incarnations={"n2": "bb"})
 
 
+@pytest.mark.slow
 async def test_a_join_keeps_its_node_id_if_a_committed_change_is_reported_refused(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -325,6 +327,7 @@ async def test_a_join_keeps_its_node_id_if_a_committed_change_is_reported_refuse
         assert rejoined.members.incarnations["n3"] == rejoined.identity.incarnation.hex()
 
 
+@pytest.mark.slow
 async def test_a_removed_node_needs_the_address_option_to_rejoin(tmp_path: Path, unused_ports: list[int]) -> None:
     """The log forgets the address of a removed node."""
     directory, address = tmp_path / "new", f"127.0.0.1:{unused_ports[0]}"
@@ -336,6 +339,7 @@ async def test_a_removed_node_needs_the_address_option_to_rejoin(tmp_path: Path,
         assert (await rejoin_directory(client, directory, address)).members.learners == ("n3",)
 
 
+@pytest.mark.slow
 async def test_follow_yields_a_membership_entry(tmp_path: Path) -> None:
     """``follow`` yields a membership entry with the voters, the learners and their addresses."""
     async with running_cluster(tmp_path, count=3) as cluster, cluster.client() as client:

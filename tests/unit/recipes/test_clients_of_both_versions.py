@@ -180,6 +180,7 @@ def test_a_repeated_take_returns_the_first_job_in_the_callers_type(has_previous)
     assert [one.call(cls.queue.take).value for one in (before, after) for cls in (new, old)] == [1000, 1, 2000, 2]
 
 
+@pytest.mark.slow(newest_python=True)
 def test_nodes_convert_for_a_previous_class_only_from_cluster_version_14():
     old, new = services("unit", True)
     sandbox = unfinalized(old(), 13)
@@ -270,6 +271,7 @@ class Applied(list):
     def restore(self, file): ...
 
 
+@pytest.mark.slow(newest_python=True)
 @both_styles
 async def test_async_stores_and_watches_continue_across_the_activation(has_previous):
     old, new = services("unit", has_previous)

@@ -319,6 +319,7 @@ def test_a_block_chooses_its_retry(app: Sandbox, error: Exception, state: str, d
     assert (job.state, job.until and job.until - app.now) == (state, delay)
 
 
+@pytest.mark.slow(newest_python=True)
 def test_below_version_12_a_retry_option_is_an_ordinary_failure() -> None:
     class App(replog.Service):
         jobs = Queue[str]()
@@ -355,6 +356,7 @@ def test_a_retry_option_that_a_subclass_lacks_is_an_ordinary_failure(error: Exce
     assert (job.state, job.until) == ("delayed", app.now + SECOND)
 
 
+@pytest.mark.slow(newest_python=True)
 def test_a_batch_skips_a_job_for_which_a_subclass_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_module, "BATCH_JOBS_MAX", 2)
     app, jobs = Sandbox(Subclassed()), Subclassed.jobs
@@ -366,6 +368,7 @@ def test_a_batch_skips_a_job_for_which_a_subclass_fails(monkeypatch: pytest.Monk
     assert ([job.id for job in app.call(jobs.scan)], len(app.timer_failures)) == ([3], 1)
 
 
+@pytest.mark.slow(newest_python=True)
 def test_a_handler_that_takes_no_result_keeps_none() -> None:
     class App(replog.Service):
         jobs = Queue[str, Receipt]()
@@ -418,6 +421,7 @@ def test_json_has_no_private_field(app: Sandbox) -> None:
     assert set(shown) == {field.name for field in attrs.fields(Job) if not field.name.startswith("_")}
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize("action", ["requeue", "discard"])
 def test_one_command_reaches_the_jobs_that_were_dead_then(action: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_module, "BATCH_JOBS_MAX", 2)

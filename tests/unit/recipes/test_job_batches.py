@@ -74,6 +74,7 @@ def test_workers_share_commands_and_take_no_spare_job(library: str, replies_to_l
     run(library, body)
 
 
+@pytest.mark.slow(newest_python=True)
 def test_jobs_are_taken_ahead_in_the_same_commands(monkeypatch: Any) -> None:
     monkeypatch.setitem(vars(App.mail), "_attempts_max", 2)
 
@@ -295,6 +296,7 @@ def test_no_job_is_on_its_way_when_a_suspect_begins_its_last_attempt(library: st
     run(library, body, lambda _: Sandbox(Twice()))
 
 
+@pytest.mark.slow(newest_python=True)
 def test_a_suspect_that_a_subclass_takes_ahead_loses_its_attempt() -> None:
     class Skipping(Queue[str]):
         def take(self, taker: str = "") -> Job[str] | None:

@@ -199,6 +199,7 @@ def test_a_repeated_request_gets_the_same_job_with_the_whole_time_limit(app: San
         app.advance(9 * SECOND)
 
 
+@pytest.mark.slow(newest_python=True)
 def test_a_new_version_decides_the_length_of_new_leases_and_shortens_none(app: Sandbox) -> None:
     class Hasty(replog.Service, version=2, previous=App):
         mail = Queue[str](lease=2 * SECOND)

@@ -173,6 +173,7 @@ async def test_an_embedded_store_needs_no_watch_and_no_quorum_for_its_records_an
         await eventually(lambda: not state.awaits_commits and cluster[1].node.after_turn is None)
 
 
+@pytest.mark.slow(newest_python=True)
 async def test_other_commands_do_not_wake_an_embedded_reader(tmp_path):
     async with journal(tmp_path, count=1) as (cluster, client), embedded(cluster, cluster[1]) as replica:
         await pass_through(client, reader := NOTES.follow(replica), "a")
@@ -361,6 +362,7 @@ async def test_start_skips_only_the_records_that_were_trimmed_before_the_first_s
         await anext(reader)
 
 
+@pytest.mark.slow(newest_python=True)
 async def test_start_waits_for_the_next_record_of_a_log_that_is_trimmed_to_its_end(tmp_path):
     async with journal(tmp_path, count=1) as (_, client), NOTES.follow(client, after="start") as reader:
         await client.call(NOTES.trim, await client.call(NOTES.append, Note("old")))

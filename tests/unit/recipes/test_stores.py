@@ -178,6 +178,7 @@ async def test_a_store_without_a_kind_goes_on_and_never_spreads_its_loss(autojum
     assert (await checkpoint(newer.orders, sandbox, store, after=store.cursor), store.units) == (3, 53)
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize(
     ("type_of", "value_of"),
     [
@@ -481,6 +482,7 @@ def test_invalid_arguments_are_refused_at_once(sandbox, options):
 # --- scheduled checkpoints ---
 
 
+@pytest.mark.slow(newest_python=True)
 async def test_a_checkpoint_needs_age_and_weight_and_a_trim_needs_age_and_a_checkpoint(autojump_clock, events, sandbox):
     async with NOTES.replicate(link := Link(sandbox), ListStore(), **SCHEDULED):
         assert await after(sandbox, 0.9 * HOUR) == (0, 0)
@@ -704,6 +706,7 @@ async def test_a_standby_and_a_restarted_store_with_a_kind_have_the_first_result
         assert await standby.submit(Note("d"), idempotency_key="k") == (4, "d")
 
 
+@pytest.mark.slow(newest_python=True)
 async def test_only_an_outage_ends_the_wait_for_a_slow_store(autojump_clock, events):
     class Slow(ListStore):
         async def apply(self, record):

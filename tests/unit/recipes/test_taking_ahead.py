@@ -67,6 +67,7 @@ def test_one_command_acknowledges_and_takes(ahead: int, version: int, sent: str)
     run("trio", body, partial(unfinalized, cluster_version=version))
 
 
+@pytest.mark.slow(newest_python=True)
 @both_libraries
 @pytest.mark.parametrize("end", ["stop", "break", "a long job"])
 @pytest.mark.parametrize("is_reply_lost", [False, True])

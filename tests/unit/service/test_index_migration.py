@@ -84,6 +84,7 @@ def filled(monkeypatch, cluster_version=11):
     return sandbox
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize(("cluster_version", "is_bounded"), [(10, False), (11, True)])
 def test_no_lookup_computes_the_entries_of_other_rows(monkeypatch, cluster_version, is_bounded):
     sandbox, entries, most = filled(monkeypatch, cluster_version), [], 0

@@ -117,6 +117,7 @@ def test_the_values_of_a_part_are_tried():
     sandbox.restart(Before())
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize(
     ("new", "write", "reported"),
     [
@@ -186,6 +187,7 @@ def test_a_unique_value_that_changes_when_it_is_stored_is_refused():
     assert "by_value changes" in run(deployed(numbers(row=float, value_of=repr, unique=True), 1))
 
 
+@pytest.mark.slow(newest_python=True)
 def test_a_row_that_grows_beyond_the_limit_is_found_beforehand():
     sandbox = deployed(numbers(up=lambda text: bytes(int(text)), row=bytes), 2**24)
     assert "the limit" in run(sandbox)
@@ -445,6 +447,7 @@ def after_a_plain_machine(plain_keys):
     return sandbox
 
 
+@pytest.mark.slow(newest_python=True)
 @pytest.mark.parametrize("is_aborted", [False, True])
 def test_an_activation_deletes_only_its_own_keys(is_aborted):
     used, clean = after_a_plain_machine(PLAIN_KEYS), after_a_plain_machine({})

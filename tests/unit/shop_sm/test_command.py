@@ -25,6 +25,7 @@ def stock_shop(shop: Shop) -> None:
     assert shop("customer", "add", "c-1", "--name", "Ann").code == 0
 
 
+@pytest.mark.slow
 def test_an_order_from_the_command_line(shop: Shop) -> None:
     """The CLI places, pays, ships and delivers an order, and shows its lines and total."""
     stock_shop(shop)
@@ -39,6 +40,7 @@ def test_an_order_from_the_command_line(shop: Shop) -> None:
     assert "5.00 USD" in shop("totals").out
 
 
+@pytest.mark.slow
 def test_a_refusal_prints_to_stderr_and_exits_with_4(shop: Shop) -> None:
     """A refused command writes its message to stderr and nothing to stdout, so a pipe receives no false result."""
     stock_shop(shop)
@@ -52,6 +54,7 @@ def test_a_refusal_prints_to_stderr_and_exits_with_4(shop: Shop) -> None:
     assert shop("order", "list", "--customer", "nobody").code == ExitCode.REFUSED
 
 
+@pytest.mark.slow
 def test_every_output_has_a_json_form(shop: Shop) -> None:
     """``--json`` prints one object with a schema version and named fields. Statuses are words, and days are dates."""
     stock_shop(shop)
@@ -209,6 +212,7 @@ def test_an_invalid_duration_is_a_usage_error(shop: Shop, seconds: str) -> None:
         assert "is not a valid duration" in told.err
 
 
+@pytest.mark.slow
 def test_paying_a_cancelled_order_reports_a_refund_due(shop: Shop) -> None:
     """Paying a cancelled order reports that the payment is recorded and a refund is due. ``order show`` lists it."""
     stock_shop(shop)
@@ -276,6 +280,7 @@ def test_a_name_that_is_not_valid_utf_8_is_refused(shop: Shop) -> None:
         assert (done.code, "is not valid UTF-8" in done.err) == (ExitCode.USAGE, True)
 
 
+@pytest.mark.slow
 def test_shipping_with_the_wrong_unit_count_asks_for_a_recount(shop: Shop) -> None:
     """Shipping with the wrong ``--units`` asks for a recount. An order or return without lines is a usage error."""
     stock_shop(shop)
@@ -287,6 +292,7 @@ def test_shipping_with_the_wrong_unit_count_asks_for_a_recount(shop: Shop) -> No
         assert (done.code, "write each as sku=quantity" in done.err) == (ExitCode.USAGE, True)
 
 
+@pytest.mark.slow
 def test_order_show_itemizes_the_total(shop: Shop, log: MemoryLog) -> None:
     """``order show`` lists the goods, shipping, tax, total and the refund due for a cancelled part.
 
@@ -421,6 +427,7 @@ def test_a_retried_refund_returns_its_original_result(shop: Shop, log: MemoryLog
     assert shop(*whole, "--json").fields == told
 
 
+@pytest.mark.slow
 def test_a_refund_with_nothing_owed_is_refused_with_the_reason(shop: Shop, log: MemoryLog) -> None:
     """A refund with nothing owed is refused, and the error lists earlier refunds or the unknown cancellation."""
     stock_shop(shop)
@@ -493,6 +500,7 @@ def test_a_conflicting_reference_id_or_name_gives_an_error_with_advice(
     assert step in done.err
 
 
+@pytest.mark.slow
 def test_refunding_a_card_order_requires_the_by_hand_option(shop: Shop, log: MemoryLog) -> None:
     """``order refund`` rejects an order paid by card, which is refunded automatically, unless given ``--by-hand``.
 

@@ -398,6 +398,7 @@ def test_an_id_of_an_order_with_other_zeros_is_refused(run_import: Import, shop:
     assert run_import("order", orders_file(row), "--keep-ids", "--update", "--dry-run").code == 0
 
 
+@pytest.mark.slow
 def test_the_last_line_has_the_totals_of_the_whole_shop(run_import: Import) -> None:
     products = [run_import("product", products_file(sku)).out for sku in "ab"]
     assert products[1].splitlines()[-1] == "the shop holds 2 products, 6 units in stock worth 12.00 USD"

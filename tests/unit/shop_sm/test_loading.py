@@ -91,6 +91,7 @@ async def test_lines_appended_to_a_file_are_loaded() -> None:
     assert log.shop.violations() == []
 
 
+@pytest.mark.slow
 async def test_refused_orders_are_counted_and_the_reason_is_reported() -> None:
     """The first customer's name is taken, so only that customer's orders are refused."""
     imported, log = first_orders(20), MemoryLog()

@@ -79,7 +79,7 @@ class ShopAndModel(RuleBasedStateMachine):
         assert differences(self.shop, self.model) == []
 
 
-TestShopAndModel = ShopAndModel.TestCase
+TestShopAndModel = pytest.mark.slow(ShopAndModel.TestCase)
 TestShopAndModel.settings = settings(max_examples=40, stateful_step_count=40, deadline=None)
 
 

@@ -12,6 +12,7 @@ from shop_sm.model.currencies import DECIMALS
 from shop_sm.model.money import format_money, parse_money
 
 
+@pytest.mark.slow
 @given(st.integers(0, 10**15), st.sampled_from(["USD", "JPY", "XOF", "KWD", "CLF"]))
 def test_an_amount_survives_a_format_and_parse_round_trip(minor: int, currency: str) -> None:
     """Formatting an amount and parsing it again returns the same amount."""

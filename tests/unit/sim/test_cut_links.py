@@ -65,6 +65,7 @@ def test_a_flapping_link_moves_the_leader_once_at_most(cut_s: float, healed_s: f
     assert cluster[1].is_leading
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("middle", ["witness", "old", "full"])
 def test_the_node_that_is_cut_off_names_the_leader_if_no_transfer_helps(middle: str) -> None:
     cluster = WideArea(witnesses=[2] * (middle == "witness"), old=[2] * (middle == "old"))
@@ -76,6 +77,7 @@ def test_the_node_that_is_cut_off_names_the_leader_if_no_transfer_helps(middle: 
     assert cluster.elections == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_cut", "leader"), [(True, 1), (False, 2)])
 def test_the_other_voters_tell_whom_a_preferred_voter_of_an_older_release_reaches(is_cut: bool, leader: int) -> None:
     cluster = WideArea(priorities={2: 1}, old=[2])

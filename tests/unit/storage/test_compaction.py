@@ -82,6 +82,7 @@ def test_compaction_fails_on_a_corrupt_row(quick_path: Path) -> None:
             compact(store)
 
 
+@pytest.mark.slow
 def test_a_reader_that_grows_the_log_is_reported(quick_path: Path) -> None:
     with opened(quick_path / "node", LogLimits(journal=False)) as log:
         assert isinstance(log.log, LmdbLogStore)
@@ -121,6 +122,7 @@ def check_node(path: Path) -> None:
     assert (path / "origin").exists()
 
 
+@pytest.mark.slow
 def test_a_stopped_node_is_compacted(quick_path: Path) -> None:
     make_node(quick_path / "node")
     with closing(open_directory(quick_path / "node")), pytest.raises(Refused):

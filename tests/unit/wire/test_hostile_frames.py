@@ -43,6 +43,7 @@ def read_or_refuse(data: bytes) -> list[object] | None:
         return None
 
 
+@pytest.mark.slow(newest_python=True)
 @given(st.binary(max_size=200))
 @example(b"GET / HTTP/1.1\r\n\r\n")
 @example(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")

@@ -91,7 +91,7 @@ def serving(*words: object, before: tuple[str, ...] = (), stdin: int | None = No
             process.kill()
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.slow)])
 def test_a_signal_stops_the_node_cleanly(file: Path, number: signal.Signals) -> None:
     """The node logs its address, the signal and the completed stop as JSON lines, and exits with 0."""
     format_data(file)

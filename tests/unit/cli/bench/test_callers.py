@@ -181,6 +181,7 @@ async def test_a_payload_is_sent_with_its_placeholders_filled(text: str, is_hex:
     assert client.submitted == [payload]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [

@@ -151,6 +151,7 @@ def test_an_interrupted_join_prints_how_to_resume(error: BaseException, capsys: 
     assert "run the same command again" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_rejoin_mentions_disaster_recovery_only_for_a_lost_quorum(
     replog: Replog, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -45,6 +45,7 @@ def test_a_file_of_the_csv_module_arrives_wherever_its_evidence_is(run_import: I
     assert list(target.rows(target.table).values()) == [Part(*row) for row in rows], done.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lines", "option"),
     [

@@ -25,6 +25,7 @@ Level = enum.IntEnum("Level", ["LOW", "HIGH"])
 Access = enum.Flag("Access", ["READ", "WRITE"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hint", "cell", "value"),
     [
@@ -101,6 +102,7 @@ def test_a_doubtful_file_is_refused_with_the_options_that_decide(
         assert list(target.rows(target.table).values()) == values
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hint", "cell", "options", "values"),
     [
@@ -224,6 +226,7 @@ def test_a_flat_object_may_have_only_a_tuple_key_and_a_field_named_data(run_impo
     assert target.rows(target.table) == {(1, 2): row([3])}
 
 
+@pytest.mark.slow
 def test_an_export_of_foreign_spellings_comes_back(run_import: Import) -> None:
     row, texts = record(text=str | None, data=list[bytes]), ["NA", "b'a'", "X'00'", "\\x00", "\\x0", "é", "00FF00FF"]
     assert_comes_back(run_import, bytes, row, {text.encode(): row(text, [text.encode()]) for text in texts})

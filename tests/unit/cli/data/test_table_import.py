@@ -203,6 +203,7 @@ def test_a_field_whose_name_looks_like_a_formula_comes_back(run_import: Import) 
     assert_comes_back(run_import, int, row, {1: {"@id": "a", "'+1": 2, "count": 3}})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("hint", "text"), [(int | str, " 5"), (Any, " [1]"), (Any, ' "a"'), (Any, " null")])
 def test_an_export_that_quotes_every_name_is_not_misread(run_import: Import, hint: Any, text: str) -> None:
     """Its header looks like that of any program which quotes all cells."""
@@ -458,6 +459,7 @@ def test_null_is_none_only_in_an_export(run_import: Import) -> None:
         assert [row["text"] for row in target.rows(target.table).values()] == values
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("key", "options"), [(str, "--key a --ignore b"), (tuple[str, int], "--key a --key b")])
 def test_a_missing_key_is_no_empty_string(run_import: Import, key: Any, options: str) -> None:
     done = run_import(service(key, int), "rows", "a,b,row\nx,1,5\n,2,5\n", *options.split())
@@ -506,6 +508,7 @@ class Model(pydantic.BaseModel, frozen=True):
     count: pydantic.PositiveInt
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", [Validated, Model, record(name=str, count=Annotated[int, msgspec.Meta(gt=0)])])
 def test_constraints_are_checked_or_skipped_and_change_no_value(run_import: Import, row: Any) -> None:
     target, text = service(int, row), "key,name,count\n1,ann,1\n2,bob,-1\n"
@@ -563,6 +566,7 @@ def test_a_row_is_overwritten_only_when_asked(run_import: Import, options: str, 
     target.call(Billing.note, "runs the invariants", 1, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lines", "option", "code"),
     [
@@ -687,6 +691,7 @@ def test_a_batch_of_an_interrupted_import_may_arrive_after_the_check(run_import:
     assert (run_import(client, "invoices", INVOICES).code, len(target.rows(Billing.invoices))) == (0, 7)
 
 
+@pytest.mark.slow
 def test_a_batch_is_limited_by_its_bytes_and_by_the_nodes_time(
     run_import: Import, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -714,6 +719,7 @@ def test_the_time_of_a_batch_includes_the_rows_that_it_replaces(
     assert client.batches[-3:] == [1, 1, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["_ANSWER_BYTES", "_ANSWER_S"])
 def test_the_records_after_a_full_answer_are_sent_again(
     run_import: Import, monkeypatch: pytest.MonkeyPatch, limit: str
@@ -816,6 +822,7 @@ def test_a_row_that_down_cannot_restore_is_found_before_any_is_replaced(run_impo
     assert (done.code, "down=" in done.err, state_of(target)) == (2, True, before)
 
 
+@pytest.mark.slow
 def test_a_row_is_stored_for_the_active_version_and_only_without_loss(run_import: Import) -> None:
     class Cents(replog.Service, version=2, min_version=1):
         prices = replog.Table[str, int]()

@@ -59,6 +59,7 @@ def problems(replog: Replog, file: Path) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 def test_a_good_file_has_no_warnings(replog: Replog, file: Path) -> None:
     """A formatted directory, a complete member list and a loadable state machine produce no warning."""
     write(file)
@@ -76,6 +77,7 @@ def test_the_last_line_says_whether_the_check_found_a_problem(replog, file):
     assert "no problem" in replog("config", "check", file).out.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_every_setting_is_shown_with_its_origin(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each setting shows whether its value comes from the file, an environment variable or the default."""
     write(file, "[paxos]", "window_slots = 32")
@@ -207,6 +209,7 @@ def test_the_old_config_file_stays_valid_after_a_rejoin(replog: Replog, file: Pa
     assert problems(replog, file) == []
 
 
+@pytest.mark.slow
 def test_a_damaged_identity_is_a_problem(replog: Replog, file: Path) -> None:
     """A corrupt identity file is a problem, because ``serve`` reads it at startup."""
     write(file)
@@ -257,6 +260,7 @@ def test_free_space_is_measured_in_the_log_directory(
     assert "has 0 bytes free" in said
 
 
+@pytest.mark.slow
 def test_a_state_machine_that_cant_be_loaded_is_a_problem(replog: Replog, file: Path) -> None:
     """The check imports the state machine as ``serve`` does, and reports the import error."""
     write(file, machine="no_such_module:Shop")
@@ -265,6 +269,7 @@ def test_a_state_machine_that_cant_be_loaded_is_a_problem(replog: Replog, file: 
     assert "No module named 'no_such_module'" in problem
 
 
+@pytest.mark.slow
 def test_a_missing_state_machine_setting_is_a_problem(replog: Replog, file: Path) -> None:
     """A missing ``state_machine`` setting is reported with the message that ``serve`` would exit with."""
     write(file, machine="")
@@ -351,6 +356,7 @@ def test_a_dns_timeout_produces_a_warning_and_the_check_finishes(
     assert warning.startswith("n2 can't be reached at slow.test:7101 from here: the DNS lookup timed out after")
 
 
+@pytest.mark.slow
 def test_an_unreadable_directory_is_a_problem(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A permission error is reported as a problem that names the directory, and does not abort the check."""
 

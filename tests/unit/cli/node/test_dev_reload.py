@@ -51,6 +51,7 @@ def test_after_a_failed_import_a_new_module_is_a_change(tmp_path: Path) -> None:
     assert sources.take_changes() == [str(tmp_path / "missing.py")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("existing", ["", "tax_rules/eu"])
 @pytest.mark.parametrize("statement", ["import tax_rules.eu.vat", "from tax_rules.eu import vat"])
 def test_a_missing_module_is_a_change_in_whichever_folder_it_appears(

@@ -6,6 +6,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, ClassVar
 
+import pytest
 import trio
 
 from replog import LocalCluster, NodeId
@@ -34,6 +35,7 @@ def test_a_plain_state_machine_gets_neither() -> None:
     assert "replog call" not in screen.hints()
 
 
+@pytest.mark.slow
 async def test_the_start_has_no_time_limit(tmp_path: Path, autojump_clock: object) -> None:
     class Slow(LocalCluster):
         pids: ClassVar[dict[str, int]] = {"n1": 1}

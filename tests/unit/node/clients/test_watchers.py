@@ -346,6 +346,7 @@ def test_occasional_changes_reach_many_watchers_without_a_pause() -> None:
         harness.cluster.clock.now_s += 101 * watchers.BATCH_COST_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "share"), [(50, 1 / watchers.PAUSE_FACTOR_MAX), (2000, 0.5)])
 def test_watchers_take_a_bounded_share_of_a_busy_leaders_time(count: int, share: float) -> None:
     harness, step_s = WatchHarness(1), count * watchers.BATCH_COST_S / 2

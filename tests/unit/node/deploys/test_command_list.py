@@ -227,6 +227,7 @@ def test_all_members_wait_for_a_command_if_only_the_later_version_of_one_drops_i
     assert differences(cluster) == [(("added", "repeat"), ())] * 3
 
 
+@pytest.mark.slow
 def test_a_member_reports_only_the_missing_commands_of_the_version_in_force() -> None:
     cluster = running(New)
     deploy(cluster, Removed, 1, 2, 3)
@@ -294,6 +295,7 @@ def test_an_entry_that_was_checked_against_another_membership_adds_nothing() -> 
     )
 
 
+@pytest.mark.slow
 def test_a_command_with_since_also_waits_for_its_version() -> None:
     cluster = running()
     deploy(cluster, Versioned, 1, 2, 3)
@@ -304,6 +306,7 @@ def test_a_command_with_since_also_waits_for_its_version() -> None:
     assert call(cluster, "added")
 
 
+@pytest.mark.slow
 def test_a_version_is_not_activated_while_its_commands_are_refused() -> None:
     class Other(Versioned, version=2):
         @replog.command

@@ -71,6 +71,7 @@ def test_one_late_row_that_differs_on_one_member_refuses_the_version(place, usua
     assert (answer.state, f"n{member.number} " in answer.reason) == (UpgradeState.REFUSED, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "up", [lambda row: First.others[row], lambda _: len(First.others), lambda _: sum(First.others.values())]
 )
@@ -84,6 +85,7 @@ def test_conversions_that_have_read_different_values_are_not_compared(up) -> Non
     assert (comparison.count >= 100, comparison.problem) == (True, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("differs", [False, True])
 def test_release_0_5_exchanges_a_sample(differs) -> None:
     cluster, leader, member = with_odd_member(second(), second(lambda row: row + differs))

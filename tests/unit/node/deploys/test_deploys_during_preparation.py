@@ -112,6 +112,7 @@ def test_the_steps_start_again_when_the_code_in_force_changes_under_the_same_lea
     assert cursor_after(4) <= first  # a preparation first deletes its earlier entries
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_flushed_a_step", [False, True])
 def test_a_member_with_the_old_code_skips_an_aborted_preparation_with_a_snapshot(has_flushed_a_step: bool) -> None:
     cluster = deployed(3)

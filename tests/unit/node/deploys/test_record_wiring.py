@@ -65,6 +65,7 @@ async def test_a_stopping_voter_stops_accepting_before_it_stops_applying(tmp_pat
         assert [kind for kind in events if kind in (StopAccepting, StopApplying)] == [StopAccepting, StopApplying]
 
 
+@pytest.mark.slow
 async def test_a_replica_records_a_result_in_its_data_directory_before_it_replies(tmp_path):
     data = tmp_path / "data"
     membership = Membership(version=1, voters=(1,))

@@ -166,12 +166,14 @@ def test_an_abort_stops_an_activation_that_is_not_applied_yet() -> None:
     assert (leader.driver.applier.versions.newest_machine, leader.driver.applier.versions.aborts) == (1, 1)
 
 
+@pytest.mark.slow
 def test_a_leader_without_a_quorum_does_not_say_that_there_is_nothing_to_abort() -> None:
     leader = (cluster := deployed(3)).wait_for_leader()
     leader.is_partitioned = True
     assert {ask(cluster, leader, action=UpgradeAction.ABORT).state for _ in range(3)} == {UpgradeState.WAITING}
 
 
+@pytest.mark.slow
 def test_members_that_convert_a_row_differently_refuse_the_activation() -> None:
     leader = (cluster := deployed(3)).wait_for_leader()
     cluster.stop(other := follower_of(cluster).number)
@@ -252,6 +254,7 @@ def test_only_an_insert_adds_steps_and_they_stay_few(is_insert) -> None:
     assert steps == [1 + turn * (4 if is_insert else 1) for turn in range(8)]
 
 
+@pytest.mark.slow
 def test_a_preparation_gains_on_a_writer_of_rows_without_an_index() -> None:
     Request(cluster := with_words_deployed(200), UpgradeAction.ACTIVATE, 2).ask()
     for turn in range(10):

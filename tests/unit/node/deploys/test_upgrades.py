@@ -203,6 +203,7 @@ def test_a_node_stops_if_its_code_turns_out_to_be_too_new_although_no_version_ha
         node.driver.upgrades.step(cluster.clock.now_s)
 
 
+@pytest.mark.slow
 def test_an_activation_counts_as_proposed_until_its_preparation_has_ended() -> None:
     """A caller whose timeout ends takes ``MIGRATING`` to mean that the version is in force."""
     cluster = Drivers(machine=lambda _clock: Second(), founding_version=OLD)

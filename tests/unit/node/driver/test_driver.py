@@ -186,6 +186,7 @@ def pieces_of(link: FakeClientLink) -> int:
     return sum(bool(message.entries) for message in link.received if isinstance(message, Entries))
 
 
+@pytest.mark.slow
 def test_subscribers_are_served_fairly_by_client_identity() -> None:
     """Subscribers are served fairly by client identity, however many connections an identity has.
 

@@ -130,6 +130,7 @@ async def accepted(listener: trio.SocketListener, member: Member) -> Link:
     return link
 
 
+@pytest.mark.slow
 async def test_the_dialing_node_closes_a_silent_connection_and_redials(tmp_path: Path) -> None:
     """n1 dials n3, which completes every handshake and then stays silent."""
     async with running_cluster(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:

@@ -298,6 +298,7 @@ async def test_an_abandoned_handshake_is_not_logged_as_a_refusal(tmp_path: Path,
     assert "link_refused" not in {line["event"] for line in lines}
 
 
+@pytest.mark.slow
 async def test_a_cluster_that_rejects_credentials_is_reported_refused_not_down(
     tmp_path: Path, certificates: Path
 ) -> None:
@@ -332,6 +333,7 @@ async def test_five_hundred_stalled_handshakes_do_not_block_a_valid_client(tmp_p
             sock.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("modes", [("off", "accept-both"), ("accept-both", "required")])
 async def test_nodes_in_adjacent_tls_modes_connect_to_each_other(
     tmp_path: Path, certificates: Path, modes: tuple[str, str]
@@ -366,6 +368,7 @@ async def test_each_request_detects_whether_the_node_uses_tls_in_accept_both_mod
     assert problems == 6 * [""]
 
 
+@pytest.mark.slow
 async def test_retiring_a_ca_closes_connections_that_have_not_sent_hello(tmp_path: Path) -> None:
     """Retiring a CA also closes connections that have finished the TLS handshake but have not sent ``Hello``.
 

@@ -169,6 +169,7 @@ async def test_peers_and_one_shot_requests_connect_when_client_slots_are_full(tm
             link.close()
 
 
+@pytest.mark.slow
 async def test_a_flood_of_silent_connections_does_not_lock_out_a_client(tmp_path: Path) -> None:
     """Silent connections stay within the pending limit, and a client that sends its handshake is accepted."""
     async with running_cluster(tmp_path, count=1) as cluster:

@@ -239,6 +239,7 @@ def test_a_scrub_step_is_limited_in_bytes(quick_path: Path) -> None:
         assert [store.scrub(Slot(slot), slots_max=64) for slot in (1, 2, 4, 5)] == [(2, []), (4, []), (5, []), (1, [])]
 
 
+@pytest.mark.slow
 def test_extra_slots_are_compacted_only_when_free_pages_are_scarce(quick_path: Path) -> None:
     """Deleting slots does not shrink the file, so the log keeps extra slots while it has enough free pages."""
     with opened(quick_path / "node", LogLimits(journal=False)) as store:
@@ -282,6 +283,7 @@ def test_slots_kept_for_lagging_nodes_are_deleted_before_the_quota_is_hit(quick_
         assert keep_retained(store, 199, retained_bytes=2**63) == compacted, "there is room, so the tail stays"
 
 
+@pytest.mark.slow
 def test_is_short_becomes_true_before_is_nearly_full(quick_path: Path) -> None:
     """``is_short`` becomes true before ``is_nearly_full``, so that slots kept for lagging nodes are deleted first."""
     with opened(quick_path / "node", LogLimits(bytes_max=40 * MIB, reserve_bytes=10 * MIB, journal=False)) as store:
@@ -293,6 +295,7 @@ def test_is_short_becomes_true_before_is_nearly_full(quick_path: Path) -> None:
     assert set(said) == {(False, False), (True, False), (True, True)}
 
 
+@pytest.mark.slow
 def test_a_compaction_step_deletes_fewer_slots_if_they_are_large(quick_path: Path) -> None:
     with opened(quick_path / "node", LogLimits(journal=False)) as store:
         for slot in range(1, 41):

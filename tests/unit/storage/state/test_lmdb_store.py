@@ -418,6 +418,7 @@ def test_interleaved_readers_do_not_rebuild_a_large_frame_for_each_chunk(
     store.close()
 
 
+@pytest.mark.slow
 def test_a_flush_raises_storage_full_while_a_snapshot_blocks_map_growth(path: Path) -> None:
     """An open snapshot keeps the map from growing, so the flush raises ``StorageFull`` until the snapshot is closed."""
     store = open_store(path)

@@ -7,7 +7,6 @@ clusters are recreated, because two clusters of the same code can differ in spee
 
 from __future__ import annotations
 
-import os
 import random
 import shutil
 import tempfile
@@ -26,6 +25,7 @@ from replog.cli_kit import note
 
 from .child_process import family_cpu_s
 from .cluster_pool import Setup
+from .cluster_files import copy_cluster, sync_and_warm
 from .confidence_intervals import throughput
 from .errors import ChildFailed
 from .load.burst_runner import SliceRunner, WriteCounter, open_slice_runner
@@ -104,12 +104,6 @@ async def measure_interleaved(
     return run.outcome()
 
 
-def _copy_cluster(source: Path, target: Path) -> None:
-    """Copy a stopped local cluster without its addresses, and without the files by which a node refuses a copy."""
-    shutil.copytree(source, target, ignore=shutil.ignore_patterns("n?.toml", "n?.log", "origin"))
-    os.sync()
-
-
 class _Run:
     """The working state of one benchmark run that loads several clusters alternately (``measure_interleaved``)."""
 
@@ -121,6 +115,7 @@ class _Run:
         self._options = options
         self._folder = folder
         self._step = step
+        self._cluster_folders: dict[Setup, Path] = {}
         self._rng = random.Random()
         self._background_cpu_s: Counter[str] = Counter()
         self._background_s: Counter[str] = Counter()
@@ -168,10 +163,10 @@ class _Run:
 
     @asynccontextmanager
     async def _new_cluster(self, setup: Setup) -> AsyncIterator[Cluster]:
-        folder = Path(tempfile.mkdtemp(dir=self._folder))
+        folder = self._cluster_folders[setup] = Path(tempfile.mkdtemp(dir=self._folder))
         try:
             if setup.copy_of:
-                await trio.to_thread.run_sync(_copy_cluster, setup.copy_of, folder / REPLICAS_FOLDER)
+                await trio.to_thread.run_sync(copy_cluster, setup.copy_of, folder / REPLICAS_FOLDER)
             async with setup.system.running(folder, setup.hosts) as cluster:
                 await setup.prepare(cluster)
                 yield cluster
@@ -197,7 +192,11 @@ class _Run:
                     elif cell.setup in clusters:
                         runner = await self._start_generator(stack, cell, clusters[cell.setup], writes[cell.setup])
                         generators[cell] = runner
-                        runners[cell] = partial(self._sustained_slice if cell.open_label else self._slice, runner)
+                        runners[cell] = (
+                            partial(self._sustained_slice, cell.setup, runner)
+                            if cell.open_label
+                            else partial(self._slice, runner)
+                        )
             await self._take_turns(runners, clusters, instance, rounds)
             sustained = {cell: generators[cell] for cell in runners if cell.open_label}
             await self._take_turns(self._open_loops(sustained, instance), clusters, instance, rounds)
@@ -226,15 +225,15 @@ class _Run:
         if not (rate_per_s := _OPEN_LOOP_SHARE * min(rates, default=0.0)):
             return {}
         return {
-            self._open_cells[cell]: partial(self._sustained_slice, runner, rate_per_s)
+            self._open_cells[cell]: partial(self._sustained_slice, cell.setup, runner, rate_per_s)
             for cell, runner in generators.items()
         }
 
     async def _slice(self, runner: SliceRunner) -> Measurement:
         return await runner.run(ramp_s=RAMP_S, seconds=self._options.seconds)
 
-    async def _sustained_slice(self, runner: SliceRunner, rate_per_s: float = 0.0) -> Measurement:
-        await trio.to_thread.run_sync(os.sync)  # The kernel must not write another system's pages during this slice.
+    async def _sustained_slice(self, setup: Setup, runner: SliceRunner, rate_per_s: float = 0.0) -> Measurement:
+        await trio.to_thread.run_sync(sync_and_warm, self._cluster_folders[setup])
         seconds = max(self._options.seconds, _SUSTAINED_SLICE_S_MIN)
         return await runner.run(ramp_s=_SUSTAINED_RAMP_S, seconds=seconds, rate_per_s=rate_per_s)
 

@@ -100,6 +100,12 @@ def test_nothing_is_shed_if_every_call_would_succeed(case: str) -> None:
     assert outcomes(load, speed=speed, latency_s=latency_s) == expected
 
 
+@pytest.mark.parametrize(("latency_s", "timeout_s"), [(0.25, 1), (0.4, 2)])
+def test_a_rising_load_on_a_distant_link_is_no_overload(latency_s: float, timeout_s: float) -> None:
+    link = {"latency_s": latency_s, "timeouts_s": [timeout_s], "judged_s": (0, 14)}
+    assert set(outcomes(lambda at_s: 15 if at_s > 10 else 0.5, speed=lambda _: 100, **link)) == {"success"}
+
+
 def test_a_burst_after_an_overload_may_use_its_whole_timeout() -> None:
     counts = outcomes(lambda at_s: 3 if at_s < 15 or 30 < at_s < 34 else 0.3, judged_s=(16, 50))
     assert set(counts) == {"success"}

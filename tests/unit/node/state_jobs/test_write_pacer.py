@@ -30,7 +30,12 @@ def test_the_buffer_outlasts_the_flush_and_is_mostly_used(pacer: WritePacer, too
     assert 0.7 < size < 0.99
 
 
+def test_one_large_slot_does_not_stop_the_other_writers(pacer: WritePacer) -> None:
+    assert pacer.resume_at_s(0.8, 0.0) <= 0.0
+
+
 def test_a_follower_owes_no_wait_once_it_leads(pacer: WritePacer) -> None:
+    pacer.resume_at_s(0.8, 1.0)
     assert pacer.resume_at_s(0.9, 1.0) > 1.0
     pacer.forgive(1.0)
     assert pacer.resume_at_s(0.9, 1.0) == 1.0

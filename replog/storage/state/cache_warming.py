@@ -1,7 +1,7 @@
 """Warm the operating system's page cache with the state file, in the background.
 
 With a cold cache, each random key costs a disk read on the event loop, and a busy node stays slow for minutes. Reading
-the file in order takes seconds. The reads use neither LMDB's map nor a transaction, so no flush waits for them.
+the whole file takes seconds. The reads use neither LMDB's map nor a transaction, so no flush waits for them.
 """
 
 from __future__ import annotations
@@ -29,8 +29,9 @@ def warm_cache(data_path: Path, used_bytes: int, stop: threading.Event) -> None:
     if sys.platform == "linux" and used_bytes <= available_memory_bytes() // 2:
         with suppress(OSError, MemoryError), data_path.open("rb", buffering=0) as file:
             # Read-ahead would cache the file in large units (folios), which makes each later write of a page costlier.
+            # Linux continues another reader's read-ahead despite this advice, so the pieces are also read backwards.
             disable_read_ahead(file.fileno())
-            for offset in range(0, used_bytes, PIECE_BYTES):
+            for offset in reversed(range(0, used_bytes, PIECE_BYTES)):
                 if stop.is_set() or not os.fstat(file.fileno()).st_nlink:
                     return
                 os.pread(file.fileno(), min(PIECE_BYTES, used_bytes - offset), offset)

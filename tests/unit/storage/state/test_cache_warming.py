@@ -7,11 +7,13 @@ import sys
 import threading
 
 import lmdb
+import psutil
 import pytest
 
 import replog
 import replog.blocking
 from replog.process import cgroup
+from replog.process.operating_system import evict_from_cache
 from replog.storage.state import cache_warming
 from replog.storage.state.cache_warming import PIECE_BYTES, warm_cache
 from replog.storage.state.lmdb_store import LmdbStateStore
@@ -58,8 +60,22 @@ def test_each_used_page_is_read_once(store, tmp_path, monkeypatch):
     store.close()
     with lmdb.open(str(tmp_path), readonly=True) as env:
         used_bytes = (env.info()["last_pgno"] + 1) * env.stat()["psize"]
-    assert [offset for offset, _ in reads] == list(range(0, used_bytes, PIECE_BYTES))
+    assert sorted(offset for offset, _ in reads) == list(range(0, used_bytes, PIECE_BYTES))
     assert sum(length for _, length in reads) == used_bytes < (tmp_path / "data.mdb").stat().st_size
+
+
+def test_a_warmed_page_is_written_alone_although_another_reader_has_read_ahead(tmp_path):
+    """Linux counts a write to a large folio as a write of all its pages. Older kernels have no such folios."""
+    size = 128 * PIECE_BYTES
+    with (tmp_path / "data").open("w+b", buffering=0) as file:
+        file.write(bytes(size))
+        os.fsync(file.fileno())
+        evict_from_cache(file.fileno(), 0, 0)
+        os.pread(file.fileno(), 1, 0)
+        warm_cache(tmp_path / "data", size, threading.Event())
+        before = psutil.Process().io_counters().write_bytes
+        os.pwrite(file.fileno(), b"x", size // 2)
+        assert psutil.Process().io_counters().write_bytes - before < PIECE_BYTES
 
 
 def test_a_hanging_read_holds_up_neither_a_flush_nor_closing(store, monkeypatch):

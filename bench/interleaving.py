@@ -24,8 +24,8 @@ from replog import ReplogError
 from replog.cli_kit import note
 
 from .child_process import family_cpu_s
-from .cluster_pool import Setup
 from .cluster_files import copy_cluster, sync_and_warm
+from .cluster_pool import Setup
 from .confidence_intervals import throughput
 from .errors import ChildFailed
 from .load.burst_runner import SliceRunner, WriteCounter, open_slice_runner
@@ -115,7 +115,8 @@ class _Run:
         self._options = options
         self._folder = folder
         self._step = step
-        self._cluster_folders: dict[Setup, Path] = {}
+        self._running: dict[Setup, tuple[Cluster, Path]] = {}
+        """The latest cluster of each setup, and its directory."""
         self._rng = random.Random()
         self._background_cpu_s: Counter[str] = Counter()
         self._background_s: Counter[str] = Counter()
@@ -163,11 +164,12 @@ class _Run:
 
     @asynccontextmanager
     async def _new_cluster(self, setup: Setup) -> AsyncIterator[Cluster]:
-        folder = self._cluster_folders[setup] = Path(tempfile.mkdtemp(dir=self._folder))
+        folder = Path(tempfile.mkdtemp(dir=self._folder))
         try:
             if setup.copy_of:
                 await trio.to_thread.run_sync(copy_cluster, setup.copy_of, folder / REPLICAS_FOLDER)
             async with setup.system.running(folder, setup.hosts) as cluster:
+                self._running[setup] = cluster, folder
                 await setup.prepare(cluster)
                 yield cluster
         finally:
@@ -233,7 +235,9 @@ class _Run:
         return await runner.run(ramp_s=RAMP_S, seconds=self._options.seconds)
 
     async def _sustained_slice(self, setup: Setup, runner: SliceRunner, rate_per_s: float = 0.0) -> Measurement:
-        await trio.to_thread.run_sync(sync_and_warm, self._cluster_folders[setup])
+        cluster, folder = self._running[setup]
+        await trio.to_thread.run_sync(cluster.prepare_slice)
+        await trio.to_thread.run_sync(sync_and_warm, folder)
         seconds = max(self._options.seconds, _SUSTAINED_SLICE_S_MIN)
         return await runner.run(ramp_s=_SUSTAINED_RAMP_S, seconds=seconds, rate_per_s=rate_per_s)
 

@@ -67,6 +67,9 @@ class Cluster(abc.ABC):
         """
         raise BenchError(f"{type(self).__name__} has no load generator that supports interleaved runs (--slices).")
 
+    def prepare_slice(self) -> None:  # noqa: B027 - most systems need nothing
+        """Give the servers what they would have after running for a long time. This runs before a sustained slice."""
+
     def kill(self, server: str) -> None:
         """Kill a server with SIGKILL, which closes its sockets."""
         os.kill(self.servers[server], signal.SIGKILL)

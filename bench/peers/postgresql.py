@@ -24,6 +24,7 @@ from bench.load.window_results import Measurement
 from bench.systems import Cluster, Host, System
 
 from .local_install import DRIVERS_ADVICE, drivers_environment, is_installed, unpacked
+from .wal_segments import add_spare_segments
 
 _START_S_MAX = 60.0
 _STOP_S_MAX = 10.0
@@ -49,7 +50,10 @@ _STANDBYS = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' 
 class PostgresqlCluster(Cluster):
     """A running primary and its standbys."""
 
-    def __init__(self, servers: Mapping[str, Child], endpoint: str, folder: Path, login: Mapping[str, str]) -> None:
+    def __init__(
+        self, servers: Mapping[str, Child], endpoint: str, folder: Path, data: Path, login: Mapping[str, str]
+    ) -> None:
+        self._data = data
         self._servers = servers
         self._endpoint = endpoint
         self._folder = folder
@@ -73,6 +77,10 @@ class PostgresqlCluster(Cluster):
             is_single_threaded=True,
             advice=DRIVERS_ADVICE,
         )
+
+    def prepare_slice(self) -> None:
+        for server in self._servers:
+            add_spare_segments(self._data / server / "pg_wal")
 
 
 class Postgresql(System):
@@ -123,7 +131,7 @@ class Postgresql(System):
                 await self._run("pg_basebackup", *primary, "--checkpoint=fast", "-R", f"--pgdata={copy}")
                 servers[copy.name] = await stack.enter_async_context(self._serving(copy, standby_port, folder))
             await self._wait_for_standbys(len(standby_ports), primary, servers)
-            yield PostgresqlCluster(servers, f"127.0.0.1:{port}", folder, self._login)
+            yield PostgresqlCluster(servers, f"127.0.0.1:{port}", folder, data, self._login)
 
     @asynccontextmanager
     async def _serving(self, data: Path, port: int, folder: Path) -> AsyncIterator[Child]:

@@ -18,7 +18,8 @@ from shop_sm.client import decoded
 from shop_sm.client import page as page_of
 from shop_sm.handlers.invariants import MODULUS
 
-PAGE_RECORDS = 2_000
+PAGE_RECORDS = 400
+"""A page holds up the node's event loop. On a busy leader, a much larger one would cause an election."""
 WALKS_MAX = 5
 
 

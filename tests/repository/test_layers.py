@@ -80,6 +80,7 @@ PUBLIC = {
 """The modules that a program built on the library may import."""
 
 EXCEPTIONS = {
+    "bench/cluster_files.py": "warms the state files as a starting node does",
     "bench/load/flood.py": "sends frames that no client of the library would send",
     "bench/micro/codec.py": "measures each step of encoding and decoding a command",
     "bench/micro/large_state.py": "measures the state store without the rest of a node",

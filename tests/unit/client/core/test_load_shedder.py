@@ -82,6 +82,7 @@ HARMLESS: dict[str, tuple[Curve, Curve, float]] = {
     "repeated bursts": (lambda at_s: 9 * (at_s % 10 < 1), lambda _: 1, 0.01),
     "a pause": (lambda _: 0.9, lambda at_s: not 5 < at_s < 13, 0.01),
     "two pauses": (lambda _: 0.9, lambda at_s: not (5 < at_s < 9 or 9.02 < at_s < 13), 0.01),
+    "a slowdown": (lambda _: 0.9, lambda at_s: 0.03 if 20 < at_s < 23 else 1, 0.01),
     "a pause in a burst": (lambda at_s: 2 * (at_s < 6), lambda at_s: not 2 < at_s < 5, 0.01),
     "a burst on a slow link": (lambda at_s: 50 if 20 < at_s < 20.1 else 0.05, lambda _: 1, 0.4),
     "a burst on a slow disk": (
@@ -100,10 +101,47 @@ def test_nothing_is_shed_if_every_call_would_succeed(case: str) -> None:
     assert outcomes(load, speed=speed, latency_s=latency_s) == expected
 
 
-@pytest.mark.parametrize(("latency_s", "timeout_s"), [(0.25, 1), (0.4, 2)])
+@pytest.mark.parametrize(("latency_s", "timeout_s"), [(0.25, 1), (0.4, 2), (1, 10), (2.5, 10)])
 def test_a_rising_load_on_a_distant_link_is_no_overload(latency_s: float, timeout_s: float) -> None:
     link = {"latency_s": latency_s, "timeouts_s": [timeout_s], "judged_s": (0, 14)}
     assert set(outcomes(lambda at_s: 15 if at_s > 10 else 0.5, speed=lambda _: 100, **link)) == {"success"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(40))
+def test_a_random_burst_or_slowdown_that_would_succeed_is_not_shed(seed: int) -> None:
+    draw = random.Random(seed)
+    usual, began_s, lasts_s = draw.uniform(0.02, 0.5), draw.uniform(15, 20), draw.uniform(0.1, 3)
+    load, speed = (usual, draw.uniform(0, 0.1)) if seed % 2 else (draw.uniform(1, 5) / lasts_s, 1)
+    case = {
+        "load": lambda at_s: load if 0 < at_s - began_s < lasts_s else usual,
+        "speed": lambda at_s: speed if 0 < at_s - began_s < lasts_s else 1,
+        "latency_s": draw.choice([0.01, 0.3] if seed % 2 else [0.01, 0.3, 1, 2, 3]),
+        "clients": draw.choice([1, 3]),
+    }
+    assert set(expected := outcomes(**case, may_shed=False)) == {"success"}
+    assert outcomes(**case) == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("load", "speed", "latency_s"), [(1.1, 1, 0.01), (8, 1, 0.01), (3, 1, 1), (1.5, 1, 3), (0.9, 0.5, 0.01)]
+)
+def test_shedding_begins_in_time_after_a_normal_load(load: float, speed: float, latency_s: float) -> None:
+    counts = outcomes(
+        lambda at_s: load if at_s > 20 else 0.9,
+        speed=lambda at_s: speed if at_s > 20 else 1,
+        latency_s=latency_s,
+        judged_s=(20, 150),
+    )
+    assert counts["shed"]
+    assert counts["late"] < CAPACITY_PER_S, counts
+
+
+@pytest.mark.slow
+def test_a_lasting_slowdown_is_served_at_the_new_capacity() -> None:
+    counts = outcomes(lambda _: 0.9, speed=lambda at_s: 0.1 if at_s > 20 else 1, judged_s=(60, 80))
+    assert counts["success"] >= 0.95 * 20 * 0.1 * CAPACITY_PER_S, counts
 
 
 def test_a_burst_after_an_overload_may_use_its_whole_timeout() -> None:

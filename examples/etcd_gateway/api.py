@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import math
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from typing import Any, TypeVar
@@ -25,6 +26,7 @@ VERSION = {"etcdserver": "3.4.0", "etcdcluster": "3.4.0"}
 """Clients choose their URL prefix by this version, and parse it as three numbers."""
 BODY_BYTES_MAX = 3 * 2**19
 """More than the base64 of the largest command that replog accepts by default."""
+KEEP_ALIVE_TIMEOUT_S = 10.0
 
 _HTTP_STATUS = {
     Code.INVALID_ARGUMENT: 400,
@@ -106,7 +108,13 @@ class Gateway:
 
     async def _keep_alive(self, request: Request) -> Response:
         messages = await _messages(request, m.LeaseRequest)
-        return await self._stream(await self._replica.call(Store.keep_alive, message) for message in messages)
+        return await self._stream(await self._renew(message) for message in messages)
+
+    async def _renew(self, message: m.LeaseRequest) -> m.Response:
+        """Renew a lease, also during an overload: replog never sheds a call without a deadline."""
+        with anyio.move_on_after(KEEP_ALIVE_TIMEOUT_S):
+            return await self._replica.with_options(timeout=math.inf).call(Store.keep_alive, message)
+        raise EtcdError(*errors.TIMED_OUT)
 
     async def _watch(self, request: Request) -> Response:
         message, *others = await _messages(request, m.WatchRequest) or [m.WatchRequest()]

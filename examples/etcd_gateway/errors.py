@@ -34,6 +34,7 @@ LEASE_EXISTS = Code.FAILED_PRECONDITION, "etcdserver: lease already exists"
 TTL_TOO_LARGE = Code.OUT_OF_RANGE, "etcdserver: too large lease TTL"
 COMPACTED = Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
 FUTURE_REVISION = Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision"
+TIMED_OUT = Code.UNAVAILABLE, "etcdserver: request timed out"
 
 
 def unsupported(what: str) -> EtcdError:
@@ -53,7 +54,7 @@ def status_of(error: replog.ReplogError) -> tuple[Code, str]:
         case replog.Unavailable():
             return Code.UNAVAILABLE, "etcdserver: no leader"
         case replog.OutcomeUnknown() | replog.SessionExpired():  # the command may have been applied
-            return Code.UNAVAILABLE, "etcdserver: request timed out"
+            return TIMED_OUT
         case replog.StorageFull():
             return Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"
     return Code.INTERNAL, str(error)

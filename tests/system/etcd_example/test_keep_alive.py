@@ -11,9 +11,13 @@ from examples.etcd_gateway import errors
 from examples.etcd_gateway.api import Gateway
 
 
+async def never_answer(*_):
+    await trio.sleep_forever()
+
+
 async def test_a_keep_alive_has_no_deadline_and_times_out_in_the_gateway(autojump_clock):
     replica = mock.Mock(**{"status.return_value": mock.Mock(cluster_id="shop", node="n1")})
-    replica.with_options.return_value.call = lambda *_: trio.sleep_forever()
+    replica.with_options.return_value.call = never_answer
     request = Request({"type": "http"}, mock.AsyncMock(return_value={"type": "http.request", "body": b'{"ID": 1}'}))
     with trio.fail_after(3600), pytest.raises(errors.EtcdError) as raised:
         await Gateway(replica)._keep_alive(request)

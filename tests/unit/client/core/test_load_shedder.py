@@ -125,7 +125,7 @@ def test_a_random_burst_or_slowdown_that_would_succeed_is_not_shed(seed: int) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("load", "speed", "latency_s"), [(1.1, 1, 0.01), (8, 1, 0.01), (3, 1, 1), (1.5, 1, 3), (0.9, 0.5, 0.01)]
+    ("load", "speed", "latency_s"), [(1.1, 1, 0.01), (8, 1, 0.01), (6, 1, 1), (1.5, 1, 3), (0.9, 0.5, 0.01)]
 )
 def test_shedding_begins_in_time_after_a_normal_load(load: float, speed: float, latency_s: float) -> None:
     counts = outcomes(

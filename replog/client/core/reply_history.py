@@ -1,0 +1,51 @@
+"""Check a predicted overload against the waits and the long-term rate of earlier calls (sans-IO).
+
+The recent rate of replies is below the cluster's capacity in two harmless cases:
+
+- For one round trip after a burst begins, the replies still belong to the lighter load. Their waits have not grown.
+- The cluster is briefly slow. The long-term rate is still high.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import exp, inf
+from typing import Final
+
+_SLOWDOWN_S: Final = 3.0
+"""The time constant of the long-term rate. A higher value tolerates longer slowdowns, but sheds later if one lasts."""
+_GROWTH: Final = 1.5
+"""A wait of more than this many round trips shows that calls are queueing."""
+_DRIFT: Final = 0.1
+"""The round trip is the shortest wait. It may rise by this share of the elapsed time, in case the link got slower."""
+
+
+class ReplyHistory:
+    """Derives the waits in a FIFO queue from its length and its replies, so that no call needs a timestamp."""
+
+    def __init__(self) -> None:
+        self._arrived = 0
+        self._arrivals = deque[tuple[float, int]]()
+        """The time and the value of ``_arrived`` at each update whose new calls are not all answered yet."""
+        self._queued, self._updated_s = 0, -inf
+        self._rate_per_s = self._wait_s = self._round_trip_s = 0.0
+
+    def update(self, now_s: float, queued: int, answered: int) -> None:
+        """Record the length of the queue, and the number of replies since the last update."""
+        elapsed_s, arrivals = now_s - self._updated_s, self._arrivals
+        self._rate_per_s = self._rate_per_s * exp(-elapsed_s / _SLOWDOWN_S) + answered / _SLOWDOWN_S
+        self._round_trip_s += _DRIFT * elapsed_s
+        if (new := queued + answered - self._queued) > 0:  # it is negative if calls left without a reply
+            self._arrived += new
+            arrivals.append((now_s, self._arrived))
+        if answered:
+            self._wait_s = now_s - arrivals[0][0]
+            self._round_trip_s = min(self._round_trip_s, self._wait_s)
+        while arrivals and arrivals[0][1] <= self._arrived - queued:
+            arrivals.popleft()
+        self._queued, self._updated_s = queued, now_s
+
+    def confirms_overload(self, queued: int, timeout_s: float) -> bool:
+        """Return whether calls already wait for half of ``timeout_s``, or neither harmless case explains the queue."""
+        has_wait_grown = self._wait_s > _GROWTH * self._round_trip_s
+        return self._wait_s > timeout_s / 2 or (has_wait_grown and queued > timeout_s * self._rate_per_s)

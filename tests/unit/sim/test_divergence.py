@@ -97,10 +97,15 @@ def test_only_the_divergent_node_stops_despite_faults(seed: int, fingerprint: st
 
 
 @pytest.mark.parametrize("fingerprint", ["", "same"])
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in (1, 2, 4, 5, 6))])
 def test_three_way_divergence_is_reported_and_stops_no_node_despite_faults(seed: int, fingerprint: str) -> None:
-    """If all three states differ, every node keeps running and keeps reporting the contradiction."""
+    """If all three states differ, every node keeps running and keeps reporting the contradiction.
+
+    In some seeds, one node decides alone after a power cut (V7), and another installs its snapshot (V6). Those two are
+    then a majority, so the third rightly exits.
+    """
     told, hosts = simulate(seed, {1: b"n1", 2: b"n2", 3: b"n3"}, fingerprint)
+    assert not any(host.count["state_transfer"] for host in hosts.values()), "choose a seed without a snapshot"
     assert all("state_contradicted" in told[NodeId(node)] for node in (1, 2, 3))
     up = [replica for node in (1, 2, 3) if (replica := hosts[NodeId(node)].replica) is not None]
     assert len(up) == 3

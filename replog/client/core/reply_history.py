@@ -28,7 +28,9 @@ class ReplyHistory:
         self._arrivals = deque[tuple[float, int]]()
         """The time and the value of ``_arrived`` at each update whose new calls are not all answered yet."""
         self._queued, self._updated_s = 0, -inf
-        self._rate_per_s = self._wait_s = self._round_trip_s = 0.0
+        self._rate_per_s = self._wait_s = 0.0
+        """The long-term rate of replies, and the wait of the oldest call among the latest replies."""
+        self._round_trip_s = inf
 
     def update(self, now_s: float, queued: int, answered: int) -> None:
         """Record the length of the queue, and the number of replies since the last update."""

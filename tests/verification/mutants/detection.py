@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import resource
+import signal
 import subprocess
 import sys
 import tempfile
@@ -29,8 +30,11 @@ SCENARIOS = "tests/verification/scenarios/test_scenarios.py"
 ROLES = "tests/unit/paxos"
 _TESTS_S_MAX = 600.0
 """Tests that exceed this time have caught the mutant. The longest file normally takes a minute."""
-_SEEDS_S_MAX = 1_800.0
-"""Simulations that exceed this time have caught an endless loop. 2,000 seeds normally take some minutes."""
+_SEED_S_MAX = 300
+"""A seed that exceeds this time has caught an endless loop. A seed normally takes a few seconds at most.
+
+The search as a whole has no limit, because a slow machine would reach it exactly when no seed catches the mutant.
+"""
 _MEMORY_BYTES_MAX = 4 * 2**30
 _PYTEST_OPTIONS = ("-q", "-x", "-p", "no:cacheprovider", "-p", "no:replog", "--assert=plain", "--tb=line")
 _OUT_OF_DATE = re.compile(
@@ -39,14 +43,17 @@ _OUT_OF_DATE = re.compile(
 )
 """Errors from a mutant that uses a name which no longer exists. They do not count as catching it."""
 _SIMULATE = """
-import sys
+import signal, sys
 from replog.sim import run_seed
 for seed in range(int(sys.argv[1]), int(sys.argv[2])):
+    print(seed, flush=True)
+    signal.alarm(int(sys.argv[4]))
     result = run_seed(seed, changes=sys.argv[3] == "members")
     if result.violation is not None:
-        print(seed, *result.violation, sep="\\t", flush=True)
+        print("", *result.violation, sep="\\t", flush=True)
         break
 """
+"""Prints each seed as it starts. A violation follows as its checker and its message, each after a tab."""
 
 
 Witness = int | str
@@ -171,22 +178,21 @@ def _limit_memory() -> None:
 
 
 def _first_violation(folder: Path, seeds: range, area: str) -> tuple[int | None, str]:
-    try:
-        done = subprocess.run(
-            [sys.executable, "-c", _SIMULATE, str(seeds.start), str(seeds.stop), area],
-            cwd=folder,
-            env=_environment(folder),
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=_SEEDS_S_MAX,
-            preexec_fn=_limit_memory,
-        )
-    except subprocess.TimeoutExpired:
-        return seeds.start, "the simulation did not end"
-    if done.stdout.strip():
-        seed, checker, sentence = done.stdout.split("\t", 2)
-        return (None, "") if _OUT_OF_DATE.search(sentence) else (int(seed), checker)
+    done = subprocess.run(
+        [sys.executable, "-c", _SIMULATE, str(seeds.start), str(seeds.stop), area, str(_SEED_S_MAX)],
+        cwd=folder,
+        env=_environment(folder),
+        capture_output=True,
+        text=True,
+        check=False,
+        preexec_fn=_limit_memory,
+    )
+    started, _, violation = done.stdout.partition("\t")
+    if violation:
+        checker, sentence = violation.split("\t", 1)
+        return (None, "") if _OUT_OF_DATE.search(sentence) else (int(started.split()[-1]), checker)
+    if done.returncode == -signal.SIGALRM:
+        return int(started.split()[-1]), "the simulation did not end"
     if done.returncode != 0:
         raise RuntimeError(f"the simulator did not run: {done.stderr}")
     return None, ""

@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from . import detection
 from .__main__ import SavedVerdict, read_saved_verdicts
 from .catalogue import MUTANTS
 from .detection import Verdict, judge
@@ -86,3 +87,29 @@ def test_a_test_catches_a_mutant_only_if_the_mutation_makes_it_fail(
     (tmp_path / "test_quorum.py").write_text(f"from replog import QUORUM\ndef test_it(): assert {holds}\n")
     mutant = Mutant("too small", 0, (Change("__init__.py", "2", "1"),), tests=("test_quorum.py",))
     assert judge(mutant, "edges", tmp_path, first=f"test_quorum.py::{first}").is_caught == is_caught
+
+
+SLOW_SIMULATOR = """
+import time, types
+ENDLESS_SEED = None
+def run_seed(seed, changes):
+    time.sleep(60 if seed == ENDLESS_SEED else 0.2)
+    return types.SimpleNamespace(violation=None)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("endless_seed", "witness"), [(-1, None), (2, 2)])
+def test_an_endless_seed_catches_a_mutant_and_a_long_search_does_not(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, endless_seed: int, witness: int | None
+) -> None:
+    """The seeds together exceed the time limit. Only a seed that exceeds it alone is a witness."""
+    monkeypatch.setattr(detection, "_SEED_S_MAX", 4)
+    monkeypatch.setattr(detection, "SEEDS_MAX", detection.SEEDS_FIRST)
+    files = {"replog/__init__.py": "", "replog/sim.py": SLOW_SIMULATOR, detection.SCENARIOS: "def test_it(): pass"}
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    mutant = Mutant("endless", 0, (Change("sim.py", "SEED = None", f"SEED = {endless_seed}"),))
+    verdict = judge(mutant, "core", tmp_path)
+    assert (verdict.witness, verdict.is_caught) == (witness, witness is not None)

@@ -85,12 +85,14 @@ def call(method: Callable[..., Any], *args: Any) -> bytes:
 class Log:
     """The log of one replica. Slot 1 founds the cluster at version 1, and slot 2 opens a session."""
 
-    def __init__(self, folder: Path, machine: replog.StateMachine) -> None:
+    def __init__(
+        self, folder: Path, machine: replog.StateMachine, cluster_version: int = NEWEST_CLUSTER_VERSION
+    ) -> None:
         self.backup, self.archive = folder / "saved.backup", folder / "archive"
         self.archive.mkdir()
         self.life = life = ReplicaHistory(folder / "state")
         life.applier = Applier(machine, life.store)
-        life.slot(FoundCluster(NEWEST_CLUSTER_VERSION, 1))
+        life.slot(FoundCluster(cluster_version, 1))
         life.open()
         self._sequence, self._archived = 1, 0
         self._previous: Segment | None = None

@@ -17,12 +17,12 @@ __all__ = ["quick_path"]
 
 
 @pytest.fixture
-def new_log(tmp_path: Path) -> Iterator[Callable[[StateMachine], Log]]:
+def new_log(tmp_path: Path) -> Iterator[Callable[..., Log]]:
     """Return a function that starts the test's one log with a state machine."""
     with ExitStack() as stack:
 
-        def start(machine: StateMachine) -> Log:
-            log = Log(tmp_path, machine)
+        def start(machine: StateMachine, **options: int) -> Log:
+            log = Log(tmp_path, machine, **options)
             stack.callback(log.life.store.close)
             return log
 

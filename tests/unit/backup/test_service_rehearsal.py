@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import replog as library
+from replog.apply.deploys.versions import FULL_PREPARATIONS
 from replog.apply.submission_format import ActivateMachine
 from tests.unit.apply.accounts import Accounts
 from tests.unit.cli.conftest import CommandResult, Replog, replog
@@ -95,6 +96,20 @@ def test_a_broken_migration_fails_the_rehearsal(replog: Replog, log: Log, machin
     assert rehearse(replog, log, machine).code == 0
     done = rehearse(replog, log, machine, "--activate")
     assert (done.code, "FAILED" in done.out, problem in done.out) == (1, True, True), done.out
+
+
+def test_a_duplicate_fails_the_rehearsal_where_the_cluster_would_accept_it(
+    replog: Replog, new_log: Callable[..., Log]
+) -> None:
+    """A cluster version without trials activates a unique index over duplicates, so only the rehearsal finds them."""
+    log = new_log(BillingV2(), cluster_version=FULL_PREPARATIONS - 1)
+    log.save()
+    log.submit(call(Billing.create, 1, "ann", Decimal(1)), call(Billing.create, 2, "Ann", Decimal(2)))
+    log.close_segment()
+    done = rehearse(replog, log, Unique, "--activate", "--json")
+    (problem,) = done.fields["activation"]["problems"]
+    assert done.code == 1
+    assert "by_customer has the value 'ann' twice, for invoices[1] and invoices[2]" in problem
 
 
 def test_an_activation_that_would_break_a_pending_timer_fails(replog: Replog, log: Log) -> None:

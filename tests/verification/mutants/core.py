@@ -1339,6 +1339,7 @@ MUTANTS = (
                 "return Verdict.WAIT",
             ),
         ),
+        tests=("tests/unit/client/core/test_connection_state.py",),
     ),
     Mutant(
         "a client loses its unanswered reads when the connection closes",

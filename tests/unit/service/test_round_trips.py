@@ -7,6 +7,7 @@ import pytest
 
 import replog
 from replog import testing
+from replog.apply.deploys.versions import ROUND_TRIP_CHECKS
 from replog.apply.repairs import RowImport
 from replog.testing import Sandbox
 from tests.unit.service.billing import operator
@@ -74,6 +75,12 @@ class New(replog.Service, version=2):
 NOTED, PLAIN, NARROWED, UNREADABLE = range(4)
 
 
+@pytest.fixture(params=[ROUND_TRIP_CHECKS, testing.NEWEST_CLUSTER_VERSION])
+def each_check(request, monkeypatch):
+    """Run the test with both checks. Cluster version 12 checks at the command's end, and later ones at each write."""
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", request.param)
+
+
 def deployed():
     sandbox = Sandbox(Old())
     for key, row in enumerate([Noted(1, "call first"), Noted(1, ""), Noted(-1, ""), Noted(0, "")]):
@@ -93,7 +100,7 @@ def deployed():
         (Old.put_later, 9, Noted(1, "new")),
     ],
 )
-def test_a_command_that_would_lose_a_value_fails_until_the_activation(call):
+def test_a_command_that_would_lose_a_value_fails_until_the_activation(call, each_check):
     sandbox = deployed()
     sandbox.call(New.reset, UNREADABLE)
     before = sandbox.rows(b"")
@@ -107,7 +114,7 @@ def test_a_command_that_would_lose_a_value_fails_until_the_activation(call):
 @pytest.mark.parametrize(
     "call", [(New.visit, PLAIN), (New.move, PLAIN), (New.count_and_delete, NOTED), (Old.put, 9, Noted(1, ""))]
 )
-def test_a_command_that_loses_nothing_runs(call):
+def test_a_command_that_loses_nothing_runs(call, each_check):
     deployed().call(*call)
 
 

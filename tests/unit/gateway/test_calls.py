@@ -383,6 +383,7 @@ def test_a_repeat_after_an_activation_does_not_misread_the_first_result() -> Non
     cluster.call("pay", "k", amount=3)
     cluster.sandbox.upgrade(Second())
     repeat = cluster.call("pay", "k", amount=3)
+    assert isinstance(repeat, Problem)
     assert repeat.kind is Kind.RESULT_UNAVAILABLE
     assert cluster.call("count") == 1
 

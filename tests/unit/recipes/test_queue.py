@@ -17,6 +17,7 @@ from replog.recipes.job import JobState, LeasePeriod
 from replog.recipes.parts.idle_workers import IDLE_MAX, ROUND
 from replog.recipes.parts.queue import JOB_BYTES_MAX
 from replog.service.calls.method_lookup import method_of
+from replog.service.schema.description import schema_at
 from replog.testing import Sandbox
 
 from .audited import queue_violations
@@ -456,6 +457,10 @@ def test_a_node_that_began_with_this_release_can_go_back_to_the_earlier_rows() -
 
     class Earlier(replog.Service):
         mail = EarlierQueue()
+
+    # The earlier release starts only if the schema marks every field that it lacks. This release accepts more.
+    known, facts = (schema_at(service._replog_layout, 1).tables["mail.jobs"] for service in (Earlier, App))
+    assert {path for path, fact in facts.items() if fact.is_addition} == facts.keys() - known.keys()
 
     before, after = unfinalized(App()), Sandbox(App())
     for app in (before, after):

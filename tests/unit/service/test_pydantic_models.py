@@ -226,12 +226,16 @@ def test_a_copy_of_the_wrong_type_is_not_stored() -> None:
         shop.call(Shop.set_note, 1, 5)
 
 
-def test_decoding_runs_no_validator_hook_or_default_factory() -> None:
+@pytest.mark.parametrize("is_recursive", [False, True])
+def test_decoding_runs_no_validator_hook_or_default_factory(is_recursive: bool) -> None:
+    """A recursive model has a different decoder."""
     calls = []
 
     class Event(Frozen):
         text: str
         id: UUID = Field(default_factory=lambda: calls.append("factory") or uuid4())
+        if is_recursive:
+            cause: "Event | None" = None
 
         @field_validator("text")
         @classmethod

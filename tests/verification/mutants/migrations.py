@@ -100,6 +100,7 @@ MUTANTS = (
         GATE,
         "or versions.newest_machine > local",
         "or versions.machine > local",
+        DEPLOYED,
     ),
     _mutant(
         "a prepared migration keeps a dropped table", STEPS, "dropped = _dropped_tables(layout, old) |", "dropped ="

@@ -13,6 +13,7 @@ import pytest
 
 import replog
 from replog.apply.deploys.state_compatibility_check import DESCRIPTION_KEY
+from replog.apply.deploys.versions import FULL_PREPARATIONS, NEWEST_CLUSTER_VERSION
 from replog.apply.execution import state_access
 from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.service.schema import timer_check
@@ -247,8 +248,9 @@ def test_a_timer_that_was_set_after_the_leaders_check_cancels_the_activation() -
     assert sandbox._applier.versions == versions
 
 
-def test_a_timer_that_is_set_while_indexes_are_built_keeps_the_old_version_active() -> None:
-    sandbox = Sandbox((before := service("_expire(user: str)", "('ann',)"))())
+@pytest.mark.parametrize("cluster_version", [FULL_PREPARATIONS - 1, NEWEST_CLUSTER_VERSION])
+def test_a_timer_that_is_set_while_indexes_are_built_keeps_the_old_version_active(cluster_version: int) -> None:
+    sandbox = unfinalized((before := service("_expire(user: str)", "('ann',)"))(), cluster_version)
     sandbox.restart(service("_end(user: str)", index="by_value = fired.index(int)", version=2, previous=before)())
     sandbox._apply(ActivateMachine(2, 1))
     sandbox.call(before.start)

@@ -35,7 +35,7 @@ MUTANTS = (
         tests=INIT_TESTS,
     ),
     Mutant(
-        "a configuration file hides the kept addresses",
+        "a configuration file hides the origin of the kept addresses",
         0,
         (Change("config/loader.py", "if os.path.lexists(path):", "if is_required and os.path.lexists(path):"),),
         tests=INIT_TESTS,

@@ -61,6 +61,7 @@ MUTANTS = (
         REQUESTS,
         'self._fail(f"the worker cannot decode the job: {summarize(error)}")',
         "self.give_back(Outcome.UNUSED)",
+        TASKS,
     ),
     _mutant(
         "a waiter takes the short lease on its place for the full ttl",

@@ -10,6 +10,7 @@ import replog
 from replog.cli.node.config_check import problems_with
 from replog.cli.node.init import init
 from replog.config import config_from_environment, load_config
+from replog.config.loader import load_with_origins
 from replog.storage.datadir import layout
 from replog.storage.datadir.create import is_unused, undo_format
 from replog.storage.datadir.members_file import MEMBERS_FILE
@@ -32,6 +33,8 @@ def test_the_addresses_are_the_default_with_and_without_a_file(data: Path) -> No
     (file := data.with_name("replica.toml")).write_text('data_dir = "data"')
     assert config_from_environment({"data_dir": data}).members == load_config(file).members == ADDRESSES
     assert replog.ReplicaConfig(data_dir=data).members == ADDRESSES
+    _, origins = load_with_origins(file, {})
+    assert origins["members"] == str(data / MEMBERS_FILE)
 
 
 def test_configured_members_replace_all_of_them(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -458,7 +458,8 @@ def test_a_node_that_began_with_this_release_can_go_back_to_the_earlier_rows() -
     class Earlier(replog.Service):
         mail = EarlierQueue()
 
-    # The earlier release starts only if the schema marks every field that it lacks. This release accepts more.
+    # The earlier release starts only if the stored schema marks each newer field as an addition. The restart below
+    # runs this release's check, which does not need the marks, so assert them here.
     known, facts = (schema_at(service._replog_layout, 1).tables["mail.jobs"] for service in (Earlier, App))
     assert {path for path, fact in facts.items() if fact.is_addition} == facts.keys() - known.keys()
 

@@ -77,7 +77,10 @@ NOTED, PLAIN, NARROWED, UNREADABLE = range(4)
 
 @pytest.fixture(params=[ROUND_TRIP_CHECKS, testing.NEWEST_CLUSTER_VERSION])
 def each_check(request, monkeypatch):
-    """Run the test with both checks. Cluster version 12 checks at the command's end, and later ones at each write."""
+    """Run the test at cluster version 12 and at the newest one.
+
+    Version 12 looks for lost values when the command ends. Later versions look at each write.
+    """
     monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", request.param)
 
 

@@ -33,7 +33,7 @@ _TESTS_S_MAX = 600.0
 _SEED_S_MAX = 300
 """A seed that exceeds this time has caught an endless loop. A seed normally takes a few seconds at most.
 
-The search as a whole has no limit, because a slow machine would reach it exactly when no seed catches the mutant.
+The search as a whole has no limit. A search that finds nothing takes longest, and must not count as an endless loop.
 """
 _MEMORY_BYTES_MAX = 4 * 2**30
 _PYTEST_OPTIONS = ("-q", "-x", "-p", "no:cacheprovider", "-p", "no:replog", "--assert=plain", "--tb=line")
@@ -44,10 +44,10 @@ _OUT_OF_DATE = re.compile(
 """Errors from a mutant that uses a name which no longer exists. They do not count as catching it."""
 _SIMULATE = """
 import signal, sys
-from replog.sim import run_seed
 for seed in range(int(sys.argv[1]), int(sys.argv[2])):
     print(seed, flush=True)
     signal.alarm(int(sys.argv[4]))
+    from replog.sim import run_seed  # after the alarm, because a mutant may hang in the import
     result = run_seed(seed, changes=sys.argv[3] == "members")
     if result.violation is not None:
         print("", *result.violation, sep="\\t", flush=True)

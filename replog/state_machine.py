@@ -200,6 +200,11 @@ class StateMachine(abc.ABC):
     The class keywords ``version`` and ``min_version`` declare the newest and the oldest behaviour that the code has, as
     in ``class Accounts(StateMachine, version=2, min_version=1)``. Both default to 1, and subclasses inherit them.
     ``Command.version`` tells ``apply`` which version is in force.
+
+    Set ``long_queries = True`` in the class body if ``query`` uses no instance state and has no side effects. A query
+    that still reads after 10 ms then starts again on a snapshot, and the node applies commands while it runs.
+    Subclasses do not inherit this. Inside ``query``, ``getattr(view, "long_queries", False)`` tells whether the class
+    that the node runs has opted in.
     """
 
     _replog_survives_repairs = False

@@ -21,7 +21,6 @@ import msgspec
 from replog.apply.execution.fixed_stack import FRAMES
 from replog.apply.execution.state_access import StagedState
 from replog.apply.loader import call_user_code, load_state_machine
-from replog.apply.machine_hooks import HookedMachine, MachineHooks
 from replog.apply.machine_wrapper import MachineWrapper
 from replog.determinism.detector import Detector
 from replog.errors import ConfigError
@@ -49,17 +48,16 @@ class Workload(Protocol):
         """Return a query for ``client`` to send."""
 
 
-class Register(HookedMachine, version=2):
+class Register(StateMachine, version=2):
     """The built-in state machine: named registers that count their writes, so a command applied twice is visible.
 
     Version 2 marks its replies. Its migration takes five steps, checks their order, and sometimes raises.
     """
 
+    long_queries = True
+
     def __init__(self) -> None:
         self._failures = 0
-
-    def _replog_hooks(self) -> MachineHooks:
-        return MachineHooks(has_long_queries=True)
 
     def apply(self, state: TimerState, command: Command) -> bytes:
         if command.payload.startswith(b"@"):

@@ -4,8 +4,8 @@ Every query first runs on the event loop, on the current state, so that a short 
 interrupted there (``read_runner``) starts again as a long query. It reads a ``Snapshot``, and suspends itself at a read
 when its time slice has ended. The node blocks during each slice, so a query never runs at the same moment as ``apply``.
 
-Only a state machine without instance state allows this, as a ``Service`` does. Any other might keep data outside the
-snapshot, or be left inconsistent by the interruption.
+Only a state machine without instance state allows this: a ``Service``, or a class that sets ``long_queries = True``.
+Any other might keep data outside the snapshot, or be left inconsistent by the interruption.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ class _SnapshotReader(Reader):
     def __init__(self, snapshot: Snapshot, on_checkpoint: Callable[[], None], reads_per_checkpoint: int) -> None:
         super().__init__(cast("StateStore", snapshot), on_checkpoint, reads_per_checkpoint)
         self._versions = snapshot.versions
+        self.long_queries = True
 
     def scan(
         self, prefix: bytes = b"", *, start: bytes | None = None, stop: bytes | None = None, is_reverse: bool = False

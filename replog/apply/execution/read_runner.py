@@ -28,8 +28,8 @@ class ReadRunner:
     them.
     """
 
-    def __init__(self, store: StateStore, methods: MethodCounters) -> None:
-        self._store = store
+    def __init__(self, store: StateStore, methods: MethodCounters, has_long_queries: bool = False) -> None:
+        self._store, self._has_long_queries = store, has_long_queries
         self.methods = methods
         self.failure: StorageError | None = None
         self.misuse = ""
@@ -49,6 +49,7 @@ class ReadRunner:
         """
         self._ends_s, self._is_interrupted = math.inf, False
         view = Reader(self._store, self._interrupt_if_late if is_interruptible else None, self.reads_per_checkpoint)
+        view.long_queries = self._has_long_queries
         began_s, is_failed = self.methods.clock(), True
         try:
             answer, is_failed = ask(view, argument), False

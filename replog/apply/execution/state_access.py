@@ -92,6 +92,7 @@ class Reader:
         "_versions",
         "failure",
         "has_method_rejected",
+        "long_queries",
         "method",
         "misuse",
     )
@@ -114,6 +115,8 @@ class Reader:
         """The first error that the store raised. Any reply computed since then may be wrong."""
         self.misuse = ""
         """The first invalid call, reported by the tools that check a state machine."""
+        self.long_queries = False
+        """Whether the state machine has long queries. A query reads this to refuse a scan that would block its node."""
         self.method = ""
         """The method that a typed service is running, for ``method_counters``."""
         self.has_method_rejected = False

@@ -60,6 +60,8 @@ class ProductsPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=5
 
 
 class CustomerAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
+    """A customer. One who was forgotten has an empty ``name``, and ``registered_ms`` is 0."""
+
     customer: str
     name: str
     registered_ms: int

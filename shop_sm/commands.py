@@ -6,6 +6,8 @@ a replica that knows the field, and their states would diverge.
 
 from __future__ import annotations
 
+from typing import get_args
+
 import msgspec
 
 from .limits import PAY_WITHIN_MS_DEFAULT
@@ -399,6 +401,17 @@ class ReplaceOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, 
     order: ImportOrder
 
 
+class ForgetCustomer(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=32):
+    """Delete a customer's name, login and cart, and one batch of cached replies and addresses. Needs version 4.
+
+    An order that is placed or paid keeps its address. Send the command again with the result's ``next_cursor`` until
+    that is empty, as ``ShopClient.forget_customer`` does. It is safe to start again from the beginning.
+    """
+
+    customer: str
+    cursor: bytes = b""
+
+
 Version2Command = SetAddress | RefundShipping | ImportProduct | ImportOrder
 
 SingleCommand = (
@@ -428,6 +441,7 @@ SingleCommand = (
     | FillCart
     | Version2Command
     | ReplaceOrder
+    | ForgetCustomer
 )
 
 
@@ -454,6 +468,8 @@ class Once(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=T
 
 Command = SingleCommand | Batch | Once
 
+_VERSION_ADDED = dict.fromkeys(get_args(Version2Command), 2) | {ReplaceOrder: 3, ForgetCustomer: 4}
+
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
@@ -463,9 +479,7 @@ def version_needed(command: Command) -> int:
     if isinstance(command, Batch):
         return max(map(version_needed, command.commands), default=1)
     single = command.command if isinstance(command, Once) else command
-    if isinstance(single, ReplaceOrder):
-        return 3
-    return 2 if isinstance(single, Version2Command) else 1
+    return _VERSION_ADDED.get(type(single), 1)
 
 
 def encode_command(command: Command) -> bytes:

@@ -47,6 +47,10 @@ BATCH_COMMANDS_MAX = 256
 EXPIRED_PER_COMMAND_MAX = 4
 """Maximum overdue orders that version 1 expires before each command, so that a backlog does not make one slow."""
 EXPIRED_PER_TIMER_MAX = 100
+EXPIRY_PAUSE_MS = 20
+"""The pause between two runs of the timer while orders are overdue. It is several times as long as a run."""
+ERASED_PER_COMMAND_MAX = 100
+"""Maximum cached replies and orders that one ``ForgetCustomer`` visits."""
 MIGRATED_PER_STEP_MAX = 500
 
 SWEEP_MAX = 1_000

@@ -125,6 +125,21 @@ class OrderImported(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     order: str
 
 
+class CustomerForgotten(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=18):
+    """The customer's name, login and cart are deleted.
+
+    Attributes:
+        addresses_removed: The number of orders whose address this call removed.
+        addresses_kept: The number of orders that keep their address, because they are still to be shipped.
+        next_cursor: Where the next ``ForgetCustomer`` continues; empty after the last order.
+    """
+
+    customer: str
+    addresses_removed: int
+    addresses_kept: int
+    next_cursor: bytes = b""
+
+
 class Refusal(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Base class of the results that reject a command."""
 
@@ -429,6 +444,7 @@ SingleResult = (
     | PaymentTried
     | AddressSet
     | OrderImported
+    | CustomerForgotten
     | Malformed
     | NeedsUpgrade
     | InvalidField

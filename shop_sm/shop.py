@@ -2,7 +2,8 @@
 
 Version 2 adds imports, address changes, refunds of shipping, case-insensitive logins and the expiry timer. Until
 ``replog upgrade activate 2``, every command gives the same reply and the same writes as in release 0.1.0. Version 3
-adds ``ReplaceOrder``.
+adds ``ReplaceOrder``. Version 4 adds ``ForgetCustomer``, indexes unpaid orders by status, and spreads a backlog of
+overdue orders over many slots.
 
 All data lives in the replicated state; ``model.keys`` describes the layout. Any payload gets a result, and no command
 raises. ``apply`` is deterministic: it uses no clock, randomness, floats, set order or ``hash()``.
@@ -12,7 +13,7 @@ raises. ``apply`` is deterministic: it uses no clock, randomness, floats, set or
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import assert_never, cast
+from typing import Any, assert_never, cast
 
 import msgspec
 
@@ -32,6 +33,7 @@ from .commands import (
     DeliverOrder,
     ExpireOrders,
     FillCart,
+    ForgetCustomer,
     ImportOrder,
     ImportProduct,
     MarkRead,
@@ -57,15 +59,15 @@ from .commands import (
     decode_command,
     version_needed,
 )
-from .handlers import accounts, cancellations, catalogue, checkout, imports, orders
-from .handlers.expiry import expire_orders, set_timer
+from .handlers import accounts, cancellations, catalogue, checkout, erasure, imports, orders, unpaid_index
+from .handlers.expiry import expire_orders, next_run, set_timer
 from .handlers.first_release_commands import apply_old_command
 from .handlers.idempotency import run_once
 from .handlers.invariants import find_violations
 from .handlers.queries import answer
 from .limits import BATCH_COMMANDS_MAX, EXPIRED_PER_COMMAND_MAX, SWEEP_MAX
 from .model import keys
-from .model.context import CommandContext, load_context
+from .model.context import INDEX_COMPLETE, CommandContext, load_context
 from .model.validation import identifier_refusal, is_identifier
 from .order_status import Action
 from .queries import decode_query
@@ -82,13 +84,31 @@ from .results import (
 )
 
 MALFORMED = encode_result(Malformed())
+NEWEST_VERSION = 4
 
 
-class Shop(StateMachine, version=3, min_version=1):
+class Shop(StateMachine, version=NEWEST_VERSION, min_version=1):
     """The state machine for products, stock, customers, orders and payments.
 
     Its messages are defined in ``commands``, ``results``, ``queries`` and ``answers``.
     """
+
+    long_queries = True
+    __has_own_versions = False
+
+    def __init_subclass__(cls, **arguments: Any) -> None:
+        super().__init_subclass__(**arguments)
+        if arguments.get("version") is not None:
+            cls.__has_own_versions = True
+
+    def shop_version_at(self, version: int) -> int:
+        """Return the version of the shop's rules that applies while ``version`` of this class is in force.
+
+        A subclass that declares its own ``version`` stays at the shop's version 3, because its log may already have a
+        version 4 with another meaning. To adopt the shop's version 4 in its version 5, it overrides this method to
+        return ``4 if version >= 5 else min(version, 3)``.
+        """
+        return min(version, 3) if self.__has_own_versions else version
 
     def apply(self, state: TimerState, command: LogCommand) -> bytes:
         if command.is_from_first_release:
@@ -98,29 +118,38 @@ class Shop(StateMachine, version=3, min_version=1):
             wanted = decode_command(command.payload)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return MALFORMED
-        context = load_context(state, command.time_ms, command.version)
-        if command.version < 3 and version_needed(wanted) > command.version:
+        version = self.shop_version_at(command.version)
+        context = load_context(state, command.time_ms, version)
+        if version < NEWEST_VERSION and version_needed(wanted) > version:
             return MALFORMED
-        if command.version == 1:
+        if version == 1:
             expire_orders(state, context, EXPIRED_PER_COMMAND_MAX)
         next_due = context.next_due
+        if next_due == keys.NEVER_DUE and version >= 4:
+            context.unpaid_index = INDEX_COMPLETE  # no order is unpaid, as in a new shop, which runs no migration
         result = run(state, wanted, context)
         is_timer = command.session == 0
-        if command.version >= 2 and (is_timer or context.next_due != next_due):
-            set_timer(state, context.next_due)
+        if version >= 2 and (is_timer or context.next_due != next_due):
+            set_timer(state, next_run(context))
         context.save(state)
         return encode_result(result)
 
     def migrate_step(self, state: State, migration: Migration) -> bytes | None:
-        """Run one step of the migration to version 2. Return the key to continue after, or None when it is finished.
+        """Run one step of a migration. Return the key to continue from, or None when it is finished.
 
-        The migration schedules the timer that expires unpaid orders, and builds a case-insensitive index of login
-        names. Version 3 needs no migration.
+        The migration to version 2 schedules the timer that expires unpaid orders, and builds a case-insensitive index
+        of login names. The one to version 4 indexes the unpaid orders. One activation can need both. The cursor's
+        prefix then tells which of them is running.
         """
-        if migration.from_version >= 2:
-            return None
-        set_timer(cast("TimerState", state), load_context(state, migration.time_ms).next_due)
-        return accounts.index_logins(state, migration.cursor)
+        before, after = self.shop_version_at(migration.from_version), self.shop_version_at(migration.version)
+        cursor, needs_index = migration.cursor, before < 4 <= after
+        is_indexing = needs_index and cursor.startswith((keys.UNPAID, unpaid_index.FIRST_CURSOR))
+        if before < 2 <= after and not is_indexing:
+            set_timer(cast("TimerState", state), load_context(state, migration.time_ms).next_due)
+            return accounts.index_logins(state, cursor) or (unpaid_index.FIRST_CURSOR if needs_index else None)
+        if needs_index:
+            return unpaid_index.index_unpaid_orders(state, cursor if is_indexing else unpaid_index.FIRST_CURSOR)
+        return None
 
     def query(self, view: StateView, request: bytes) -> bytes:
         """Answer a query. An invalid request raises ``msgspec.DecodeError``, which replog reports to the client."""
@@ -198,6 +227,8 @@ def run_single(state: State, command: SingleCommand, context: CommandContext) ->
             return imports.import_order(state, command, context)
         case ReplaceOrder():
             return imports.replace_order(state, command.order, context)
+        case ForgetCustomer():
+            return erasure.forget_customer(state, command, context)
         case MarkRead():
             return mark_read(state, command, context)
         case OpenFeed():

@@ -8,7 +8,15 @@ from shop_sm.limits import ADJUSTMENT_MAX, REASON_BYTES_MAX, RECEIVED_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
 from shop_sm.model.records import Adjustment, Counts, Customer, ExplainedAdjustment, Product
-from shop_sm.model.validation import check_name, check_product, identifier_refusal, is_identifier, may_be_stored, short
+from shop_sm.model.validation import (
+    WAS_FORGOTTEN,
+    check_name,
+    check_product,
+    identifier_refusal,
+    is_identifier,
+    may_be_stored,
+    short,
+)
 from shop_sm.results import (
     AdjustmentDiffers,
     AmountTooLarge,
@@ -134,6 +142,8 @@ def register_customer(state: State, command: RegisterCustomer, context: CommandC
         return refusal
     key = keys.CUSTOMER + command.customer.encode()
     stored = state.get(key)
+    if stored == records.FORGOTTEN_CUSTOMER:
+        return WAS_FORGOTTEN
     if stored is not None:
         name = records.decode_customer(stored).name
         return CustomerRegistered(command.customer) if name == command.name else CustomerDiffers(command.customer, name)

@@ -9,7 +9,7 @@ from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
 from shop_sm.model.pricing import ordered_minor, price_of, shipping_of
 from shop_sm.model.records import Cart, ChargedOrder, LargeOrder, NamedOrder, Order, Terms
-from shop_sm.model.validation import check_currency, identifier_refusal, is_identifier, may_be_stored, short
+from shop_sm.model.validation import check_currency, identifier_refusal, is_identifier, short
 from shop_sm.order_status import Action, Status
 from shop_sm.results import (
     AddressSet,
@@ -24,7 +24,6 @@ from shop_sm.results import (
     TermsDiffer,
     TermsSet,
     TransitionRefused,
-    UnknownCustomer,
     UnknownOrder,
     UnknownSku,
 )
@@ -48,8 +47,8 @@ def fill_cart(state: State, command: FillCart) -> SingleResult:
         return InvalidField("lines", f"must be at most {LINES_MAX}")
     if not all(0 <= line.quantity <= QUANTITY_MAX for line in lines):
         return InvalidField("quantity", f"must be 0 to {QUANTITY_MAX}")
-    if not may_be_stored(customer) or state.get(keys.CUSTOMER + customer.encode()) is None:
-        return UnknownCustomer(short(customer))
+    if refusal := orders.check_buyer(state, customer):
+        return refusal
     cart = cart_of(state, customer)
     quantities = dict(cart.quantities)
     for line in lines:
@@ -93,7 +92,7 @@ def check_out(state: State, command: CheckOut, context: CommandContext) -> Singl
         return identifier_refusal("order")
     stored = state.get(keys.ORDER + command.order.encode())
     if stored is not None:
-        return repeat_check_out(command, plain, records.decode_order(stored))
+        return repeat_check_out(state, command, plain, records.decode_order(stored))
     if len(command.ship_to.encode()) > SHIP_TO_BYTES_MAX:
         return InvalidField("ship_to", f"must be at most {SHIP_TO_BYTES_MAX} bytes of UTF-8")
     refusal = orders.check_order(state, plain)
@@ -136,11 +135,12 @@ def check_out(state: State, command: CheckOut, context: CommandContext) -> Singl
     return result
 
 
-def repeat_check_out(command: CheckOut, plain: PlaceOrder, order: Order) -> SingleResult:
+def repeat_check_out(state: State, command: CheckOut, plain: PlaceOrder, order: Order) -> SingleResult:
     ship_to = order.ship_to if isinstance(order, ChargedOrder) else ""
     is_same_price = command.total_minor in (-1, ordered_minor(order))
     is_same_currency = command.currency in ("", keys.currency_of(order.position))
-    is_same = is_same_price and is_same_currency and command.ship_to == ship_to
+    is_same_address = command.ship_to == ship_to or (not ship_to and orders.is_forgotten(state, order.customer))
+    is_same = is_same_price and is_same_currency and is_same_address
     return orders.repeat_order(plain, order) if is_same else OrderDiffers(command.order)
 
 

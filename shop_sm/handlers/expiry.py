@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from replog.state_machine import State, TimerState
 from shop_sm.commands import ExpireOrders, encode_command
-from shop_sm.limits import EXPIRED_PER_TIMER_MAX
+from shop_sm.limits import EXPIRED_PER_TIMER_MAX, EXPIRY_PAUSE_MS
 from shop_sm.model import keys
 from shop_sm.model.context import CommandContext
 from shop_sm.order_status import Status
@@ -28,6 +28,17 @@ def set_timer(state: TimerState, next_due: bytes) -> None:
         state.cancel(TIMER)
     else:
         state.schedule(TIMER, int.from_bytes(next_due, "big"), TIMER_COMMAND)
+
+
+def next_run(context: CommandContext) -> bytes:
+    """Return when the timer should run next: at the next deadline, or after a pause if orders are still overdue.
+
+    A timer that is set in the past runs again in the same slot. Before version 4, all other commands therefore wait
+    for a backlog.
+    """
+    if context.version >= 4 and context.next_due <= keys.due(context.now_ms):
+        return keys.due(context.now_ms + EXPIRY_PAUSE_MS)
+    return context.next_due
 
 
 def expire_orders(state: State, context: CommandContext, orders_max: int) -> int:

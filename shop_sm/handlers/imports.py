@@ -29,6 +29,7 @@ from shop_sm.results import (
 )
 
 from . import catalogue, orders
+from .cancellations import NOT_SHIPPED
 
 IMPORTED_PAYMENT = "(imported)"
 """The payment reference of imported orders. It is not a valid identifier, so no real payment has it."""
@@ -133,8 +134,12 @@ def enter_order(
     if abs(day.revenue_minor) + day.refund_due_minor + abs(order.total_minor) > DAY_MINOR_MAX:
         return AmountTooLarge(f"{command.currency} taken on one day", DAY_MINOR_MAX)
     if replaced is not None:
-        remove_order(state, replaced)
+        remove_order(state, replaced, context)
         day = records.decode_day(state.get(day_key) or orders.NO_DAY)
+    if order.ship_to and orders.is_forgotten(state, order.customer):
+        is_stored = replaced is not None and (replaced.customer, replaced.ship_to) == (order.customer, order.ship_to)
+        if not (is_stored and order.status in NOT_SHIPPED):  # a correction keeps the address that a parcel needs
+            order.ship_to = ""
     order.position = keys.position(day_key, day.next_number)
     day.placed_count += 1
     day.by_status[order.status] += 1
@@ -150,12 +155,14 @@ def enter_order(
         state.put(keys.customer_orders(order.customer) + order.position, order_id)
     if order.status is Status.PLACED:
         context.next_due = min(context.next_due, keys.due(order.placed_ms + order.pay_within_ms))
+        if context.unpaid_index:
+            state.put(keys.PLACED_ORDER + order.position, order_id)
     return OrderImported(command.order)
 
 
-def remove_order(state: State, order: ImportedOrder) -> None:
+def remove_order(state: State, order: ImportedOrder, context: CommandContext) -> None:
     """Take an untouched order out of its indexes and its day. The caller overwrites the order's record."""
-    state.delete(orders.index_key(order))
+    orders.unlist(state, order, context)
     if order.customer:
         state.delete(keys.customer_orders(order.customer) + order.position)
     day_key = keys.day_key_of(order.position)

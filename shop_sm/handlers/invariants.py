@@ -23,7 +23,7 @@ from replog.state_machine import StateView
 from shop_sm.answers import AuditPage
 from shop_sm.limits import EVENTS_KEPT, QUANTITY_MAX
 from shop_sm.model import keys, records
-from shop_sm.model.context import load_context
+from shop_sm.model.context import INDEX_COMPLETE, INDEX_PARTIAL, load_context
 from shop_sm.model.pricing import goods_of, owed_for_parts, total_of, units_left
 from shop_sm.order_status import HOLDING, Holding, Status
 
@@ -130,7 +130,10 @@ def check_adjustment(view: StateView, key: bytes, value: bytes, books: Books) ->
 def check_customer(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     customer = records.decode_customer(value)
     books.book("customer count", b"", 1)  # S9
-    if view.get(keys.NAME + customer.name.encode()) != key[1:]:  # S8
+    if value == records.FORGOTTEN_CUSTOMER:
+        if view.get(keys.LOGIN + key[1:]) or view.get(keys.CART + key[1:]):  # S16
+            yield f"customer {key[1:].decode()} was forgotten, but has a login or a cart"
+    elif view.get(keys.NAME + customer.name.encode()) != key[1:]:  # S8
         yield f"customer {key[1:].decode()}: the name index entry for {customer.name!r} does not point to this customer"
 
 
@@ -167,8 +170,12 @@ def check_order(view: StateView, key: bytes, value: bytes, books: Books) -> Iter
         yield f"order {name}: missing in the list of its customer"
     if order.customer and view.get(keys.CUSTOMER + order.customer.encode()) is None:
         yield f"order {name}: of an unknown customer {order.customer}"
-    if order.status is Status.PLACED and load_context(view, 0).next_due > index_key(order)[1:9]:  # S10
-        yield f"order {name}: its deadline is earlier than the stored earliest deadline"
+    if order.status is Status.PLACED:
+        context = load_context(view, 0)
+        if context.next_due > index_key(order)[1:9]:  # S10
+            yield f"order {name}: its deadline is earlier than the stored earliest deadline"
+        if context.unpaid_index == INDEX_COMPLETE and view.get(keys.PLACED_ORDER + order.position) != key[1:]:  # S7
+            yield f"order {name}: missing in the list of placed orders"
     book_order(order, books)
 
 
@@ -211,9 +218,11 @@ def check_day(view: StateView, key: bytes, value: bytes, books: Books) -> Iterat
 
 
 def check_status_entry(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
-    books.book("list entries", b"status", -1)  # S7
+    if not key.startswith(keys.PLACED_ORDER):  # an unpaid order counts once, in the deadline index
+        books.book("list entries", b"status", -1)  # S7
     stored = view.get(keys.ORDER + value)
-    if stored is None or index_key(records.decode_order(stored)) != key:
+    order = None if stored is None else records.decode_order(stored)
+    if order is None or key not in (index_key(order), keys.orders_at(order.status) + order.position):
         yield f"status index entry {key!r} points to order {value.decode()}, which does not match it"
 
 
@@ -227,8 +236,9 @@ def check_customer_entry(view: StateView, key: bytes, value: bytes, books: Books
 
 
 def check_moment(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
-    books.book("events", b"", -min(max(load_context(view, 0).next_event - 1, 0), EVENTS_KEPT))  # S14
-    if len(value) not in (keys.DUE_BYTES, 2 * keys.DUE_BYTES, 3 * keys.DUE_BYTES):
+    context = load_context(view, 0)
+    books.book("events", b"", -min(max(context.next_event - 1, 0), EVENTS_KEPT))  # S14
+    if not 1 <= len(value) // keys.DUE_BYTES <= 3 or context.unpaid_index not in (b"", INDEX_PARTIAL, INDEX_COMPLETE):
         yield f"the record of the next deadlines has an invalid length: {value!r}"
 
 

@@ -13,6 +13,7 @@ from replog.state_machine import StateView
 from shop_sm.answers import OrderAnswer
 from shop_sm.limits import SEARCHED_PER_QUERY_MAX, SHIP_TO_BYTES_MAX
 from shop_sm.model import keys, records
+from shop_sm.model.context import INDEX_COMPLETE, load_context
 from shop_sm.order_status import Status
 from shop_sm.queries import OrdersQuery
 
@@ -37,12 +38,23 @@ def search_orders(view: StateView, query: OrdersQuery) -> tuple[list[OrderAnswer
 
 def entries(view: StateView, status: Status, before: bytes) -> Iterable[tuple[bytes, bytes]]:
     """Return the (position, order ID) of the orders with a status that precede ``before``, newest first."""
-    if status is Status.PLACED:  # this index is sorted by deadline, but holds only the few unpaid orders
-        unpaid = ((key[1 + keys.DUE_BYTES :], order_id) for key, order_id in view.scan(keys.UNPAID))
-        return heapq.nlargest(SEARCHED_PER_QUERY_MAX + 1, (entry for entry in unpaid if entry[0] < before))
+    if status is Status.PLACED and load_context(view, 0).unpaid_index != INDEX_COMPLETE:
+        return sorted_unpaid(view, before)
     prefix = keys.orders_at(status)
     rows = view.scan(start=prefix, stop=prefix + before, is_reverse=True)
     return ((key[len(prefix) :], order_id) for key, order_id in rows)
+
+
+def sorted_unpaid(view: StateView, before: bytes) -> list[tuple[bytes, bytes]]:
+    """Return the entries of the unpaid orders by sorting the deadline index, for a shop that has no other index yet.
+
+    That reads every unpaid order. So the daily totals are consulted first, which spares most pages of an export.
+    """
+    days = (records.decode_day(day) for _, day in view.scan(keys.DAY, stop=keys.DAY + before, is_reverse=True))
+    if not any(view.scan(keys.UNPAID)) or not any(day.by_status[Status.PLACED] for day in days):
+        return []
+    unpaid = ((key[1 + keys.DUE_BYTES :], order_id) for key, order_id in view.scan(keys.UNPAID, is_reverse=True))
+    return heapq.nlargest(SEARCHED_PER_QUERY_MAX + 1, (entry for entry in unpaid if entry[0] < before))
 
 
 def texts_of(order: OrderAnswer) -> Iterator[str]:

@@ -14,6 +14,9 @@ from shop_sm.limits import EVENTS_KEPT, LOG_TIME_MS_MAX
 from . import keys
 from .records import Event, encode
 
+INDEX_PARTIAL = b"\1"
+INDEX_COMPLETE = b"\2"
+
 
 class CommandContext(msgspec.Struct, gc=False):
     """The log time and the bookkeeping values that all command handlers share.
@@ -23,6 +26,9 @@ class CommandContext(msgspec.Struct, gc=False):
         next_event: The number of the next event, or 0 if the change feed is disabled.
         next_forgotten: A lower bound on the expiry times of all cached replies; empty before the first scan.
         version: The state machine version in force.
+        unpaid_index: Whether the status index lists the unpaid orders. It is empty before version 4, and
+            ``INDEX_PARTIAL`` during the migration. Commands maintain the entries unless it is empty. Queries use them
+            only if it is ``INDEX_COMPLETE``.
     """
 
     now_ms: int
@@ -31,12 +37,14 @@ class CommandContext(msgspec.Struct, gc=False):
     next_forgotten: bytes
     stored: bytes
     version: int
+    unpaid_index: bytes = b""
 
     def save(self, state: State) -> None:
         """Write the context back to the state if it changed."""
         value = self.next_due
         if self.next_event or self.next_forgotten:
             value += self.next_event.to_bytes(keys.DUE_BYTES, "big") + self.next_forgotten
+        value += self.unpaid_index
         if value != self.stored:
             state.put(keys.MOMENT, value)
 
@@ -54,11 +62,13 @@ def load_context(state: StateView, time_ms: int, version: int = 1) -> CommandCon
     """Load the values that all command handlers share, clamping the command's timestamp to what keys can encode."""
     stored = state.get(keys.MOMENT) or keys.NEVER_DUE
     size = keys.DUE_BYTES
+    end = len(stored) // size * size
     return CommandContext(
-        min(max(time_ms, 0), LOG_TIME_MS_MAX),
+        0 if time_ms < 0 else LOG_TIME_MS_MAX if time_ms > LOG_TIME_MS_MAX else time_ms,
         stored[:size],
-        int.from_bytes(stored[size : 2 * size], "big"),
-        stored[2 * size :],
+        int.from_bytes(stored[size : 2 * size], "big") if end > size else 0,
+        stored[2 * size : end],
         stored,
         version,
+        stored[end:],
     )

@@ -6,12 +6,13 @@
     n <name>                         customer id        keeps names unique
     o <order>                        Order              ascending order IDs append
     k <customer> 00 <position>       order id           a customer's orders, newest last
-    s <status> <position>            order id           orders by status; placed orders are under ``u`` instead
+    s <status> <position>            order id           orders by status; includes placed orders from version 4
     u <due> <position>               order id           unpaid orders, earliest deadline first
     d <day> <currency>               Day                daily totals; the shop's totals are their sum
     r <reference>                    order id           the one order that a payment has paid
     t                                due, event, until  earliest payment deadline, next event number and earliest
-                                                        reply expiry; saves two scans per command
+                                                        reply expiry; saves two scans per command. From version 4, a
+                                                        last byte says whether ``s`` has all placed orders
     m                                Counts
     w <customer>                     Login              a customer's credentials
     l <folded name>                  customer id        finds a login in any letter case; from version 2
@@ -36,6 +37,7 @@ NAME = b"n"
 ORDER = b"o"
 CUSTOMER_ORDER = b"k"
 STATUS_ORDER = b"s"
+PLACED_ORDER = STATUS_ORDER + b"\0"
 UNPAID = b"u"
 DAY = b"d"
 PAYMENT = b"r"
@@ -116,7 +118,7 @@ def event(number: int) -> bytes:
 def orders_at(status: int) -> bytes:
     """Return the key prefix of the index that lists the orders with a given status.
 
-    Unpaid (``PLACED``) orders are listed in a separate index, which is sorted by payment deadline.
+    Unpaid (``PLACED``) orders are listed here only from version 4 on; see ``CommandContext.unpaid_index``.
     """
     return STATUS_ORDER + bytes((status,))
 

@@ -243,6 +243,8 @@ class Counts(msgspec.Struct, array_like=True, gc=False, tag=1):
 Kind = TypeVar("Kind", bound=Order)
 
 encode = msgspec.msgpack.Encoder().encode
+FORGOTTEN_CUSTOMER = encode(Customer("", 0))
+"""The tombstone that ``ForgetCustomer`` leaves, so that the ID is not used again. No other customer lacks a name."""
 decode_product = msgspec.msgpack.Decoder(Product).decode
 decode_adjustment = msgspec.msgpack.Decoder(Adjustment | ExplainedAdjustment).decode
 decode_customer = msgspec.msgpack.Decoder(Customer).decode

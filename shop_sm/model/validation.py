@@ -33,6 +33,8 @@ from .currencies import DECIMALS
 IDENTIFIER = re.compile(r"[A-Za-z0-9][A-Za-z0-9._~:@+-]*")
 IDENTIFIER_WORDS = "A-Z a-z 0-9 . _ ~ : @ + - and begin with a letter or a digit"
 IMPORTED_ID_RULE = f"must be 1 to {IDENTIFIER_CHARS_MAX} characters on one line"
+WAS_FORGOTTEN = InvalidField("customer", "was forgotten, and the id cannot be used again")
+"""This refusal has no class of its own, because clients of earlier releases could not decode one."""
 CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 CAPITALS = (*range(0x41, 0x5B), *range(0xC0, 0xD7), *range(0xD8, 0xDF), *range(0x391, 0x3AC), *range(0x410, 0x430))
 SMALL_LETTERS = {code: code + 32 for code in CAPITALS} | {code: code + 80 for code in range(0x400, 0x410)}

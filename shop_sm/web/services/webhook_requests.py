@@ -33,6 +33,7 @@ EVENT_TYPES = (
     "product.withdrawn",
     "stock.adjusted",
     "customer.registered",
+    "customer.forgotten",
 )
 
 

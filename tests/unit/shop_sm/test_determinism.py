@@ -19,6 +19,8 @@ APPLIED = [
     "shop",
     "handlers/orders",
     "handlers/expiry",
+    "handlers/erasure",
+    "handlers/unpaid_index",
     "handlers/first_release_commands",
     "model/context",
     "handlers/catalogue",

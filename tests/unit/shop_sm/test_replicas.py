@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import typing
 from pathlib import Path
 from unittest.mock import AsyncMock, patch
 
@@ -38,7 +37,7 @@ def test_the_commands_of_version_1_never_change() -> None:
     """``commands.txt`` lists their fields. Anything new needs a state machine version; see ``version_needed``."""
     written = [line.split() for line in WRITTEN.read_text().splitlines()]
     known = [f"{name}.{field}" for _, name, *fields in written for field in fields or [""]]
-    later = (*typing.get_args(commands.Version2Command), commands.ImportedLine, commands.ReplaceOrder)
+    later = (*commands._VERSION_ADDED, commands.ImportedLine)
     classes = inspect.getmembers(commands, inspect.isclass)
     structs = [(name, kind) for name, kind in classes if issubclass(kind, msgspec.Struct) and kind not in later]
     assert sorted(known) == sorted(

@@ -23,11 +23,15 @@ MARCH_2_MS = 1_772_409_600_000
 OLD = c.ImportOrder("#1", "mira@example.org", [c.ImportedLine("JUG 01/W", 2, 1_299, "Jug")], "EUR", MARCH_2_MS)
 
 
+class Version2(Shop, version=2):
+    pass
+
+
 class Store:
     """A shop with tea and the customer ann in a sandbox, which checks the invariants after every step."""
 
-    def __init__(self, version: int = 2) -> None:
-        self.sandbox = Sandbox(Shop(), version=version)
+    def __init__(self, version: int = 2, machine: Shop | None = None) -> None:
+        self.sandbox = Sandbox(machine or Shop(), version=version)
         self.do(c.Batch([c.PutProduct("tea", "Tea", 250, "USD"), c.AdjustStock("tea", 1_000, "d")]))
         self.do(c.RegisterCustomer("ann", "Änne Berg"))
 
@@ -83,7 +87,7 @@ def test_version_1_treats_a_new_command_as_the_old_release_does() -> None:
 def test_the_timer_expires_each_order_at_its_deadline_without_a_command() -> None:
     store = Store(version=1)
     store.do(place("before", 3_000))
-    store.sandbox.upgrade()
+    store.sandbox.upgrade(Version2())
     store.sandbox.advance(timedelta(milliseconds=2_999))
     assert store.order("before").status is Status.PLACED
     store.sandbox.advance(timedelta(milliseconds=1))

@@ -231,6 +231,13 @@ class AuditPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=11):
     next_cursor: bytes
 
 
+class FullAudit(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=19):
+    """The check of all records as a single page, and the totals of the same state."""
+
+    page: AuditPage
+    totals: Totals
+
+
 class LoginAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=12):
     """A customer's credentials.
 
@@ -336,6 +343,7 @@ Answer = (
     | TermsAnswer
     | CommandsAnswer
     | SpellingsAnswer
+    | FullAudit
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -165,6 +165,26 @@ class SpellingsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     ids: list[str]
 
 
+class ProductSearchQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=21):
+    """List the products whose name or SKU contains each word of ``search`` in any letter case, in SKU order.
+
+    ``is_on_sale`` leaves out withdrawn products. A page may hold few or no products even though more pages follow.
+    """
+
+    search: str
+    is_on_sale: bool = False
+    after: str = ""
+    limit: int = 100
+
+
+class RefundsDueQuery(StatusOrdersQuery, frozen=True, tag=22):
+    """Read the same page as ``StatusOrdersQuery``, but return only its orders that have a refund due."""
+
+
+class FullAuditQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=23):
+    """Check all records of one snapshot. A node without long queries answers ``InvalidQuery`` and reads nothing."""
+
+
 Query = (
     ProductQuery
     | ProductsQuery
@@ -186,6 +206,9 @@ Query = (
     | OrdersQuery
     | OrdersByIdQuery
     | SpellingsQuery
+    | ProductSearchQuery
+    | RefundsDueQuery
+    | FullAuditQuery
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -21,6 +21,7 @@ from .commands import (
     DeliverOrder,
     ExpireOrders,
     FillCart,
+    ForgetCustomer,
     ImportedLine,
     ImportOrder,
     ImportProduct,
@@ -54,14 +55,17 @@ from .queries import (
     CustomerOrdersQuery,
     DaysQuery,
     EventsQuery,
+    FullAuditQuery,
     LoginQuery,
     LowStockQuery,
     OrderQuery,
     OrdersByIdQuery,
     OrdersQuery,
     ProductQuery,
+    ProductSearchQuery,
     ProductsQuery,
     Query,
+    RefundsDueQuery,
     StatusOrdersQuery,
     TermsQuery,
     TotalsQuery,
@@ -95,7 +99,7 @@ class ShopWorkload:
             return Batch([*opening(client, number)])
         if number % 2:
             return order_of(client, number)
-        kind = random.choices(range(1, 8), weights=[34, 10, 6, 8, 2, 20, 14])[0]
+        kind = random.choices(range(1, 9), weights=[34, 10, 6, 8, 2, 20, 14, 6])[0]
         older = max(OPENING, number - 2 * random.randrange(1, 7)) + 1
         payer = client if random.random() < 0.8 else random.randrange(client + 1)
         order = order_of(payer, older)
@@ -114,6 +118,8 @@ class ShopWorkload:
             return Batch(of_version_3(random, client, number))
         if kind == 7:
             return Batch(of_version_2(random, client, number, order))
+        if kind == 8:
+            return of_version_4(random, client, number)
         return Batch([*steps, *goods(random.choice(SKUS), client, number)])
 
 
@@ -181,6 +187,23 @@ def of_version_3(random: random_module.Random, client: int, number: int) -> list
     return [ReplaceOrder(order), ShipOrder(name)]
 
 
+def of_version_4(random: random_module.Random, client: int, number: int) -> Command:
+    """Return commands for a customer whom all clients share for a while, and whom one of them forgets."""
+    customer, order = f"leaver-{number // 30}", f"f-{client}-{number}"
+    if random.random() < 0.2:
+        return Once(customer, order, bytes(16), SetCart(customer, "tea", 1))
+    lines, status = [ImportedLine("tea", 1, 199)], random.choice(list(Status))
+    steps: list[SingleCommand] = [
+        SignUp(customer, f"Leaver {number // 30}", "$argon2id$"),
+        SetCart(customer, "cup", 1),
+        CheckOut(order, customer, [Wanted("tea", 1)], pay_within_ms=PAY_WITHIN_MS, ship_to="1 Street"),
+        ImportOrder(f"#{order}", customer, lines, "USD", 10**12, status=status, ship_to="2 Street"),
+    ]
+    if random.random() < 0.6:
+        steps.insert(random.randint(1, len(steps)), ForgetCustomer(customer))
+    return Batch(steps)
+
+
 def goods(sku: str, client: int, number: int) -> list[SingleCommand]:
     return [PutProduct(sku, sku.title(), PRICES[sku], "USD"), AdjustStock(sku, 4, f"delivery-{client}-{number}")]
 
@@ -215,6 +238,9 @@ def some_query(random: random_module.Random, client: int) -> Query:
         TotalsQuery(),
         DaysQuery(),
         AuditQuery(),
+        FullAuditQuery(),
+        ProductSearchQuery("T", limit=2),
+        RefundsDueQuery(Status.PAID, b"", 3),
         CartQuery(customer_of(client)),
         EventsQuery(random.randrange(20), 5),
         AdjustmentsQuery("tea", "", 3),

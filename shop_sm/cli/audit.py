@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from contextlib import suppress
 
 import anyio
 import attrs
@@ -20,20 +21,23 @@ from replog.cli_kit import (
     print_text,
 )
 from replog.errors import ReplogError, Unavailable
+from shop_sm.queries import CommandsQuery, encode_query
 from shop_sm.tools.replica_audit import ReplicaAudit, audit_replica, disagreements
 
 from .connection import LogReplica, all_replicas
 from .output import fields_of
 
-ROUNDS_MAX = 5
+CATCH_UP_S = 1.0
+PROGRESS_INTERVAL_S = 3.0
 _PAUSE_S = 0.2
 
 
 def audit(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False) -> int:
     """Check every record on every replica, and compare the replicas that have applied the same slot.
 
-    The audit uses only stale reads, so it does not block other clients. On a busy shop the replicas may be at different
-    slots. They are then checked but not compared.
+    Each replica checks a snapshot of its records and their sums while it keeps serving. `--timeout` limits how long a
+    node may be silent, not the scan. On a busy shop the replicas may be at different slots. They are then checked but
+    not compared.
 
     Exits with code 1 if a record is invalid or two replicas differ, and with code 3 if a replica is unreachable.
 
@@ -111,6 +115,12 @@ class Outcome:
             note(f"not audited: {address} ({problem})")
 
     def _verdict(self) -> str:
+        if unchecked := [audit.name for audit in self.audits if audit.applied_through is None]:
+            return (
+                f"each record is valid, but the sums were not checked on {', '.join(unchecked)}, because the shop "
+                "changed during a scan without a snapshot: audit again when the shop is idle, or check a backup with "
+                "`replog backup verify FILE --state-machine shop_sm:Shop`"
+            )
         total = len(self.audits) + len(self.unreachable)
         asked = f"{len(self.audits)} of {total} replicas" if self.unreachable else f"all {total} replicas"
         if len(self.audits) == 1:
@@ -124,39 +134,44 @@ class Outcome:
 
 
 async def audit_all(endpoints: Sequence[str], timeout_s: float) -> Outcome:
-    """Audit all replicas concurrently, and repeat a few times if they are at different slots.
+    """Audit all replicas concurrently, and report on stderr which ones are still being read.
 
     Args:
         endpoints: Addresses from which to read the membership. One is enough.
-        timeout_s: The timeout of each request.
+        timeout_s: How long a node may be silent.
 
     Raises:
         Unavailable: No replica responded.
     """
-    replicas, silent = await all_replicas(endpoints, timeout_s)
-    outcome = await _audit_once(replicas, silent)
-    for _ in range(ROUNDS_MAX - 1):
-        if outcome.slot is not None or not outcome.is_consistent or len(outcome.audits) < 2:
-            break
-        await anyio.sleep(_PAUSE_S)
-        outcome = await _audit_once(replicas, silent)
-    return outcome
-
-
-async def _audit_once(replicas: Sequence[LogReplica], silent: Mapping[str, str]) -> Outcome:
+    replicas, unreachable = await all_replicas(endpoints, timeout_s)
+    await _wait_for_one_slot(replicas)
     audits: list[ReplicaAudit] = []
-    unreachable = dict(silent)
+    running = [replica.name for replica in replicas]
 
     async def audit_one(replica: LogReplica) -> None:
         try:
             audits.append(await audit_replica(replica))
         except ReplogError as error:
             unreachable[replica.address] = str(error)
+        running.remove(replica.name)
+        if not running:
+            tasks.cancel_scope.cancel()
 
+    began_s = anyio.current_time()
     async with anyio.create_task_group() as tasks:
         for replica in replicas:
             tasks.start_soon(audit_one, replica)
+        while running:
+            await anyio.sleep(PROGRESS_INTERVAL_S)
+            note(f"still checking {', '.join(running)} after {anyio.current_time() - began_s:.0f} s")
     if not audits:
         raise Unavailable(f"no replica answered: {', '.join(f'{a} ({p})' for a, p in unreachable.items())}")
     audits.sort(key=lambda audit: audit.name)
     return Outcome(audits, disagreements(audits), unreachable)
+
+
+async def _wait_for_one_slot(replicas: Sequence[LogReplica]) -> None:
+    """Give the followers a moment to apply the latest write, so that the replicas of an idle shop can be compared."""
+    with anyio.move_on_after(CATCH_UP_S), suppress(ReplogError):  # the audit itself reports a replica that fails
+        while len({(await replica.read(encode_query(CommandsQuery())))[1] for replica in replicas}) > 1:  # noqa: ASYNC110
+            await anyio.sleep(_PAUSE_S)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
 from typing import TypeVar
@@ -12,8 +13,10 @@ import replog
 from replog.errors import ConfigError
 from shop_sm.client import ShopClient
 from shop_sm.replicas import CheckedLog
+from shop_sm.tools.replica_audit import FULL_AUDIT
 
 Outcome = TypeVar("Outcome")
+PROBE_INTERVAL_S = 0.5
 
 
 @asynccontextmanager
@@ -63,8 +66,28 @@ class LogReplica:
 
     async def read(self, request: bytes) -> tuple[bytes, int]:
         """Run a query and return the reply with the replica's last applied slot. Raises ``Unavailable``."""
-        answer = await replog.ask_query(self.address, request, timeout=self._timeout_s)
+        if request == FULL_AUDIT:
+            answer = await self._read_while_alive(request)
+        else:
+            answer = await replog.ask_query(self.address, request, timeout=self._timeout_s)
         return answer.reply, answer.applied_through
+
+    async def _read_while_alive(self, request: bytes) -> replog.Answer:
+        """Wait for a long query for as long as the node answers each status request within the timeout."""
+
+        async def probe() -> None:
+            while True:
+                await anyio.sleep(PROBE_INTERVAL_S)
+                await replog.ask_status(self.address, timeout=self._timeout_s)
+
+        try:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(probe)
+                answer = await replog.ask_query(self.address, request, timeout=math.inf)
+                tasks.cancel_scope.cancel()
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+        return answer
 
 
 async def all_replicas(endpoints: Sequence[str], timeout_s: float) -> tuple[list[LogReplica], dict[str, str]]:

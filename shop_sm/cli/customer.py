@@ -1,4 +1,4 @@
-"""``shop customer``: register and show customers, and change their passwords."""
+"""``shop customer``: register, show and forget customers, and change their passwords."""
 
 from __future__ import annotations
 
@@ -12,12 +12,13 @@ from replog.errors import ConfigError
 from shop_sm.answers import CustomerAnswer, LoginAnswer, NotFound
 from shop_sm.client import ShopClient
 from shop_sm.commands import ChangeLogin, RegisterCustomer, SignUp
+from shop_sm.model.erasure_steps import what_remains
 from shop_sm.model.validation import normalize_name, normalize_text
 from shop_sm.queries import LoginQuery
 from shop_sm.results import CustomerDiffers, Refusal, SingleResult, UnknownCustomer
 
 from .connection import with_shop
-from .output import present, time_text
+from .output import counted, present, time_text
 
 if TYPE_CHECKING:
     from argon2 import PasswordHasher
@@ -101,6 +102,30 @@ def password_customer(
     return code
 
 
+def forget_customer(
+    customer: str, *, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False
+) -> int:
+    """Delete a customer's name, login, cart and addresses, and end all sessions. This cannot be undone.
+
+    Orders, amounts and IDs stay. An order that is still to be shipped keeps its address. Repeat the command after it is
+    shipped, or if the command fails. Then `replog compact --erase` removes the deleted data from the nodes' files.
+
+    Example: `shop customer forget c-1`
+
+    Args:
+        customer: The customer ID, which `shop customer show --name` finds. It cannot be used again.
+    """
+    result = with_shop(endpoints, timeout, lambda shop: shop.forget_customer(customer))
+    if isinstance(result, Refusal):
+        refusal = NotFound("customer with the ID", customer) if isinstance(result, UnknownCustomer) else result
+        return present(refusal, "", is_refused=True, as_json=json)
+    sentence = f"{customer} is forgotten; removed the address of {counted(result.addresses_removed, 'order')}"
+    code = present(result, sentence, is_refused=False, as_json=json)
+    for remainder in what_remains(result):
+        note(remainder)
+    return code
+
+
 def hasher() -> PasswordHasher:
     """Return an Argon2 password hasher. Raises ``ConfigError`` if argon2-cffi is not installed."""
     try:
@@ -157,5 +182,6 @@ def show_customer(
     answer = with_shop(endpoints, timeout, find)
     sentence = ""
     if not isinstance(answer, NotFound):
-        sentence = f"{answer.customer}  {answer.name}  registered {time_text(answer.registered_ms)}"
+        details = f"{answer.name}  registered {time_text(answer.registered_ms)}" if answer.name else "forgotten"
+        sentence = f"{answer.customer}  {details}"
     return present(answer, sentence, is_refused=isinstance(answer, NotFound), as_json=json)

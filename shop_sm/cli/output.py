@@ -35,6 +35,8 @@ def fields_of(value: object) -> Any:
         case msgspec.Struct():
             fields = {name: fields_of(getattr(value, name)) for name in value.__struct_fields__}
             return fields | extra_fields(value)
+        case bytes():
+            return value.hex()
         case list():
             return [fields_of(item) for item in value]
     return value

@@ -11,7 +11,7 @@ from .output import counted, fields_of, present_list, terms_table, totals_table
 def totals(
     *,
     by_day: bool = False,
-    limit: WholeNumber = 1_000,
+    limit: WholeNumber = 1_000_000,
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = 10.0,
     json: AsJson = False,
@@ -24,7 +24,7 @@ def totals(
 
     Args:
         by_day: Show one row per day, oldest first.
-        limit: The maximum number of days to show.
+        limit: The maximum number of rows to show.
     """
     if by_day:
         days, is_more = with_shop(endpoints, timeout, lambda shop: collect(shop.days(), limit))

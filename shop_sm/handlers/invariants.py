@@ -4,9 +4,9 @@ A scan checks each record against itself and the records it refers to, and posts
 a product adds its reserved units and each placed order subtracts its quantities, so every account must sum to zero.
 
 ``find_violations`` scans a whole state with one account per SKU and day, and reports each account that does not
-balance. ``audit_page`` scans a running replica one page at a time and merges all accounts of a kind. It weights each
-amount with the checksum of the account's name, so a page returns only a few numbers, and errors in different accounts
-do not cancel out. The sums are meaningful only if all pages were read from the same state.
+balance. ``audit_page`` and ``audit_all_records`` scan a running replica, and merge all accounts of a kind. They weight
+each amount with the checksum of the account's name, so a scan returns only a few numbers, and errors in different
+accounts do not cancel out. The sums of pages are meaningful only if all were read from the same state.
 
 The rule numbers (S1, S2, ...) match those in ``shop_sm/README.md``.
 """
@@ -24,13 +24,15 @@ from shop_sm.answers import AuditPage
 from shop_sm.limits import EVENTS_KEPT, QUANTITY_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.context import INDEX_COMPLETE, INDEX_PARTIAL, load_context
-from shop_sm.model.pricing import goods_of, owed_for_parts, total_of, units_left
+from shop_sm.model.pricing import goods_of, owed_minor_of, total_of, units_left
 from shop_sm.order_status import HOLDING, Holding, Status
 
 from .accounts import login_name_key
 from .orders import index_key
 
 MODULUS = 2**61 - 1
+VIOLATIONS_MAX = 10_000
+"""The number of violations after which ``audit_all_records`` only counts them, because an answer's size is limited."""
 
 
 class Books(Protocol):
@@ -93,6 +95,22 @@ def audit_page(view: StateView, cursor: bytes, limit: int) -> AuditPage:
         violations.extend(check_record(view, key, value, books))
         record_count += 1
         last = key
+    return AuditPage(record_count, violations, books.balances, b"")
+
+
+def audit_all_records(view: StateView) -> AuditPage:
+    """Check every record against the invariants, in constant memory."""
+    books = FoldedBooks()
+    violations: list[str] = []
+    record_count = violation_count = 0
+    for key, value in view.scan(stop=b"\xff"):
+        record_count += 1
+        for violation in check_record(view, key, value, books):
+            violation_count += 1
+            if violation_count <= VIOLATIONS_MAX:
+                violations.append(violation)
+    if violation_count > VIOLATIONS_MAX:
+        violations.append(f"{violation_count - VIOLATIONS_MAX:,} more violations are not listed")
     return AuditPage(record_count, violations, books.balances, b"")
 
 
@@ -194,8 +212,7 @@ def book_order(order: records.Order, books: Books) -> None:
     if holding is Holding.SOLD:
         books.book("sold units by day", day, -order.units)
         books.book("revenue by day", day, -order.total_minor)
-    owed_minor = owed_for_parts(order) + (order.total_minor if order.status is Status.REFUND_DUE else 0)
-    if owed_minor:
+    if owed_minor := owed_minor_of(order):
         books.book("refunds due by day", day, -owed_minor)  # S12
     books.book("list entries", b"status", 1)  # S7
     books.book("list entries", b"customer", 1 if order.customer else 0)  # S7

@@ -1,8 +1,8 @@
-"""Query handlers that read a view of the state. Each query reads a bounded number of records."""
+"""Query handlers that read a view of the state. A query that takes long continues on a snapshot."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import assert_never
 
 from replog.state_machine import StateView
@@ -15,6 +15,7 @@ from shop_sm.answers import (
     DayTotals,
     EventAnswer,
     EventsPage,
+    FullAudit,
     InvalidQuery,
     NotFound,
     OrderAnswer,
@@ -35,6 +36,7 @@ from shop_sm.limits import (
 )
 from shop_sm.model import keys, records
 from shop_sm.model.context import load_context
+from shop_sm.model.pricing import owed_minor_of
 from shop_sm.model.records import ExplainedAdjustment, Product
 from shop_sm.model.validation import may_be_stored, short
 from shop_sm.order_status import Status
@@ -47,14 +49,17 @@ from shop_sm.queries import (
     CustomerQuery,
     DaysQuery,
     EventsQuery,
+    FullAuditQuery,
     LoginQuery,
     LowStockQuery,
     OrderQuery,
     OrdersByIdQuery,
     OrdersQuery,
     ProductQuery,
+    ProductSearchQuery,
     ProductsQuery,
     Query,
+    RefundsDueQuery,
     SpellingsQuery,
     StatusOrdersQuery,
     StockQuery,
@@ -63,14 +68,16 @@ from shop_sm.queries import (
 )
 
 from .id_spellings import other_spellings
-from .invariants import audit_page
+from .invariants import audit_all_records, audit_page
 from .order_search import search_orders
+from .product_search import matcher
 from .record_queries import (
     cart_answer,
     find_customer,
     find_login,
     find_order,
     find_product,
+    order_answer,
     product_answer,
     stock_answer,
     terms_answer,
@@ -100,6 +107,7 @@ def answer(view: StateView, query: Query) -> Answer:
             return find_customer(view, query)
         case (
             ProductsQuery()
+            | ProductSearchQuery()
             | LowStockQuery()
             | CustomerOrdersQuery()
             | StatusOrdersQuery()
@@ -113,6 +121,10 @@ def answer(view: StateView, query: Query) -> Answer:
             if not 0 < limit <= SCANNED_PER_QUERY_MAX:
                 return InvalidQuery("limit", f"must be 1 to {SCANNED_PER_QUERY_MAX}")
             return audit_page(view, cursor, limit)
+        case FullAuditQuery():
+            if not getattr(view, "long_queries", False):
+                return InvalidQuery("query", "would block this node, which has no long queries; use AuditQuery")
+            return FullAudit(audit_all_records(view), totals(view))
         case TotalsQuery():
             return totals(view)
         case CartQuery():
@@ -130,6 +142,7 @@ def answer(view: StateView, query: Query) -> Answer:
 def page(
     view: StateView,
     query: ProductsQuery
+    | ProductSearchQuery
     | LowStockQuery
     | CustomerOrdersQuery
     | StatusOrdersQuery
@@ -143,8 +156,10 @@ def page(
     match query:
         case ProductsQuery():
             return products_page(view, query)
-        case LowStockQuery():
-            return low_stock_page(view, query)
+        case ProductSearchQuery():
+            return filtered_products_page(view, query, matcher(query))
+        case LowStockQuery(at_most=at_most):
+            return filtered_products_page(view, query, lambda _, one: one.on_hand <= at_most and not one.is_withdrawn)
         case CustomerOrdersQuery():
             return customer_orders_page(view, query)
         case StatusOrdersQuery():
@@ -174,7 +189,9 @@ def products_page(view: StateView, query: ProductsQuery) -> Answer:
     return ProductsPage(products, "")
 
 
-def low_stock_page(view: StateView, query: LowStockQuery) -> Answer:
+def filtered_products_page(
+    view: StateView, query: LowStockQuery | ProductSearchQuery, matches: Callable[[str, Product], bool]
+) -> Answer:
     if len(query.after) > IDENTIFIER_CHARS_MAX:
         return InvalidQuery("after", f"must be at most {IDENTIFIER_CHARS_MAX} characters")
     products: list[ProductAnswer] = []
@@ -182,7 +199,7 @@ def low_stock_page(view: StateView, query: LowStockQuery) -> Answer:
     for scanned, (sku, product) in enumerate(products_from(view, keys.PRODUCT, query.after)):
         if len(products) == query.limit or scanned == SCANNED_PER_QUERY_MAX:
             return ProductsPage(products, last)
-        if product.on_hand <= query.at_most and not product.is_withdrawn:
+        if matches(sku, product):
             products.append(product_answer(sku, product))
         last = sku
     return ProductsPage(products, "")
@@ -206,7 +223,8 @@ def customer_orders_page(view: StateView, query: CustomerOrdersQuery) -> Answer:
 def status_orders_page(view: StateView, query: StatusOrdersQuery) -> Answer:
     prefix = keys.UNPAID if query.status is Status.PLACED else keys.orders_at(query.status)
     start = prefix + query.cursor[:64] + b"\0" if query.cursor else prefix
-    page = orders_page(view, view.scan(start=start, stop=keys.past(prefix)), prefix, query.limit)
+    entries = view.scan(start=start, stop=keys.past(prefix))
+    page = orders_page(view, entries, prefix, query.limit, only_owing=isinstance(query, RefundsDueQuery))
     return page if query.status is Status.PLACED else OrdersPage(sorted(page.orders, key=time_of), page.next_cursor)
 
 
@@ -219,16 +237,19 @@ def time_of(order: OrderAnswer) -> tuple[int, int]:
     return order.booked_day, order.placed_ms
 
 
-def orders_page(view: StateView, entries: Iterator[tuple[bytes, bytes]], prefix: bytes, limit: int) -> OrdersPage:
+def orders_page(
+    view: StateView, entries: Iterator[tuple[bytes, bytes]], prefix: bytes, limit: int, *, only_owing: bool = False
+) -> OrdersPage:
     """Load a page of orders from index entries. The cursor is the last entry's key without ``prefix``."""
     orders: list[OrderAnswer] = []
     cursor = b""
-    for key, order_id in entries:
-        if len(orders) == limit:
+    for count, (key, order_id) in enumerate(entries):
+        if count == limit:
             return OrdersPage(orders, cursor)
-        order = find_order(view, order_id.decode())
-        if isinstance(order, OrderAnswer):
-            orders.append(order)
+        if stored := view.get(keys.ORDER + order_id):
+            order = records.decode_order(stored)
+            if not only_owing or owed_minor_of(order):
+                orders.append(order_answer(view, order_id.decode(), order))
         cursor = key[len(prefix) :]
     return OrdersPage(orders, b"")
 

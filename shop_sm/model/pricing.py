@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shop_sm.limits import TAX_PPM_MAX
+from shop_sm.order_status import Status
 
 from .records import Cancellation, ChargedOrder, ImportedOrder, LargeOrder, Line, Order, Terms
 
@@ -96,3 +97,8 @@ def paid_minor(order: Order) -> int:
 def owed_for_parts(order: Order) -> int:
     """Return the amount still to be refunded for parts that were cancelled or returned after payment."""
     return sum(part.value_minor for part in cancellations_of(order) if part.is_owed and not part.refunded_ms)
+
+
+def owed_minor_of(order: Order) -> int:
+    """Return the whole amount that is still to be refunded for an order."""
+    return owed_for_parts(order) + (order.total_minor if order.status is Status.REFUND_DUE else 0)

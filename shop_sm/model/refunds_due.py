@@ -9,10 +9,11 @@ from __future__ import annotations
 import shlex
 from collections.abc import AsyncGenerator, Awaitable, Callable
 
+from replog.errors import CommandFailed
 from shop_sm.answers import Answer, DaysPage, DayTotals, OrderAnswer, OrdersPage
 from shop_sm.limits import PAGE_MAX
 from shop_sm.order_status import Status
-from shop_sm.queries import DaysQuery, Query, StatusOrdersQuery
+from shop_sm.queries import DaysQuery, Query, RefundsDueQuery, StatusOrdersQuery
 
 from . import keys
 from .money import format_amount
@@ -27,13 +28,19 @@ Ask = Callable[[Query], Awaitable[Answer]]
 
 async def find_debts(ask: Ask) -> AsyncGenerator[OrderAnswer, None]:
     """Yield the orders with an outstanding refund, oldest accounting day first. Each page is a separate read."""
+    kind: type[StatusOrdersQuery] = RefundsDueQuery
     for day in await days_that_owe(ask):
         begin = keys.day_key(day.day, day.currency)[1:]
         left_minor = day.refund_due_minor
         for status in MAY_OWE:
-            cursor = begin
-            while left_minor > 0 and cursor.startswith(begin):
-                page = await ask(StatusOrdersQuery(status, cursor, PAGE_MAX))
+            # One more than the day has, so that the page's cursor shows the end of the day.
+            cursor, limit = begin, min(day.by_status[status] + 1, PAGE_MAX)
+            while left_minor > 0 and day.by_status[status] and cursor.startswith(begin):
+                try:
+                    page = await ask(kind(status, cursor, limit))
+                except CommandFailed:  # the replica's release lacks the query
+                    kind = StatusOrdersQuery
+                    page = await ask(kind(status, cursor, limit))
                 assert isinstance(page, OrdersPage), page
                 for order in page.orders:
                     if order.owed_minor and (order.booked_day, order.currency) == (day.day, day.currency):

@@ -1,26 +1,29 @@
 """Audit each replica of a running cluster, and compare the replicas that have applied the same slot.
 
-Each replica is scanned page by page with stale reads, so the audit blocks nothing and puts no extra load on the leader.
-Checks of single records stay valid during concurrent writes. Cross-record sums (the double-entry balances) are valid
-only if all pages came from the same state, so a scan is repeated if the replica applied a command meanwhile. If the
-cluster is never idle for long enough, the balances are left unchecked and are not reported as violations.
+Each replica is scanned once, by a stale long query. That query reads one snapshot while the node keeps serving, so the
+cross-record sums (the double-entry balances) are valid during concurrent writes.
+
+If the node has no long queries or its snapshot expires, the replica is scanned page by page. Checks of single records
+stay valid then. The balances are checked only if the replica applied nothing between the pages.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Protocol
 
 import attrs
 
+from replog.errors import CommandFailed
 from shop_sm import queries
-from shop_sm.answers import AuditPage, Totals, decode_answer
+from shop_sm.answers import AuditPage, FullAudit, Totals, decode_answer
 from shop_sm.client import decoded
 from shop_sm.client import page as page_of
 from shop_sm.handlers.invariants import MODULUS
 
 PAGE_RECORDS = 400
 """A page holds up the node's event loop. On a busy leader, a much larger one would cause an election."""
-WALKS_MAX = 5
+FULL_AUDIT = queries.encode_query(queries.FullAuditQuery())
 
 
 class ReplicaReader(Protocol):
@@ -37,8 +40,8 @@ class ReplicaAudit:
     """The result of auditing one replica.
 
     Attributes:
-        applied_through: The slot of the audited state, or None if the state changed during every scan.
-        record_count: The number of records in the last scan.
+        applied_through: The slot of the audited state, or None if the state changed during a paged scan.
+        record_count: The number of records that were checked.
         violations: The violation messages. Balances are checked only if ``applied_through`` is known.
         balances: The checksum-weighted balance of each kind of account that is not 0.
         totals: The shop's totals at the same slot.
@@ -62,13 +65,12 @@ class ReplicaAudit:
 
 
 async def audit_replica(replica: ReplicaReader) -> ReplicaAudit:
-    """Audit a replica, repeating the scan up to ``WALKS_MAX`` times until the state does not change during it."""
-    audit = await walk(replica)
-    for _ in range(WALKS_MAX - 1):
-        if audit.applied_through is not None:
-            break
-        audit = await walk(replica)
-    return audit
+    """Audit a replica from one snapshot if it can provide one, and otherwise in pages."""
+    with suppress(CommandFailed):  # the node's release lacks the query, or the snapshot has expired
+        reply, slot = await replica.read(FULL_AUDIT)
+        if isinstance(audit := decoded(decode_answer, reply), FullAudit):
+            return with_sums_checked(replica.name, slot, audit.page, audit.totals)
+    return await walk(replica)
 
 
 async def walk(replica: ReplicaReader) -> ReplicaAudit:
@@ -93,9 +95,14 @@ async def walk(replica: ReplicaReader) -> ReplicaAudit:
     slots.add(slot)
     if len(slots) > 1:
         return ReplicaAudit(replica.name, None, record_count, violations, {}, totals)
-    open_accounts = {account: amount for account, amount in balances.items() if amount}
-    violations += [f"{account}: the books of all records don't balance" for account in open_accounts]
-    return ReplicaAudit(replica.name, slot, record_count, violations, open_accounts, totals)
+    return with_sums_checked(replica.name, slot, AuditPage(record_count, violations, balances, b""), totals)
+
+
+def with_sums_checked(name: str, slot: int, whole: AuditPage, totals: Totals) -> ReplicaAudit:
+    """Return the result for all records of one state, with a violation for each account that does not balance."""
+    open_accounts = {account: amount for account, amount in whole.balances.items() if amount}
+    unbalanced = [f"{account}: the books of all records don't balance" for account in open_accounts]
+    return ReplicaAudit(name, slot, whole.record_count, whole.violations + unbalanced, open_accounts, totals)
 
 
 def disagreements(audits: list[ReplicaAudit]) -> list[str]:

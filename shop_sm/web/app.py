@@ -27,7 +27,7 @@ from shop_sm.replicas import wait_for_replicas
 from .api.dispatch import PROBLEM_JSON, Endpoint, Role, Service, encode, headers_of
 from .api.endpoints import OPERATIONS
 from .api.openapi import describe
-from .pages import back_office, back_office_orders, storefront
+from .pages import back_office, back_office_customers, back_office_orders, storefront
 from .pages.images import picture
 from .pages.request_handling import error_page, page_endpoint
 from .preconditions import check_preconditions, etag_for
@@ -73,6 +73,8 @@ PAGES = (
     ("POST", "/desk/orders/{order}/shipping-refund", back_office_orders.refund_shipping, Role.MERCHANT),
     ("GET", "/desk/orders/{order}/refund", back_office_orders.confirm_manual_refund, Role.MERCHANT),
     ("POST", "/desk/orders/{order}/refund", back_office_orders.record_manual_refund, Role.MERCHANT),
+    ("GET", "/desk/customers/{customer}/forget", back_office_customers.confirm_forgetting, Role.MERCHANT),
+    ("POST", "/desk/customers/{customer}/forget", back_office_customers.forget_customer, Role.MERCHANT),
     ("POST", "/desk/terms", back_office.set_terms, Role.MERCHANT),
     ("GET", "/desk/products", back_office.list_products, Role.MERCHANT),
     ("POST", "/desk/products", back_office.put_product, Role.MERCHANT),

@@ -36,7 +36,7 @@ from shop_sm.web.urls import segment
 
 from .charts import bars
 from .request_handling import View, problem_for
-from .search import SEARCHED_S, collect, find_products
+from .search import WHOLE_SEARCH_S, collect, find_products
 from .wording import explain
 
 LOW = 5
@@ -96,9 +96,9 @@ async def low_stock(view: View, after: str, count: int) -> tuple[list[answers.Pr
 
 
 async def some_debts(view: View) -> list[answers.OrderAnswer]:
-    """Return the orders with a refund due that can be found within ``SEARCHED_S``. The list may be incomplete."""
+    """Return the orders with a refund due that are found within ``WHOLE_SEARCH_S``. The list may be incomplete."""
     found: list[answers.OrderAnswer] = []
-    with anyio.move_on_after(SEARCHED_S):
+    with anyio.move_on_after(WHOLE_SEARCH_S):
         async with aclosing(find_debts(partial(view.service.shop.ask, within_s=WITHIN_S))) as debts:
             async for order in debts:
                 found.append(order)

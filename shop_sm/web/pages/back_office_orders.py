@@ -38,28 +38,55 @@ from .storefront import confirm, next_path, order_path, own_order, refund_words,
 from .wording import counted, explain, money
 
 DESK_ORDERS_A_PAGE = 50
+NEWEST = b"\xff" * 3
+"""The cursor before the newest order. As a prefix, it marks a cursor into the orders of the customer searched for."""
 NO_RETURN = "Enter how many items were returned. Nothing was saved."
 TOO_MANY = "More items were returned than were shipped. Nothing was saved."
 
 
 async def list_orders(view: View) -> Response:
-    """List all orders, newest first. The query string selects by ``status`` and text (``q``), or by ``customer``."""
+    """List all orders, newest first. The query string selects by ``status`` and text (``q``), or by ``customer``.
+
+    A text search may not reach an old order in time. So the order with exactly that number comes first, then the orders
+    of the customer with exactly that name or ID, and then the other matches.
+    """
     status = next((one for one, name in STATUS_NAMES.items() if name == view.query("status")), None)
     text, customer, cursor = view.query("q").strip(), view.query("customer"), view.cursor("cursor")
-    # A search may not reach an old order in time, so an exact order number is looked up first.
     exact = await view.service.shop.ask(queries.OrderQuery(text), within_s=WITHIN_S) if text else None
     first = [exact] if isinstance(exact, answers.OrderAnswer) and status in (None, exact.status) else []
+    named = (
+        await view.ask(queries.CustomerQuery(customer), answers.CustomerAnswer)
+        if customer
+        else await find_customer(view, text)
+    )
 
     async def fetch(cursor: bytes, count: int) -> tuple[list[answers.OrderAnswer], bytes]:
-        query: queries.Query = queries.OrdersQuery(status, text, cursor, count)
         if customer:
-            query = queries.CustomerOrdersQuery(customer, cursor, count)
-        page = await view.ask(query, answers.OrdersPage)
-        return [order for order in page.orders if not first or order.order != text], page.next_cursor
+            page = await view.ask(queries.CustomerOrdersQuery(customer, cursor, count), answers.OrdersPage)
+            found, cursor = page.orders, page.next_cursor
+        elif named and cursor != NEWEST and (not cursor or cursor.startswith(NEWEST)):
+            query = queries.CustomerOrdersQuery(named.customer, cursor.removeprefix(NEWEST), count)
+            page = await view.ask(query, answers.OrdersPage)
+            found, cursor = [one for one in page.orders if status in (None, one.status)], NEWEST + page.next_cursor
+        else:
+            page = await view.ask(queries.OrdersQuery(status, text, cursor, count), answers.OrdersPage)
+            found, cursor = (
+                [one for one in page.orders if not named or one.customer != named.customer],
+                page.next_cursor,
+            )
+        return [order for order in found if not first or order.order != text], cursor
 
     orders, more = await collect(fetch, cursor, DESK_ORDERS_A_PAGE)
     orders = orders if cursor else first + orders
-    return await view.page("desk_orders.html", orders=orders, more=view.next_page("cursor", more.hex()))
+    return await view.page("desk_orders.html", orders=orders, named=named, more=view.next_page("cursor", more.hex()))
+
+
+async def find_customer(view: View, text: str) -> answers.CustomerAnswer | None:
+    """Return the customer whose name, login or ID is ``text``."""
+    for query in (queries.CustomerQuery(name=text), queries.CustomerQuery(text)) if text else ():
+        if isinstance(found := await view.service.shop.ask(query, within_s=WITHIN_S), answers.CustomerAnswer):
+            return found
+    return None
 
 
 async def advance(view: View) -> Response:

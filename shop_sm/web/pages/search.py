@@ -3,31 +3,40 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TypeVar
 
 import anyio
 
+from replog.errors import CommandFailed
 from shop_sm.answers import ProductAnswer, ProductsPage
 from shop_sm.client import Consistency
+from shop_sm.handlers.product_search import matcher
 from shop_sm.limits import PAGE_MAX
-from shop_sm.queries import ProductsQuery
+from shop_sm.queries import ProductSearchQuery, ProductsQuery
 
 from .request_handling import View
 
 SEARCHED_S = 1.0
+WHOLE_SEARCH_S = 5.0
+"""The time for a search that should reach its end. It takes far less, unless it has to wait for other searches."""
 
 Item = TypeVar("Item")
 Cursor = TypeVar("Cursor", str, bytes)
 
 
 async def collect(
-    fetch: Callable[[Cursor, int], Awaitable[tuple[list[Item], Cursor]]], cursor: Cursor, limit: int
+    fetch: Callable[[Cursor, int], Awaitable[tuple[list[Item], Cursor]]],
+    cursor: Cursor,
+    limit: int,
+    *,
+    is_whole: bool = False,
 ) -> tuple[list[Item], Cursor]:
-    """Call ``fetch`` with a cursor and a count until it has found ``limit`` items or ``SEARCHED_S`` has passed.
+    """Call ``fetch`` with a cursor and a count until it has found ``limit`` items or its time has passed.
 
     Return the items and the cursor at which the next page continues, which is empty at the end.
     """
-    until_s = anyio.current_time() + SEARCHED_S
+    until_s = anyio.current_time() + (WHOLE_SEARCH_S if is_whole else SEARCHED_S)
     found: list[Item] = []
     while True:
         more, cursor = await fetch(cursor, limit - len(found))
@@ -41,17 +50,21 @@ async def find_products(view: View, limit: int, *, is_public: bool) -> tuple[lis
 
     The public gets only products that are on sale, with stale reads from the nearest replica.
     """
-    begin, words = view.query("after"), view.query("q").casefold().split()
+    begin, text = view.query("after"), view.query("q").strip()
     consistency: Consistency = "stale" if is_public else "linearizable"
+    matches = matcher(ProductSearchQuery(text, is_public))
 
-    def is_shown(product: ProductAnswer) -> bool:
-        text = f"{product.name} {product.sku}".casefold()
-        return not (is_public and product.is_withdrawn) and all(word in text for word in words)
+    async def filter_on_node(after: str, count: int) -> tuple[list[ProductAnswer], str]:
+        page = await view.ask(ProductSearchQuery(text, is_public, after, count), ProductsPage, consistency=consistency)
+        return page.products, page.next_after
 
-    async def fetch(after: str, count: int) -> tuple[list[ProductAnswer], str]:
+    async def filter_here(after: str, count: int) -> tuple[list[ProductAnswer], str]:
         query = ProductsQuery("", after, limit if after == begin else PAGE_MAX)
         page = await view.ask(query, ProductsPage, consistency=consistency)
-        shown = list(filter(is_shown, page.products))
+        shown = [product for product in page.products if matches(product.sku, product)]
         return shown[:count], shown[count - 1].sku if len(shown) > count else page.next_after
 
-    return await collect(fetch, begin, limit)
+    if text:  # the plain catalogue must not wait for searches
+        with suppress(CommandFailed):  # the replica's release lacks the query
+            return await collect(filter_on_node, begin, limit, is_whole=True)
+    return await collect(filter_here, begin, limit)

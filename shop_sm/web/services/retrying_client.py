@@ -24,6 +24,10 @@ WITHIN_S = 10.0
 """The default timeout of a web request."""
 _FOLLOW_UPS = (commands.PayOrder, commands.RefundOrder, commands.RefundLines, commands.ExpireOrders)
 """These record money that has moved, or free reserved stock, so they wait for their turn during an overload."""
+SEARCHES_AT_ONCE = 2
+"""A node runs four long queries for one connection. The other two places stay free for the reads of payments."""
+_SEARCHES = (queries.OrdersQuery, queries.ProductSearchQuery, queries.LowStockQuery, queries.RefundsDueQuery)
+"""The queries that can read far more records than they return."""
 _T = TypeVar("_T")
 _is_after_change = ContextVar("is_after_change", default=False)
 
@@ -55,6 +59,7 @@ class RetryingShop:
 
     def __init__(self, log: LogClient) -> None:
         self._log = log
+        self._searches = anyio.Semaphore(SEARCHES_AT_ONCE)
 
     async def run(self, command: commands.SingleCommand | commands.Once, *, within_s: float) -> SingleResult:
         """Run a command.
@@ -98,7 +103,19 @@ class RetryingShop:
             left_s = max(deadline_s - anyio.current_time(), 0.001)
 
     async def ask(self, query: queries.Query, *, within_s: float, consistency: Consistency = "linearizable") -> Answer:
-        """Run a query and return its decoded answer. Raises ``Unavailable`` on timeout."""
+        """Run a query and return its decoded answer. A search waits for its turn. Raises ``Unavailable`` on timeout."""
+        if not isinstance(query, _SEARCHES):
+            return await self._ask(query, within_s, consistency)
+        with anyio.move_on_after(within_s) as waiting:
+            await self._searches.acquire()
+        if waiting.cancelled_caught:
+            raise Unavailable("too many searches are running.")
+        try:
+            return await self._ask(query, max(waiting.deadline - anyio.current_time(), 0.001), consistency)
+        finally:
+            self._searches.release()
+
+    async def _ask(self, query: queries.Query, within_s: float, consistency: Consistency) -> Answer:
         send = partial(self._log.query, consistency=consistency)
         if _is_after_change.get():
             send = partial(_despite_overload, send)

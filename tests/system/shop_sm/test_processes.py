@@ -10,6 +10,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,7 +20,7 @@ from replog import LocalCluster, connect, local_cluster
 from shop_sm import ShopClient
 from shop_sm.answers import Totals
 from shop_sm.cli.audit import audit_all
-from shop_sm.commands import ShipOrder
+from shop_sm.commands import CancelOrder, CheckOut, ShipOrder, Wanted
 from shop_sm.tools.cdnow_dataset import Import, read_purchases, sample_file, totals_of
 from shop_sm.tools.cdnow_import import Loader
 from tests.system.processes.load import settled
@@ -153,3 +154,32 @@ async def test_commands_fail_against_a_cluster_with_another_state_machine() -> N
             code, fields = await run_shop(cluster, *words)
             assert code != 0
             assert "shop_sm:Shop" in fields["error"]["message"]
+
+
+async def test_after_an_erasure_no_file_has_a_forgotten_name_or_address(tmp_path: Path) -> None:
+    name, address, other = "Quixana Vexley", "17 Zygote Wharf", "4 Bystander Lane"
+
+    def found(folder: str) -> list[str]:
+        data = b"".join(path.read_bytes() for path in (tmp_path / folder).rglob("*") if path.is_file())
+        return [text for text in (name, name.lower(), address, other) if text.encode() in data]
+
+    async def run_replog(*words: object) -> None:
+        await trio.run_process([sys.executable, "-m", "replog", *map(str, words)], env=environment())
+
+    async with local_cluster(state_machine="shop_sm:Shop", data_dir=tmp_path / "nodes") as cluster:
+        async with opened_shop(cluster) as client:
+            await client.put_product("tea", "Tea", 250, "USD")
+            await client.adjust_stock("tea", 1_000, "delivery-1")
+            for customer, called, ship_to in (("c-1", name, address), ("c-2", "Bob", other)):
+                await client.sign_up(customer, called, "$argon2id$")
+                orders = [
+                    CheckOut(f"{customer}-{n}", customer, [Wanted("tea", 1)], ship_to=ship_to) for n in range(120)
+                ]
+                await client.run_batch([*orders, *(CancelOrder(order.order) for order in orders)])
+        assert (await run_shop(cluster, "customer", "forget", "c-1"))[1]["addresses_removed"] == 120
+        assert {name, address} <= set(found("nodes"))
+        where = ("--endpoints", ",".join(cluster.endpoints))
+        await run_replog("compact", "--erase", "--timeout", DEADLINE_S, *where)
+        await run_replog("backup", "create", tmp_path / "backups", *where)
+        assert (await audit_all(cluster.endpoints, DEADLINE_S)).is_consistent
+    assert found("nodes") == found("backups") == [other]

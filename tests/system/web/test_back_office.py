@@ -210,3 +210,27 @@ async def test_errors_name_no_internal_field(site: ShopSite, url: str, changes: 
     form = (await merchant.get(url.removesuffix("/terms"))).fields(url)
     answer = await merchant.post(url, **form | changes)
     assert (answer.status, "_" in answer.words) == (422, False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", [3, 4])
+async def test_the_merchant_forgets_a_customer(tmp_path: Path, version: int) -> None:
+    site = await open_site(tmp_path, version=version)
+    ann, merchant = await site.customer("Ann Smith"), await site.merchant()
+    order = (await paid_order(ann)).rpartition("/")[2]
+    (path,) = re.findall(r'href="([^"]*/forget)"', (await merchant.get("/desk/orders?q=ann+smith")).text)
+    assert "Ann Smith" in (await merchant.get(path)).words
+    assert (await ann.post(path)).status == 403
+    assert (await merchant.post("/desk/customers/m-1/forget")).status == 409
+    answer = await merchant.post(path)
+    if version == 3:
+        assert (answer.status, "activate 4" in answer.words) == (409, True)
+        return
+    assert "1 order keeps its address" in (await merchant.get(answer.location)).text
+    assert ((await ann.get("/api/cart")).status, (await ann.get("/orders")).status) == (401, 303)
+    await merchant.send("POST", f"/api/orders/{order}/shipment")
+    assert "Totnes" in (await merchant.get(f"/desk/orders/{order}")).words
+    await merchant.post(path)
+    assert not re.search("Totnes|Smith", (await merchant.get(f"/desk/orders/{order}")).words)
+    assert (await merchant.post("/desk/customers/nobody/forget")).status == 404
+    assert (await (await site.customer("Ann Smith")).get("/api/orders")).json["orders"] == []

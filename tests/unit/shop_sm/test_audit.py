@@ -8,9 +8,14 @@ from typing import Any
 import attrs
 import msgspec
 import pytest
+import trio
 
+import replog
+from replog.errors import CommandFailed, Unavailable
+from shop_sm import Shop
 from shop_sm.answers import AuditPage
-from shop_sm.cli.connection import all_replicas
+from shop_sm.cli.audit import Outcome, audit_all
+from shop_sm.cli.connection import LogReplica, all_replicas
 from shop_sm.commands import PayOrder, PlaceOrder, RegisterCustomer, SetTerms, Wanted
 from shop_sm.model import keys, records
 from shop_sm.queries import AuditQuery
@@ -141,6 +146,7 @@ async def test_the_invariant_check_and_the_paged_audit_both_detect_corruption(
     assert shop.violations()
     audit = await audit_replica(OneReplica(shop))
     assert audit.violations
+    assert await replica_audit.walk(OneReplica(shop)) == audit
 
 
 @pytest.mark.parametrize("limit", [1, 3, 7, 10_000])
@@ -162,29 +168,79 @@ def test_pages_of_any_size_cover_every_record_once(limit: int) -> None:
     assert set(sums.values()) == {0}
 
 
-async def test_a_state_that_changes_mid_audit_is_rescanned_without_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An audit does not check balances across a state that changed during the scan.
-
-    If the replica stops changing, a later scan succeeds. If it keeps changing, the audit reports no slot and no
-    violation.
-    """
-    monkeypatch.setattr(replica_audit, "PAGE_RECORDS", 5)
+async def test_one_read_checks_the_sums_of_a_shop_that_keeps_changing() -> None:
     shop = busy_shop()
-    moves = 0
+    swap_reservations(shop)
+    slot = shop.slot
+    audit = await audit_replica(OneReplica(shop, lambda: shop.do(RegisterCustomer("bob", "Bob")) and None))
+    assert (audit.applied_through, list(audit.balances), shop.slot) == (slot, ["reserved units"], slot + 1)
 
-    def move() -> None:
-        nonlocal moves
-        moves += 1
-        if moves < 8:
-            shop.do(PlaceOrder(f"late-{moves}", "ann", [Wanted("tea", 1)]))
 
-    resting = await audit_replica(OneReplica(shop, move))
-    assert resting.applied_through == shop.slot
-    assert resting.violations == []
+class WithoutLongQueries(Shop):
+    pass
 
-    restless = await audit_replica(OneReplica(shop, lambda: shop.do(RegisterCustomer("bob", "Bob")) and None))
-    assert restless.applied_through is None
-    assert restless.violations == []
+
+class FailingFullAudit(OneReplica):
+    """A node of an earlier release, or one whose snapshot expires."""
+
+    async def read(self, request: bytes) -> tuple[bytes, int]:
+        reply = await super().read(request)
+        if request == replica_audit.FULL_AUDIT:
+            raise CommandFailed("failed", text="failed")
+        return reply
+
+
+@pytest.mark.parametrize(("machine", "replica"), [(WithoutLongQueries, OneReplica), (Shop, FailingFullAudit)])
+async def test_without_a_snapshot_there_is_one_pass_which_reports_unchecked_sums(
+    machine: type[Shop], replica: type[OneReplica], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(replica_audit, "PAGE_RECORDS", 1)
+    shop = ShopUnderTest(machine())
+    shop.store.write(dict(busy_shop().store.scan(b"", None)))
+    idle = await audit_replica(replica(shop))
+    assert (idle.applied_through, idle.violations) == (shop.slot, [])
+
+    busy = await audit_replica(replica(shop, lambda: shop.do(PayOrder("o-0", 4_248, "USD", "payment")) and None))
+    assert (busy.applied_through, busy.violations) == (None, [])
+    assert shop.slot - idle.applied_through == idle.record_count + 2  # the refused query, the pages and the totals
+    outcome = Outcome([idle, attrs.evolve(busy, name="n2")], [], {})
+    outcome.show()
+    text = capsys.readouterr().out
+    assert (outcome.exit_code, "passed" in text, "not checked on n2" in text) == (0, False, True)
+
+
+async def test_violations_beyond_the_limit_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shop_sm.handlers.invariants.VIOLATIONS_MAX", 2)
+    shop = busy_shop()
+    shop.store.write({b"?%d" % number: b"" for number in range(5)})
+    assert (await audit_replica(OneReplica(shop))).violations[2:] == ["3 more violations are not listed"]
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_the_timeout_limits_silence_and_not_the_scan(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    shop, began_s = busy_shop(), trio.current_time()
+
+    async def ask_query(address: str, request: bytes, **options: float) -> replog.Answer:
+        with trio.fail_after(options["timeout"]):
+            await trio.sleep(8 if request == replica_audit.FULL_AUDIT else 0)
+        return replog.Answer(shop.applier.query(request), shop.slot)
+
+    async def ask_status(address: str, **options: float) -> None:
+        if address == "n2" and trio.current_time() > began_s + 3:
+            await trio.sleep(options["timeout"])
+            raise Unavailable("silent")
+
+    async def two_replicas(endpoints: object, timeout_s: float) -> object:
+        return [LogReplica(name, name, timeout_s) for name in ("n1", "n2")], {}
+
+    monkeypatch.setattr("replog.ask_query", ask_query)
+    monkeypatch.setattr("replog.ask_status", ask_status)
+    monkeypatch.setattr("shop_sm.cli.audit.all_replicas", two_replicas)
+    outcome = await audit_all([], 1.0)
+    assert ([audit.name for audit in outcome.audits], outcome.unreachable) == (["n1"], {"n2": "silent"})
+    assert capsys.readouterr().err.splitlines() == ["still checking n1, n2 after 3 s", "still checking n1 after 6 s"]
 
 
 async def test_replicas_that_differ_at_the_same_slot_are_reported() -> None:

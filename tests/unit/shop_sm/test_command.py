@@ -12,6 +12,7 @@ from replog.cli_kit import ExitCode
 from replog.cli_kit.console import shown
 from shop_sm.cli.app import GROUPS, WORDS
 from shop_sm.commands import CancelLines, CheckOut, SetTerms, Wanted
+from shop_sm.model import keys, records
 from shop_sm.model.validation import normalize_name
 from shop_sm.queries import LoginQuery
 
@@ -515,3 +516,11 @@ def test_refunding_a_card_order_requires_the_by_hand_option(shop: Shop, log: Mem
         assert (told.code, "refund it automatically" in told.err) == (ExitCode.USAGE, True)
         shop("order", "cancel", "o-1")
     assert shop("order", "refund", "o-1", "--amount", "7.50", "--by-hand").out.startswith("o-1: 7.50 was refunded at ")
+
+
+@pytest.mark.slow
+def test_the_daily_report_has_every_day_unless_it_is_limited(shop: Shop, log: MemoryLog) -> None:
+    log.shop.store.write({keys.day_key(day, "USD"): records.encode(records.new_day()) for day in range(1, 1_096)})
+    for words, expected in (((), (1_095, False)), (("--limit", 7), (7, True))):
+        fields = shop("totals", "--by-day", "--json", *words).fields
+        assert (len(fields["days"]), fields["is_more"]) == expected

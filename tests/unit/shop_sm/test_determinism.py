@@ -20,6 +20,7 @@ APPLIED = [
     "handlers/orders",
     "handlers/expiry",
     "handlers/erasure",
+    "handlers/product_search",
     "handlers/unpaid_index",
     "handlers/first_release_commands",
     "model/context",
@@ -88,11 +89,11 @@ def banned(tree: ast.AST) -> list[str]:
 def test_replicated_code_uses_no_banned_nondeterministic_construct(module: str) -> None:
     """Replicated code uses no clock, randomness, float, set, ``hash()``, locale or Unicode-dependent method.
 
-    The one exception is ``name.lower()`` on a status in a human-readable message. It is ASCII and is not part of any
-    reply.
+    One exception is ``name.lower()`` on a status in a human-readable message. It is ASCII and is not part of any
+    reply. The other is the product search, which only a query runs.
     """
     found = banned(sources()[module])
-    assert found == ([".lower()"] if module == "results" else [])
+    assert found == {"results": [".lower()"], "handlers/product_search": [".casefold()"] * 2}.get(module, [])
 
 
 @pytest.mark.slow

@@ -19,7 +19,7 @@ from .shop_under_test import ShopUnderTest
 @pytest.mark.slow
 def test_the_workload_covers_every_status_and_most_refusals() -> None:
     """The workload produces a wide range of statuses and results, and no malformed or duplicate command."""
-    workload, rng, shop = ShopWorkload(), random.Random(3), ShopUnderTest(version=3)
+    workload, rng, shop = ShopWorkload(), random.Random(3), ShopUnderTest(version=4)
     results: Counter[str] = Counter()
     seen: set[bytes] = set()
     for number in range(1, 300):
@@ -39,6 +39,7 @@ def test_the_workload_covers_every_status_and_most_refusals() -> None:
     assert results["OrderAdvanced"] > 100
     for name in ("OutOfStock", "OrderImported", "OrderDiffers", "AddressSet", "NameTaken", "LinesCancelled"):
         assert results[name], name
+    assert results["CustomerForgotten"]
     assert results["WrongAmount"] == 0
     assert not results[Malformed.__name__]
     assert shop.violations() == []

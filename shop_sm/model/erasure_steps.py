@@ -1,0 +1,29 @@
+"""The client's side of forgetting a customer: send each step, and say which personal data remains."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from shop_sm.commands import ForgetCustomer
+from shop_sm.results import CustomerForgotten, SingleResult
+
+
+async def forget_in_steps(run: Callable[[ForgetCustomer], Awaitable[SingleResult]], customer: str) -> SingleResult:
+    """Run ``ForgetCustomer`` until it has visited every order. Return the sums of the steps, or a refusal."""
+    removed, kept, cursor = 0, 0, b""
+    while isinstance(step := await run(ForgetCustomer(customer, cursor)), CustomerForgotten):
+        removed, kept, cursor = removed + step.addresses_removed, kept + step.addresses_kept, step.next_cursor
+        if not cursor:
+            return CustomerForgotten(customer, removed, kept)
+    return step
+
+
+def what_remains(result: CustomerForgotten) -> list[str]:
+    """Return a sentence for each kind of personal data that the shop still has."""
+    sentences = []
+    if count := result.addresses_kept:
+        orders = "1 order keeps its address" if count == 1 else f"{count:,} orders keep their addresses"
+        sentences.append(f"{orders} for shipping. Forget the customer again when nothing is left to ship.")
+    if "@" in result.customer:
+        sentences.append(f"The ID {result.customer} looks like an email address. It stays, because orders refer to it.")
+    return sentences

@@ -1,0 +1,105 @@
+"""Searches find what was asked for, also on nodes of an earlier release, and leave room for other reads."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+import trio
+import trio.testing
+
+from replog.errors import CommandFailed
+from shop_sm import commands as c
+from shop_sm import queries as q
+from shop_sm.answers import decode_answer
+
+from .asgi_clients import ShopSite
+from .test_back_office import MARCH_MS, listed
+from .test_pages import pages_of
+
+LINES = [c.ImportedLine("old", 2, 100)]
+
+
+def record_answers(site: ShopSite, monkeypatch: pytest.MonkeyPatch, *, is_old_node: bool) -> list[object]:
+    answers, query = [], site.log.query
+
+    async def recording(request, **options):
+        if is_old_node and isinstance(q.decode_query(request), q.ProductSearchQuery | q.RefundsDueQuery):
+            raise CommandFailed("unknown tag", text="unknown tag")
+        answers.append(decode_answer(reply := await query(request, **options)))
+        return reply
+
+    monkeypatch.setattr(site.log, "query", recording)
+    return answers
+
+
+@pytest.mark.parametrize("is_old_node", [False, True])
+async def test_the_node_filters_products(site: ShopSite, monkeypatch: pytest.MonkeyPatch, is_old_node: bool) -> None:
+    monkeypatch.setattr("shop_sm.handlers.queries.SCANNED_PER_QUERY_MAX", 2)
+    names = {"zz-1": "Große Kanne", "zz-2": "Grosse Tasse", "zz-3": "Kanne, grosse"}
+    site.log.shop.do(c.Batch([*(c.PutProduct(*one, 1, "EUR") for one in names.items()), c.WithdrawProduct("zz-3")]))
+    answers = record_answers(site, monkeypatch, is_old_node=is_old_node)
+    for visit, path, expected in (
+        (site.visit(), "/", {"zz-1"}),
+        (await site.merchant(), "/desk/products", {"zz-1", "zz-3"}),
+    ):
+        assert set(re.findall(r"zz-\d", (await visit.get(f"{path}?q=kanne+GROSS+ZZ")).text)) == expected
+    assert is_old_node or sum(len(getattr(answer, "products", ())) for answer in answers) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_old_node", [False, True])
+async def test_the_dashboard_reads_only_the_days_that_owe(
+    site: ShopSite, monkeypatch: pytest.MonkeyPatch, is_old_node: bool
+) -> None:
+    orders = [c.ImportOrder(f"o-{n}", "", LINES, "EUR", MARCH_MS + n // 4 * 86_400_000) for n in range(240)]
+    site.log.shop.do(c.Batch(orders))
+    site.log.shop.do(c.Batch([c.ReturnLines(order.order, "r", [c.Wanted("old", 1)]) for order in orders[3::8]]))
+    answers = record_answers(site, monkeypatch, is_old_node=is_old_node)
+    page = await (await site.merchant()).get("/desk")
+    assert re.findall(r"o-\d+", page.words) == [order.order for order in orders[3::8]]
+    assert sum(len(getattr(answer, "orders", ())) for answer in answers) == (150 if is_old_node else 30)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("text", ["Bea@Example.org", "c-7"])
+@pytest.mark.parametrize("page_length", [1, 2, 3])
+async def test_a_customers_orders_come_before_the_other_matches(
+    site: ShopSite, monkeypatch: pytest.MonkeyPatch, text: str, page_length: int
+) -> None:
+    monkeypatch.setattr("shop_sm.web.pages.back_office_orders.DESK_ORDERS_A_PAGE", page_length)
+    site.log.shop.do(c.SignUp("c-7", "bea@example.org", "$argon2id$"))
+    for n, (customer, ship_to) in enumerate([("", text), *[("c-7", "")] * 3, ("", ""), ("c-8", f"c/o {text}")]):
+        site.log.shop.do(c.ImportOrder(f"o-{n}", customer, LINES, "EUR", MARCH_MS + n, ship_to=ship_to))
+    merchant = await site.merchant()
+    pages = await pages_of(merchant, f"/desk/orders?q={text}", "Search older orders")
+    assert re.findall(r"\bo-(\d) ", " ".join(pages)) == list("32150")
+    assert await listed(merchant, q=text, status="paid") == []
+
+
+async def test_two_searches_run_at_once_and_other_reads_pass_them(
+    site: ShopSite, monkeypatch: pytest.MonkeyPatch, mock_clock: trio.testing.MockClock
+) -> None:
+    merchant, query, release = await site.merchant(), site.log.query, trio.Event()
+    begun, statuses = [], []
+
+    async def slow(request, **options):
+        if getattr(q.decode_query(request), "search", ""):
+            begun.append(request)
+            await release.wait()
+        return await query(request, **options)
+
+    async def search(url: str) -> None:
+        statuses.append((await merchant.get(url)).status)
+
+    monkeypatch.setattr(site.log, "query", slow)
+    async with trio.open_nursery() as nursery:
+        for url in ("/?q=x", "/api/orders?q=x", "/desk/orders?q=x", "/desk/products?q=x"):
+            nursery.start_soon(search, url)
+            await trio.testing.wait_all_tasks_blocked()
+            mock_clock.jump(6)
+        assert [(await merchant.get(url)).status for url in ("/", "/orders")] == [200, 200]
+        await trio.testing.wait_all_tasks_blocked()
+        assert (len(begun), statuses) == (2, [503])
+        release.set()
+    assert statuses == [503, 200, 200, 200]

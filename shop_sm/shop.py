@@ -160,6 +160,8 @@ class Shop(StateMachine, version=NEWEST_VERSION, min_version=1):
 
 
 def run(state: State, command: Command, context: CommandContext) -> Result:
+    if type(command) is PlaceOrder:  # the most frequent command skips the dispatch
+        return orders.place_order(state, command, context)
     if isinstance(command, Batch):
         return run_batch(state, command, context)
     if isinstance(command, Once):

@@ -61,14 +61,9 @@ class CommandContext(msgspec.Struct, gc=False):
 def load_context(state: StateView, time_ms: int, version: int = 1) -> CommandContext:
     """Load the values that all command handlers share, clamping the command's timestamp to what keys can encode."""
     stored = state.get(keys.MOMENT) or keys.NEVER_DUE
+    now_ms = 0 if time_ms < 0 else LOG_TIME_MS_MAX if time_ms > LOG_TIME_MS_MAX else time_ms  # faster than min and max
     size = keys.DUE_BYTES
-    end = len(stored) // size * size
-    return CommandContext(
-        0 if time_ms < 0 else LOG_TIME_MS_MAX if time_ms > LOG_TIME_MS_MAX else time_ms,
-        stored[:size],
-        int.from_bytes(stored[size : 2 * size], "big") if end > size else 0,
-        stored[2 * size : end],
-        stored,
-        version,
-        stored[end:],
-    )
+    if len(stored) < 2 * size:
+        return CommandContext(now_ms, stored[:size], 0, b"", stored, version, stored[size:])
+    next_event, end = int.from_bytes(stored[size : 2 * size], "big"), len(stored) // size * size
+    return CommandContext(now_ms, stored[:size], next_event, stored[2 * size : end], stored, version, stored[end:])

@@ -58,7 +58,10 @@ PAGE_MAX = 1_000
 SCANNED_PER_QUERY_MAX = 10_000
 """Maximum records that a query scans before it returns a cursor: about 10 ms of work for a replica."""
 SEARCHED_PER_QUERY_MAX = 2_000
-"""Maximum orders that a search reads before it returns a cursor."""
+"""Maximum orders or products that a text search reads before it returns a cursor.
+
+That many products take a few milliseconds, so the node need not start the query again on a snapshot.
+"""
 
 TAX_PPM_MAX = 10**6
 """The maximum tax rate, 100%, in parts per million."""

@@ -32,6 +32,7 @@ from shop_sm.limits import (
     LOG_TIME_MS_MAX,
     PAGE_MAX,
     SCANNED_PER_QUERY_MAX,
+    SEARCHED_PER_QUERY_MAX,
     SPELLED_IDS_MAX,
 )
 from shop_sm.model import keys, records
@@ -196,8 +197,9 @@ def filtered_products_page(
         return InvalidQuery("after", f"must be at most {IDENTIFIER_CHARS_MAX} characters")
     products: list[ProductAnswer] = []
     last = query.after
+    scanned_max = SCANNED_PER_QUERY_MAX if isinstance(query, LowStockQuery) else SEARCHED_PER_QUERY_MAX
     for scanned, (sku, product) in enumerate(products_from(view, keys.PRODUCT, query.after)):
-        if len(products) == query.limit or scanned == SCANNED_PER_QUERY_MAX:
+        if len(products) == query.limit or scanned == scanned_max:
             return ProductsPage(products, last)
         if matches(sku, product):
             products.append(product_answer(sku, product))

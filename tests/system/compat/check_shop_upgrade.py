@@ -1,4 +1,4 @@
-"""A shop of release 0.1.0 upgrades to version 2 under load. Only ``make compat`` collects this file."""
+"""A shop of release 0.1.0 upgrades to versions 2 and 4 under load. Only ``make compat`` collects this file."""
 
 from __future__ import annotations
 
@@ -79,6 +79,10 @@ def test_the_shop_upgrades_under_load_and_keeps_exact_totals(
         assert shop(old, "order", "show", "#1")["total_minor"] == 375
         assert isinstance(submit(commands.SignUp("twin", "OLD@example.org", "$argon2id$")), results.NameTaken)
         load_history(TODAY, 60)
+        TODAY.replog("upgrade", "activate", 4, *where)
+        submit(commands.RegisterCustomer("leaver", "Leaver"))
+        shop(TODAY, "customer", "forget", "leaver")
+        assert shop(old, "customer", "add", "leaver", "--name", "Leaver", code=4)["result"] == "InvalidField"
         while not (leader := cluster.status(TODAY)["leader"]):
             wait_for_progress()
         restart(leader, is_killed=True)

@@ -35,7 +35,7 @@ def record_answers(site: ShopSite, monkeypatch: pytest.MonkeyPatch, *, is_old_no
 
 @pytest.mark.parametrize("is_old_node", [False, True])
 async def test_the_node_filters_products(site: ShopSite, monkeypatch: pytest.MonkeyPatch, is_old_node: bool) -> None:
-    monkeypatch.setattr("shop_sm.handlers.queries.SCANNED_PER_QUERY_MAX", 2)
+    monkeypatch.setattr("shop_sm.handlers.queries.SEARCHED_PER_QUERY_MAX", 2)
     names = {"zz-1": "Große Kanne", "zz-2": "Grosse Tasse", "zz-3": "Kanne, grosse"}
     site.log.shop.do(c.Batch([*(c.PutProduct(*one, 1, "EUR") for one in names.items()), c.WithdrawProduct("zz-3")]))
     answers = record_answers(site, monkeypatch, is_old_node=is_old_node)

@@ -96,6 +96,11 @@ class LongReads:
         """Return whether a read is waiting or running here. Any thread may call this."""
         return (link, read_id) in self._reads
 
+    def is_serving(self, link: ClientLink) -> bool:
+        """Return whether a connection has a waiting or running read, and buffer space for its answer."""
+        has_read = link in self.waiting or any(read.caller.link is link for read in self._running)
+        return has_read and self._has_space(link)
+
     def add(self, caller: ConnectedClient, read_id: int, request: bytes) -> None:
         """Queue a read whose query was interrupted."""
         link = caller.link

@@ -137,11 +137,14 @@ class Clients:
         self.reads.forget(link)
 
     def idle_links(self, before_s: float, now_s: float) -> list[ClientLink]:
-        """Return the connections that have sent nothing since ``before_s``. Call this periodically."""
+        """Return the connections that have sent nothing since ``before_s``. Call this periodically.
+
+        A client that waits for a long query is not idle, unless it has stopped reading its answers.
+        """
         idle: list[ClientLink] = []
         for link in self._keys:
             seen, since_s = self._last_activity.get(link, (-1, now_s))
-            if link.bytes_received != seen:
+            if link.bytes_received != seen or self.reads.long.is_serving(link):
                 self._last_activity[link] = (link.bytes_received, now_s)
             elif since_s < before_s:
                 idle.append(link)

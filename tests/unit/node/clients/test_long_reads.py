@@ -88,6 +88,17 @@ def test_writes_pings_and_short_reads_overtake_a_long_query() -> None:
     assert leader.received(QueryAnswers)[-1].applied_through == slot
 
 
+def test_a_client_that_waits_for_a_long_query_is_not_idle() -> None:
+    """``ask_query`` sends no pings. A client that no longer reads its answers is still disconnected."""
+    _, leader = filled()
+    stalled = suspended_query(leader)
+    leader.request(Query(1, True, [ENDLESS]))
+    turn_until(leader, lambda: running(leader) == 2)
+    assert leader.driver.clients.idle_links(0, 1) == []
+    assert leader.driver.clients.idle_links(2, 3) == [stalled]
+    leader.driver.clients.reads.long.stop()
+
+
 def test_queries_beyond_the_limits_wait_and_are_answered() -> None:
     _, leader = filled()
     links = [leader.connect_client("") for _ in range(3)]

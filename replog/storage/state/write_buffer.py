@@ -3,6 +3,9 @@
 A state store has two buffers, called generations: one takes new changes while a flush writes the other. Each is a plain
 dict, with None for a deleted key, because point reads are the most common operation. Keys are sorted lazily by a scan,
 which sorts in only the keys added since the previous scan.
+
+The sorted keys form a few runs, as in a log-structured merge (LSM) tree. New keys go into a short run, because an
+insertion into one long list would cost more with every key in the buffer.
 """
 
 from __future__ import annotations
@@ -24,7 +27,11 @@ _BUFFER_BYTES_PER_KEY: Final = 1024
 
 _INSERT_MIN: Final = 8
 _INSERT_SHIFT: Final = 7
-"""Insert new keys one by one if there is at most one per 2**7 sorted keys; otherwise sort the whole list."""
+"""Insert new keys one by one if there is at most one per 2**7 sorted keys; otherwise sort the whole run."""
+_RUN_KEYS: Final = 8192
+"""A run of this length takes no new keys."""
+_RUN_RATIO: Final = 4
+"""A full run is merged into the previous one, unless that one is this many times as long."""
 
 _AFTER_ALL_KEYS: Final = b"\xff" * 512
 """A sentinel that sorts after every valid key."""
@@ -106,13 +113,15 @@ class Generation:
     they are flushed.
     """
 
-    __slots__ = ("_keys", "_view", "emptied", "late", "pairs")
+    __slots__ = ("_runs", "_sorted_count", "_view", "emptied", "late", "pairs")
 
     def __init__(self, pairs: Changes | None = None) -> None:
         self.pairs: Changes = {} if pairs is None else pairs
         self.emptied = EmptyRanges()
         self.late: Iterable[tuple[bytes, bytes | None]] = ()
-        self._keys: list[bytes] = []
+        self._runs: list[list[bytes]] = []
+        """The first ``_sorted_count`` keys of ``pairs``, sorted. Later runs have newer keys. No run is empty."""
+        self._sorted_count = 0
         self._view: Callable[[], GenerationView | None] = _no_view
         """A weak reference to the newest view, which lives as long as it or an older view is in use."""
 
@@ -147,15 +156,19 @@ class Generation:
     def pop_newest(self) -> bytes:
         """Remove the key that was added last, and return it. The views that were opened since then become invalid."""
         key, _ = self.pairs.popitem()
-        if len(self._keys) > len(self.pairs):
-            del self._keys[bisect_left(self._keys, key)]
+        if self._sorted_count > len(self.pairs):
+            self._sorted_count -= 1
+            del self._runs[-1][bisect_left(self._runs[-1], key)]
+            if not self._runs[-1]:
+                self._runs.pop()
         self.emptied.put(key)  # the change may have hidden a stored row
         return key
 
     def whole(self) -> Changes:
-        """Return all buffered changes for a flush, including the lazily encoded metadata records in ``late``.
+        """Return all buffered changes for a flush, including the metadata records in ``late``.
 
-        Those records are encoded only once and then kept, in case the flush is retried.
+        ``late`` encodes those records while it is read, so it can be read only once. The encoded records replace it,
+        because the retry of a failed flush calls this method again.
         """
         made = dict(self.late)
         self.late = made.items()
@@ -167,23 +180,31 @@ class Generation:
         That key is None if there are fewer than ``count`` changes, so that the result covers the whole range.
         """
         pairs = self.pairs
-        if len(pairs) != len(self._keys):
+        if len(pairs) != self._sorted_count:
             self._put_in_order()
-        keys = self._keys
-        first = bisect_left(keys, start)
-        if first == len(keys) or (stop is not None and keys[first] >= stop):
+        keys: list[bytes] = []
+        for run in self._runs:
+            first = bisect_left(run, start)
+            if first < len(run) and (stop is None or run[first] < stop):
+                end = len(run) if stop is None else bisect_left(run, stop, first)
+                own = run[max(first, end - count) : end][::-1] if is_reverse else run[first : min(end, first + count)]
+                keys = sorted(keys + own, reverse=is_reverse)[:count] if keys else own
+        if not keys:
             return {}, None
-        last = len(keys) if stop is None else bisect_left(keys, stop, first)
-        keys = keys[max(first, last - count) : last][::-1] if is_reverse else keys[first : min(last, first + count)]
         return {key: pairs[key] for key in keys}, keys[-1] if len(keys) == count else None
 
     def _put_in_order(self) -> None:
-        """Sort newly added keys into the key list. A dict keeps insertion order, so they are its last keys.
+        """Sort newly added keys into the last run. A dict keeps insertion order, so they are its last keys.
 
-        The list is detached meanwhile, so that it is rebuilt after an exception that the state machine catches.
+        The runs are detached meanwhile, so that they are rebuilt after an exception that the state machine catches.
         """
-        new_count = len(self.pairs) - len(self._keys)
-        keys, self._keys = self._keys, []
+        new_count = len(self.pairs) - self._sorted_count
+        runs, self._runs, self._sorted_count = self._runs, [], 0
+        if not runs or len(runs[-1]) >= _RUN_KEYS:
+            while len(runs) > 1 and len(runs[-2]) < _RUN_RATIO * len(runs[-1]):
+                runs[-2:] = [sorted(runs[-2] + runs[-1])]
+            runs.append([])
+        keys = runs[-1]
         new = list(islice(reversed(self.pairs), new_count))
         if new_count <= max(_INSERT_MIN, len(keys) >> _INSERT_SHIFT):
             for key in new:
@@ -191,7 +212,7 @@ class Generation:
         else:
             keys.extend(new)
             keys.sort()
-        self._keys = keys
+        self._runs, self._sorted_count = runs, len(self.pairs)
 
 
 def _no_view() -> None:

@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from replog.storage.state import write_buffer
 from replog.storage.state.write_buffer import EmptyRanges, Generation
 
 
 class Key(bytes):
     """A key whose next ``failures`` comparisons raise ``RecursionError``."""
 
-    failures = 0
+    failures = comparisons = 0
 
     def __lt__(self, other: bytes) -> bool:
+        Key.comparisons += 1
         if Key.failures:
             Key.failures -= 1
             raise RecursionError
-        return bytes(self) < bytes(other)
+        return bytes.__lt__(self, other)
 
 
 @pytest.mark.parametrize("old_count", [0, 5, 2000])
@@ -35,6 +39,35 @@ def test_keys_stay_sorted_after_an_error_during_sorting(old_count: int) -> None:
             except RecursionError:
                 assert is_new
         assert keys == sorted(map(bytes, generation.pairs))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_ranges_match_a_sorted_dict_across_merges_and_rollbacks(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(write_buffer, "_RUN_KEYS", 4)
+    random, generation, model = Random(seed), Generation(), {}
+    for step in range(200):
+        changes = {random.randbytes(2): b"%d" % step for _ in range(random.choice((0, 1, 2, 12)))}
+        generation.update(changes)
+        model |= changes
+        for _ in range(min(len(model), random.choice((0, 0, 0, 1, 9)))):
+            assert generation.pop_newest() == model.popitem()[0]
+        start, stop = random.randbytes(random.randrange(2)), random.choice((None, random.randbytes(1), *changes))
+        count, is_reverse = random.choice((1, 8, 999)), random.random() < 0.5
+        rows = sorted((row for row in model.items() if start <= row[0] < (stop or b"\xff" * 3)), reverse=is_reverse)
+        found, bound = generation.between(start, stop, count, is_reverse)
+        assert (list(found.items()), bound) == (rows[:count], rows[count - 1][0] if len(rows) >= count else None)
+
+
+@pytest.mark.slow
+def test_scans_between_writes_cost_nearly_linear_time() -> None:
+    def comparisons(rounds: int) -> int:
+        generation, Key.comparisons = Generation(), 0
+        for first in range(0, 500 * rounds, 500):
+            generation.update({Key(b"%c%06d" % (kind, first + n)): b"" for kind in b"ou" for n in range(500)})
+            generation.between(b"u", None, 8, False)
+        return Key.comparisons
+
+    assert comparisons(100) < 20 * comparisons(10)
 
 
 @pytest.mark.slow

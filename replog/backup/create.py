@@ -42,6 +42,8 @@ from replog.storage.state.snapshot_stream import LmdbStateSnapshot
 from .retention import checked, partial_of, place_of
 
 _CHUNK_BYTES: Final = 2**20
+_USUAL_PAGE_FILL: Final = 0.65
+"""The share of a state's pages that its rows take. B-tree pages are half full after a split."""
 _PAUSE_S: Final = 0.1
 _SLEEP_PER_WORK_S: Final = 0.6
 """Seconds to sleep per second of copying. Nodes that fill this machine's two cores keep four fifths of their
@@ -153,7 +155,7 @@ async def take_backup(
             acknowledged = await acknowledged_through(endpoints, candidates[0][1].cluster_id, tls)
         address, source = await _first_ready(candidates, acknowledged, tls)
         at_least = max(source.applied_through, acknowledged)
-        sized = partial(_report_progress, progress, source.state_bytes)
+        sized = partial(_report_progress, progress, source.state_bytes - source.state_free_bytes)
         if directory is None:
             reader = StateReader(address, at_least=at_least, tls=tls)
             snapshot, terms = await _read(reader, writer, sized), reader.terms
@@ -197,9 +199,13 @@ async def acknowledged_through(endpoints: Sequence[str], cluster_id: str, tls: T
     )
 
 
-def _report_progress(progress: Progress, state_bytes: int, done: int) -> None:
-    """Report progress, with the size of the state file as the estimated total."""
-    progress(done, max(state_bytes, done))
+def _report_progress(progress: Progress, live_bytes: int, done: int) -> None:
+    """Report progress towards a total that is estimated from the size of the state's pages in use.
+
+    If the pages are fuller than usual, the total stays a tenth ahead of ``done`` until it reaches their size.
+    """
+    estimate = max(live_bytes * _USUAL_PAGE_FILL, min(live_bytes, done * 1.1))
+    progress(done, max(int(estimate), done))
 
 
 def _facts_of(

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from replog.cli.support.entry_view import entry_fields, entry_line, members_text
+from replog.cli.support.progress import passes_progress
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson, Range
 from replog.cli_kit.printing import print_json, print_text
@@ -33,7 +34,8 @@ def inspect(directory: Path, /, *, slots: Range | None = None, json: AsJson = Fa
     """
     from replog.storage.datadir.inspection import inspect as inspect_directory
 
-    report = inspect_directory(directory, slots)
+    with passes_progress() as progress:
+        report = inspect_directory(directory, slots, progress)
     if json:
         print_json(_directory_fields(report))
     else:
@@ -53,7 +55,8 @@ def verify(directory: Path, /, *, json: AsJson = False) -> int:
     """
     from replog.storage.datadir.inspection import verify as check
 
-    report = check(directory)
+    with passes_progress() as progress:
+        report = check(directory, progress)
     if json:
         print_json({"is_intact": not report.findings} | _verify_fields(report))
     else:

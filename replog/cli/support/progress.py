@@ -60,15 +60,27 @@ def _lines(what: str) -> Callable[[int, int], None]:
 @contextmanager
 def rows_progress(what: str, *, may_redraw: bool) -> Iterator[Callable[[int], None]]:
     """Yield a progress callback that takes the number of rows done. Without ``may_redraw``, it prints lines."""
+    with _status_line(may_redraw=may_redraw) as show:
+        yield lambda rows: show(f"{what}: {rows:,} rows")
+
+
+@contextmanager
+def passes_progress() -> Iterator[Callable[[str, int, int], None]]:
+    """Yield a progress callback that takes the description of a pass, the number of rows done and their total."""
+    with _status_line(may_redraw=True) as show:
+        yield lambda what, done, total: show(f"{what}: {done:,} of {total:,} rows")
+
+
+@contextmanager
+def _status_line(*, may_redraw: bool) -> Iterator[Callable[[str], None]]:
     console = stderr_console()
     if console.is_terminal and may_redraw:
         from rich.live import Live
 
         with Live(console=console, transient=True, redirect_stdout=False, redirect_stderr=False) as live:
-            yield lambda rows: live.update(f"{what}: {rows:,} rows")
-        return
-    is_due = _every(_LINE_EVERY_S)
-    yield lambda rows: note(f"{what}: {rows:,} rows") if is_due() else None
+            yield live.update
+    else:
+        yield text_progress()
 
 
 def _every(interval_s: float) -> Callable[[], bool]:

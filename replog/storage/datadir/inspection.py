@@ -18,6 +18,7 @@ from replog.paxos.ballot import BEFORE_LOG, Ballot, Slot, node_name
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.lmdb.page_check import RecordProgress, no_progress
 from replog.storage.log.interface import Identity
 from replog.storage.log.journal.file import JOURNAL_FILE
 from replog.storage.log.read_only import PinnedLog, open_pinned_log
@@ -118,7 +119,7 @@ class VerifyReport:
     findings: tuple[Finding, ...]
 
 
-def inspect(path: Path, slots: range | None = None) -> DirectoryReport:
+def inspect(path: Path, slots: range | None = None, progress: RecordProgress = no_progress) -> DirectoryReport:
     """Return a summary of the data directory ``path``.
 
     Args:
@@ -132,7 +133,7 @@ def inspect(path: Path, slots: range | None = None) -> DirectoryReport:
     with open_pinned_log(path / LOG_FOLDER) as pinned:
         identity = read_identity(path) or pinned.identity()
         log = _log_report(pinned, slots)
-    state = inspect_state(path / STATE_FOLDER) if _has_state(path) else None
+    state = inspect_state(path / STATE_FOLDER, progress) if _has_state(path) else None
     return DirectoryReport(directory=path, holder=holder_of(path), identity=identity, log=log, state=state)
 
 
@@ -227,7 +228,7 @@ def _slot_reports(log: PinnedLog, slots: range, chosen_through: Slot, compacted_
 # --- verify ---
 
 
-def verify(path: Path) -> VerifyReport:
+def verify(path: Path, progress: RecordProgress = no_progress) -> VerifyReport:
     """Check every record of the data directory ``path``.
 
     Raises:
@@ -246,7 +247,7 @@ def verify(path: Path) -> VerifyReport:
             findings += _log_findings(log, identity)
     except StorageError as error:
         findings.append(Finding(place=_LOG_PLACE, problem=str(error), consequence=_NO_START))
-    state, state_findings = _verify_state(path, compacted_through)
+    state, state_findings = _verify_state(path, compacted_through, progress)
     return VerifyReport(
         directory=path,
         slot_count=slot_count,
@@ -306,11 +307,13 @@ def _identity_findings(log: PinnedLog, identity: Identity | None) -> Iterator[Fi
         yield Finding(place=_LOG_PLACE, problem=problem, consequence=_NO_START)
 
 
-def _verify_state(path: Path, compacted_through: Slot) -> tuple[StateReport | None, list[Finding]]:
+def _verify_state(
+    path: Path, compacted_through: Slot, progress: RecordProgress
+) -> tuple[StateReport | None, list[Finding]]:
     if not _has_state(path):
         return None, []
     try:
-        state, damaged = verify_state(path / STATE_FOLDER)
+        state, damaged = verify_state(path / STATE_FOLDER, progress)
     except StorageError as error:
         return None, [Finding(place=_STATE_PLACE, problem=str(error), consequence=_STOPS)]
     findings = [Finding(place=_STATE_PLACE, problem=problem, consequence=_STOPS) for problem in damaged]

@@ -100,6 +100,12 @@ _Records = list[tuple[bytes, int, bytes]]
 """The (key, flags, data) of each record of one page, in key order."""
 _Bounds = Sequence[bytes | None]
 """The key bounds of a branch page's children: ``bounds[i] <= key < bounds[i + 1]``. None means unbounded."""
+RecordProgress = Callable[[str, int, int], None]
+"""Receives the description of a pass over a file, the number of records that it has read, and their total."""
+
+
+def no_progress(_what: str, _done: int, _total: int) -> None:
+    """Ignore a report of progress."""
 
 
 @attrs.frozen
@@ -134,13 +140,13 @@ class Layout:
     is_older_ours: bool
 
 
-def check_pages(read: Read, size: int, layout: Layout) -> PageReport:
+def check_pages(read: Read, size: int, layout: Layout, progress: RecordProgress = no_progress) -> PageReport:
     """Check both root pages and every page of the newest tree.
 
     Raises:
         Damaged: A page is invalid. The message names the page.
     """
-    return _Check(read, size, layout).run()
+    return _Check(read, size, layout, progress).run()
 
 
 def check_roots(read: Read, size: int, layout: Layout) -> UnfinishedCommit | None:
@@ -192,8 +198,8 @@ def _runs(numbers: Sequence[int], count_max: int) -> Iterator[range]:
 class _Check:
     """The state of one page-by-page corruption check of an LMDB file, including which pages were found in use."""
 
-    def __init__(self, read: Read, size: int, layout: Layout) -> None:
-        self._read = read
+    def __init__(self, read: Read, size: int, layout: Layout, progress: RecordProgress = no_progress) -> None:
+        self._read, self.progress = read, progress
         self._layout = layout
         self._size = size
         self._newest, self._older = read_roots(read, size)
@@ -567,6 +573,7 @@ class _KeyWalk(_Walk):
                         self._entries += len(keys)
                     else:
                         self._check_leaf_fully(number, data[at : at + size], at_least, below)
+            self._check.progress(f"checking the pages of the {self._name} tree", self._entries, self._tree.entries)
 
     def _check_leaf_fully(self, number: int, page: bytes, at_least: bytes | None, below: bytes | None) -> None:
         nodes = self.leaf(number, page, at_least, below)

@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -23,7 +24,7 @@ from replog.process.resource_limits import lacking
 
 from .environment import DATA_FILE, begin_reading, locked_directory, open_environment
 from .meta_pages import Read, newest_transaction
-from .page_check import Layout, PageReport, check_pages, check_roots, records_from
+from .page_check import Layout, PageReport, RecordProgress, check_pages, check_roots, no_progress, records_from
 
 _T = TypeVar("_T")
 
@@ -52,7 +53,9 @@ class PinnedEnvironment:
 
 
 @contextlib.contextmanager
-def pinned(path: Path, layout: Layout, *, next_step: str) -> Iterator[PinnedEnvironment]:
+def pinned(
+    path: Path, layout: Layout, *, next_step: str, progress: RecordProgress = no_progress
+) -> Iterator[PinnedEnvironment]:
     """Check the structure of the LMDB file in the directory ``path``, and yield a consistent read-only view.
 
     Args:
@@ -64,7 +67,8 @@ def pinned(path: Path, layout: Layout, *, next_step: str) -> Iterator[PinnedEnvi
         Damaged: The file is truncated or structurally corrupt. The message names it.
     """
     with contextlib.ExitStack() as stack:
-        transaction, env, trees, size, pages = _pin_and_check(path, layout, check_pages, next_step, stack)
+        check = partial(check_pages, progress=progress)
+        transaction, env, trees, size, pages = _pin_and_check(path, layout, check, next_step, stack)
         yield PinnedEnvironment(transaction, env, trees, pages, size)
 
 

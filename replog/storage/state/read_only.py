@@ -19,6 +19,7 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.values import decode_membership
 from replog.storage.lmdb.meta_pages import UnfinishedCommit
+from replog.storage.lmdb.page_check import RecordProgress, no_progress
 from replog.storage.lmdb.read_only import PinnedEnvironment, pinned, pinned_records, pinned_rows
 
 from .environment import POSITION_KEY, STATE_LAYOUT, decode_position
@@ -28,6 +29,7 @@ from .row_checksums import RECORDS, SUM_BYTES, TREE_NAMES, is_sound
 from .snapshot_stream import LmdbStateSnapshot
 
 DAMAGED_ROWS_SHOWN: Final = 20
+_ROWS_PER_REPORT: Final = 1_000
 
 
 @attrs.frozen(kw_only=True)
@@ -58,39 +60,42 @@ class StateReport:
     timer_count: int = 0
 
 
-def inspect_state(path: Path) -> StateReport:
+def inspect_state(path: Path, progress: RecordProgress = no_progress) -> StateReport:
     """Check the structure of the state in the directory ``path``, and return a summary.
 
     Raises ``StorageError`` if the file is missing or unreadable, and ``Damaged`` if it is corrupt.
     """
-    with _pinned_state(path) as environment:
+    with _pinned_state(path, progress) as environment:
         return _report(environment)
 
 
-def verify_state(path: Path) -> tuple[StateReport, list[str]]:
+def verify_state(path: Path, progress: RecordProgress = no_progress) -> tuple[StateReport, list[str]]:
     """Check the structure and every row of the state in ``path``. Return a summary and a list of corrupt rows.
 
     Raises ``StorageError`` if the file is missing or unreadable, and ``Damaged`` if its structure is corrupt.
     """
-    with _pinned_state(path) as environment:
-        return _report(environment), damaged_rows(environment)
+    with _pinned_state(path, progress) as environment:
+        return _report(environment), damaged_rows(environment, progress)
 
 
 @contextmanager
-def _pinned_state(path: Path) -> Iterator[PinnedEnvironment]:
+def _pinned_state(path: Path, progress: RecordProgress) -> Iterator[PinnedEnvironment]:
     try:
-        with pinned(path, STATE_LAYOUT, next_step=rebuild(path)) as environment:
+        with pinned(path, STATE_LAYOUT, next_step=rebuild(path), progress=progress) as environment:
             yield environment
     except UnknownFormat as error:
         raise unknown_format(path, error) from error
 
 
-def damaged_rows(environment: PinnedEnvironment) -> list[str]:
+def damaged_rows(environment: PinnedEnvironment, progress: RecordProgress = no_progress) -> list[str]:
     """Return a message for each of the first corrupt rows, followed by a count of any others."""
     found: list[str] = []
-    count = 0
+    count = done = 0
     for tree, handle in enumerate(environment.trees):
         for key, stored in environment.transaction.cursor(handle):
+            if done % _ROWS_PER_REPORT == 0:
+                progress("verifying the checksums of the state", done, environment.pages.entries)
+            done += 1
             if not is_sound(tree, bytes(key), bytes(stored)):
                 count += 1
                 if count <= DAMAGED_ROWS_SHOWN:

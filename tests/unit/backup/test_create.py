@@ -54,6 +54,20 @@ def test_a_backup_includes_an_acknowledged_slot_not_yet_known_as_chosen(quick_pa
     assert facts.slot == after
 
 
+@pytest.mark.parametrize("page_fill", [0.5, 0.8, 1.0])
+def test_the_total_of_the_progress_is_about_the_size_of_the_backup(quick_path: Path, page_fill: float) -> None:
+    life = sample_history(quick_path / "state", commands=2)
+    state, totals = state_of(life), []
+    life.store.close()
+    with fake_cluster(1) as (node,):
+        file_bytes = 10**6 + int(len(state.data) / page_fill)
+        node.status = {"applied_through": state.applied_through, "state_bytes": file_bytes, "state_free_bytes": 10**6}
+        node.on_fetch = lambda: state
+        backup = partial(take_backup, is_compared=False, progress=lambda _done, total: totals.append(total))
+        trio.run(backup, [node.address], quick_path / "saved")
+    assert 1 <= totals[-1] / len(state.data) <= 1.3
+
+
 def test_a_backup_times_out_without_a_leader(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a leader, the backup times out and leaves no backup file."""
     monkeypatch.setattr(create, "COMPARE_TIMEOUT_S", 0.3)

@@ -246,3 +246,21 @@ def test_an_unusable_path_is_refused_and_is_not_a_storage_failure(replog: Replog
     for place in (tmp_path / "file", tmp_path / "file" / "below", tmp_path / ("x" * 300)):
         told = replog("init", place, "--node", "n1", "--member", "n1=h:1")
         assert (told.code, "can't be formatted" in told.err) == (4, True), told.err
+
+
+@pytest.mark.parametrize("command", ["inspect", "verify"])
+def test_a_long_check_shows_its_progress_on_stderr(
+    replog: Replog, directory: Path, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    state = LmdbStateStore.open(directory / STATE_FOLDER, map_step_bytes=MIB)
+    state.write({b"%0400d" % number: b"" for number in range(1_499)})
+    state.begin_flush(Slot(21))
+    state.flush()
+    state.end_flush()
+    state.close()
+    monkeypatch.setattr("replog.cli.support.progress._LINE_EVERY_S", 0.0)
+    done = replog(command, directory, "--json")
+    pages = [line for line in done.err.splitlines() if "pages" in line]
+    assert (len(set(pages)) > 5, pages[-1].endswith("1,500 of 1,500 rows")) == (True, True)
+    assert ("checksums of the state: 1,000 of 1,500 rows" in done.err) == (command == "verify")
+    assert (done.code, done.fields["schema"]) == (0, 1)

@@ -3,6 +3,9 @@
 Every web process follows the feed, starting from the settled position in the replicated state. Duplicate work is
 harmless, because the payment provider and the shop apply each reference once. If a web process dies between a payment
 and its capture, another one completes the capture.
+
+The feed retains a limited number of events. A process that has missed some continues at the newest event, and scans all
+orders once in the background. The stored position stays before the gap until then, so a crash repeats the scan.
 """
 
 from __future__ import annotations
@@ -11,15 +14,16 @@ import logging
 import math
 from collections.abc import AsyncGenerator
 from contextlib import suppress
+from typing import NamedTuple
 
 import anyio
 
 from replog.errors import Overloaded, ReplogError, Unavailable
 from shop_sm.answers import EventAnswer, EventsPage, OrderAnswer, OrdersPage
 from shop_sm.commands import MarkRead, OpenFeed, RefundLines, RefundOrder
-from shop_sm.model.refunds_due import MAY_OWE
 from shop_sm.order_status import Status
 from shop_sm.queries import EventsQuery, OrderQuery, StatusOrdersQuery
+from shop_sm.results import ReadMarked
 
 from .event_watch import WaitForEvents, poll
 from .payments import PaymentProvider, is_of_provider, unused_references
@@ -43,6 +47,17 @@ RETRY_WITHIN_S = 60.0
 """The timeout of a settlement retry. Without it, one hung provider call would stop all further retries."""
 PAGE = 500
 SETTLED = {"order.paid", "order.refund_due", "order.reduced", "order.cancelled", "order.expired"}
+_NEVER_PAID = (Status.CANCELLED, Status.EXPIRED)
+_SCANNED = (Status.REFUND_DUE, Status.PAID, Status.SHIPPED, *_NEVER_PAID, Status.DELIVERED, Status.REFUNDED)
+"""The order of a scan. An order that changes meanwhile moves to a later status, or emits an event of ``SETTLED``."""
+
+
+class _Gap(NamedTuple):
+    """Skipped events, for which a scan of all orders stands in."""
+
+    first_event: int
+    retained_since_ms: int
+    """The time of the oldest event that the feed still had."""
 
 
 class Feed:
@@ -56,6 +71,8 @@ class Feed:
         """The orders whose settlement must be retried, each with the number of its first unsettled event."""
         self._retrying: dict[str, int] = {}
         """The orders whose settlement is being retried right now."""
+        self._gaps: list[_Gap] = []
+        """The gap whose scan is running, and at most one that has opened since that scan began."""
         self._marked = 0
         self.last = 0
 
@@ -63,6 +80,7 @@ class Feed:
         """Process new events and retry failed settlements until cancelled."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._retry_forever)
+            tasks.start_soon(self._scan_after_gaps)
             while True:
                 try:
                     await self._begin()
@@ -84,65 +102,87 @@ class Feed:
     async def _begin(self) -> None:
         """Enable the shop's change feed, and choose the event from which this process captures and refunds payments.
 
-        The process resumes after the last event that any web process has marked as handled. If the feed may have
-        dropped unhandled events, the position is set to 0, so that the process notices the gap.
+        The process resumes after the last event that it has read, or that any web process has marked as handled.
         """
         await self._shop.run(OpenFeed(), within_s=WITHIN_S)
-        page = await self._shop.ask(EventsQuery(0, 1, MONEY), within_s=WITHIN_S)
-        assert isinstance(page, EventsPage), page
-        begin = page.events[0].number if page.events else page.next_event
-        self.last = self._marked = 0 if begin == page.first else begin - 1
+        stored = await self._shop.run(MarkRead(MONEY, 0), within_s=WITHIN_S)  # this only returns the position
+        assert isinstance(stored, ReadMarked), stored
+        is_restored = stored.event < self._marked
+        self.last = stored.event if is_restored else max(self.last, stored.event)
+        self._marked = stored.event
 
     async def _process_next_page(self) -> int:
         """Process the next page of change feed events and return their count. Queue failed payment calls for retry."""
         page = await self._page(self.last)
-        if page.next_event <= self.last:  # a restored or recreated shop has restarted its numbering
-            await self._begin()
+        if not page.first <= self.last + 1 <= page.next_event:
+            if page.next_event <= self.last:  # a restored or recreated shop has restarted its numbering
+                self.last = 0
+            await self._begin()  # another process may have handled the events that are no longer retained
             page = await self._page(self.last)
         events = page.events
-        if events and events[0].number > self.last + 1:  # the events in between are no longer retained
-            await self._settle_all()
         if events:
             self._news.set()
             self._news = anyio.Event()
+        if events and events[0].number > self.last + 1:
+            self._gaps[1:] = [min([_Gap(self.last + 1, events[0].at_ms), *self._gaps[1:]])]
+            self.last = page.next_event - 1
+        elif events:
             orders = {event.subject: event.number for event in reversed(events) if event.kind in SETTLED}
             await self._settle_some(orders, FIRST_TRY_WITHIN_S)
             self.last = events[-1].number
-        settled = min([*self._unsettled.values(), *self._retrying.values()], default=self.last + 1) - 1
+        unhandled = [*self._unsettled.values(), *self._retrying.values(), *(gap.first_event for gap in self._gaps)]
+        settled = min([*unhandled, self.last + 1]) - 1
         if settled >= self._marked + MARKED_EACH or (not events and settled > self._marked):
             await self._shop.run(MarkRead(MONEY, settled), within_s=WITHIN_S)
             self._marked = settled
         return len(events)
 
-    async def _settle_all(self) -> None:
-        """Scan for orders that may need a payment capture or refund, and perform it. This recovers from missed events.
+    async def _scan_after_gaps(self) -> None:
+        """Scan all orders once for each gap, in a separate task, so that the scan does not delay new orders."""
+        while True:
+            while not self._gaps:
+                await self._news.wait()
+            gap = self._gaps[0]
+            LOGGER.warning("event %d is no longer retained, so the payments of all orders are checked", gap.first_event)
+            for status in _SCANNED:
+                await self._scan(status, gap)
+            del self._gaps[0]
+            LOGGER.warning("the payments of all orders have been checked")
 
-        Unused card authorisations of other orders are not released here; the bank drops them after a few days.
+    async def _scan(self, status: Status, gap: _Gap) -> None:
+        """Settle the orders with one status. After an error, continue at the same page.
+
+        This skips an unpaid order that was closed before the retained events. The bank drops its unused card
+        authorisations after a few days.
         """
-        for status in MAY_OWE:
-            cursor = b""
-            while True:
+        cursor, closed_since_ms = b"", gap.retained_since_ms if status in _NEVER_PAID else 0
+        while True:
+            try:
                 page = await self._shop.ask(StatusOrdersQuery(status, cursor, PAGE), within_s=WITHIN_S)
-                assert isinstance(page, OrdersPage), page
-                await self._settle_some({order.order: self.last + 1 for order in page.orders}, FIRST_TRY_WITHIN_S)
-                cursor = page.next_cursor
-                if not cursor:
-                    break
+            except ReplogError:
+                await anyio.sleep(RETRY_INTERVAL_S)
+                continue
+            assert isinstance(page, OrdersPage), page
+            orders = {order.order: gap.first_event for order in page.orders if order.closed_ms >= closed_since_ms}
+            await self._settle_some(orders, FIRST_TRY_WITHIN_S)
+            cursor = page.next_cursor
+            if not cursor:
+                return
 
     async def _settle_some(self, orders: dict[str, int], within_s: float) -> None:
         """Capture, release or refund the payments of several orders concurrently, each with a timeout.
 
         ``orders`` maps each order ID to the number of its first change feed event that is not yet handled.
         """
-        at_once = anyio.Semaphore(SETTLED_AT_ONCE)
+        waiting = iter(orders.items())
 
-        async def settle(name: str, number: int) -> None:
-            async with at_once:
+        async def settle() -> None:
+            for name, number in waiting:
                 await self._try_to_settle(name, number, within_s)
 
         async with anyio.create_task_group() as tasks:
-            for name, number in orders.items():
-                tasks.start_soon(settle, name, number)
+            for _ in range(min(len(orders), SETTLED_AT_ONCE)):
+                tasks.start_soon(settle)
 
     async def _try_to_settle(self, name: str, number: int, within_s: float) -> None:
         try:

@@ -198,7 +198,7 @@ async def test_the_refund_of_a_bank_transfer_stays_due_after_cancellation(
 
 @pytest.mark.parametrize("are_events_forgotten", [False, True])
 async def test_a_card_authorisation_is_released_after_payment_by_bank_transfer(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, are_events_forgotten: bool
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, are_events_forgotten: bool
 ) -> None:
     """An unrecorded card authorisation is released when the order is paid by bank transfer instead."""
     bank = Bank()
@@ -209,12 +209,13 @@ async def test_a_card_authorisation_is_released_after_payment_by_bank_transfer(
     name, total_minor = where.rpartition("/")[2], (await ann.get(where)).json["total_minor"]
     reference = reference_of(name, FIRST_ATTEMPT, total_minor)
     await bank.authorise(reference, total_minor, "EUR", "")
-    if not are_events_forgotten:
-        shop.do(OpenFeed())
+    shop.do(OpenFeed())
     shop.do(PayOrder(name, total_minor, "EUR", "transfer-77"))
-    await settle(site)
     if are_events_forgotten:
-        await site.feed._settle_all()
+        for module in ("model.context", "handlers.queries"):
+            monkeypatch.setattr(f"shop_sm.{module}.EVENTS_KEPT", 1)
+        shop.do(RegisterCustomer("bob", "Bob"))
+    await settle(site)
     assert bank.aside == {reference: 0}
     assert bank.kept == 0
 

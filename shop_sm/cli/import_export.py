@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import functools
 import io
 import sys
 from collections.abc import AsyncIterator, Collection, Iterable, Sequence
@@ -27,11 +28,12 @@ from shop_sm.tools.csv_files.reader import Options, Reader
 from shop_sm.tools.csv_files.table import Format
 from shop_sm.tools.lost_zeros import FileId, find_lost_zeros
 from shop_sm.tools.order_import import OrderImport, Tally, ids_of
-from shop_sm.tools.product_import import ProductImport
+from shop_sm.tools.product_import import ProductImport, read_catalogue
 
 from .connection import with_shop
 from .import_report import ProgressBar, Report, order_sums, other_orders, product_sums, reading
 from .load import DateOrder, DecimalMark, read_import
+from .output import counted
 
 File = Annotated[Path, Parameter(allow_leading_hyphen=True, help="A CSV file, or - for standard input.")]
 Currency = Annotated[
@@ -50,6 +52,7 @@ KeepIds = Annotated[
     bool, Parameter(negative=(), help="Import an ID such as 17 as it is written, although the shop has 0017.")
 ]
 
+KEEP_STOCK = "add `--column stock=` to leave the stock as it is"
 EXPORTED_PER_PAGE = 500
 EXPORT_BUFFER_CHARS = 65_536
 
@@ -72,27 +75,37 @@ def import_product(
     """Import products from a CSV file, such as an export of Shopify or WooCommerce.
 
     The fields are sku, name and price, and optionally stock, currency, status and picture_url. The whole file is
-    checked first. If a product differs from the shop, its line is reported and nothing is written.
+    checked first. If a product differs from the shop, its line is reported and nothing is written. An existing product
+    keeps its currency, unless the file or --currency names one.
 
     Example: `shop product import products.csv --currency EUR --column sku=Article`
 
     Args:
-        update: Change the products that differ from the file.
+        update: Change the products that differ from the file. This replaces their stock too, unless you add
+            `--column stock=`.
     """
     options = options_of(products.PRODUCT_TABLE, currency, column, decimal_mark, date_order)
     options = attrs.evolve(options, statuses=statuses_of(status, products.PRODUCT_STATUSES))
+    load_catalogue = functools.cache(lambda: with_shop(endpoints, timeout, lambda shop: read_catalogue(Sender(shop))))
     with reading(file):
-        found = products.read_products(file, options)
+        found = products.read_products(file, options, load_catalogue)
+    before = load_catalogue()
     report = Report("product", found.format, found.notes, is_dry_run=dry_run)
 
     async def run(shop: ShopClient) -> None:
         with ProgressBar(len(found.products)) as bar:
             sender = Sender(shop)
             job = ProductImport(sender, found.products, bar.advance)
-            await job.compare()
+            await job.compare(before)
             report.new, report.changed = len(job.new), len(job.changed)
             report.unchanged = len(found.products) - report.new - report.changed
             report.advice = "pass --update to change them" if job.changed and not update else ""
+            if restocked := sum(one.stock is not None for one in job.changed.values()):
+                report.notes.append(
+                    f"--update replaces the stock of {counted(restocked, 'product')} with the file's figure, so units "
+                    f"that were sold since the file was written go on sale again; {KEEP_STOCK}"
+                )
+                report.advice = report.advice and f"{report.advice}, and {KEEP_STOCK}"
             if not keep_ids:
                 skus: list[FileId] = [("sku", one.product.sku, one.line) for one in found.products]
                 await check_zeros(sender, report, (one for one in skus if one[2] in job.new), skus)
@@ -103,7 +116,7 @@ def import_product(
             if dry_run:
                 report.sums = product_sums((one.product, one.stock or 0) for one in found.products)
             else:
-                catalogue = await job.read_back()
+                catalogue = await read_catalogue(sender)
                 of_file = [known for one in found.products if (known := catalogue.get(one.product.sku))]
                 report.sums = product_sums((one, one.on_hand) for one in of_file)
                 if len(of_file) < len(catalogue):

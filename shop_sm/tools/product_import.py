@@ -18,10 +18,17 @@ from shop_sm.results import Refusal
 from .concurrent_requests import Sender, batches, for_each
 from .csv_files.formula_escaping import clean
 from .csv_files.import_diagnostics import LineMessages
-from .csv_files.products import FileProduct
+from .csv_files.products import Catalogue, FileProduct
 from .csv_files.reader import Watch
 
 QUERIES_IN_FLIGHT = 32
+
+
+async def read_catalogue(sender: Sender) -> Catalogue:
+    async def read() -> Catalogue:
+        return {product.sku: product async for product in sender.shop.products()}
+
+    return await sender.retried(read)
 
 
 class ProductImport:
@@ -40,16 +47,8 @@ class ProductImport:
         self.written = 0
         self.differences, self.refusals = LineMessages(), LineMessages()
 
-    async def read_back(self) -> dict[str, ProductAnswer]:
-        """Return all products of the shop, by SKU."""
-
-        async def read() -> dict[str, ProductAnswer]:
-            return {product.sku: product async for product in self._sender.shop.products()}
-
-        return await self._sender.retried(read)
-
-    async def compare(self) -> None:
-        catalogue = await self.read_back()
+    async def compare(self, catalogue: Catalogue) -> None:
+        """Compare the file with ``catalogue``. The shop refuses to write a product that has changed since that read."""
 
         async def compare_product(one: FileProduct) -> None:
             self._watch("comparing", 1)

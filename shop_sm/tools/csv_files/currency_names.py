@@ -8,7 +8,9 @@ import unicodedata
 from shop_sm.model.currencies import DECIMALS
 
 SYMBOLS = {
-    "$": "USD CAD AUD NZD SGD HKD MXN ARS CLP COP TWD", "US$": "USD", "C$": "CAD", "CA$": "CAD", "A$": "AUD",
+    "$": "USD CAD AUD NZD SGD HKD MXN ARS CLP COP TWD BBD BMD BND BSD BZD DOP FJD GYD JMD KYD LRD NAD SBD SRD TTD "
+         "UYU XCD",
+    "US$": "USD", "C$": "CAD", "CA$": "CAD", "A$": "AUD",
     "AU$": "AUD", "NZ$": "NZD", "HK$": "HKD", "S$": "SGD", "MX$": "MXN", "NT$": "TWD", "R$": "BRL", "€": "EUR",
     "£": "GBP", "¥": "JPY CNY", "₹": "INR", "₩": "KRW", "₺": "TRY", "₽": "RUB", "₪": "ILS", "₴": "UAH", "฿": "THB",
     "₫": "VND", "₱": "PHP", "₦": "NGN", "KR": "SEK NOK DKK ISK", "ZŁ": "PLN", "KČ": "CZK", "円": "JPY", "RMB": "CNY",

@@ -70,6 +70,11 @@ class Moment(NamedTuple):
         return (self.at_ms + self.utc_offset_min * 60_000) // DAY_MS
 
 
+def currency_units(cell: str) -> set[str]:
+    """Return the currency symbols and codes beside the number in a cell."""
+    return set(filter(currencies_of_amount, _number(cell)[1]))
+
+
 class Notation:
     """The decimal mark and the date order of one file. Its methods raise ``ValueError`` for an invalid cell.
 
@@ -92,7 +97,7 @@ class Notation:
     def observe_number(self, cell: str) -> None:
         readings, units = _number(cell)
         if units:
-            self.units.update(filter(currencies_of_amount, units))
+            self.units.update(currency_units(cell))
         if len(readings) == 1:
             self._marks.update(readings)
 

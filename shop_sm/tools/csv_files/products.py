@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import html
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 import attrs
@@ -27,6 +27,8 @@ from .table import Format, Row, Table, key_of, open_table
 from .translations import CURRENCY_HEADERS, PRODUCT_HEADERS, translated
 
 Rows = list[tuple[int, Row]]
+Catalogue = Mapping[str, ProductAnswer]
+"""The products of the shop, by SKU."""
 
 PRODUCT_TABLE = Format(
     "CSV",
@@ -121,8 +123,12 @@ class ProductFile:
     notes: list[str]
 
 
-def read_products(path: Path, options: Options) -> ProductFile:
-    """Read and check a whole product file. Raises ``FileError``."""
+def read_products(path: Path, options: Options, load_catalogue: Callable[[], Catalogue] = dict) -> ProductFile:
+    """Read and check a whole product file. Raises ``FileError``.
+
+    A price without a currency is read in the one that its product has. ``load_catalogue`` is called once the file has
+    turned out to be a table of products.
+    """
     reader = Reader(options)
     with open_table(path, FORMATS, options.columns, reader.findings) as table:
         rows = list(table.rows)
@@ -144,10 +150,11 @@ def read_products(path: Path, options: Options) -> ProductFile:
         rows = list(from_woocommerce(rows, reader))
     else:
         reader.note_columns(table)
+    catalogue = load_catalogue()
     products: dict[str, FileProduct] = {}
     for line, row in rows:
         with reader.reading(line):
-            one = read_product(row, reader)
+            one = read_product(row, reader, catalogue)
             first = products.setdefault(one.product.sku, one)
             if first is not one:
                 raise ValueError(f"sku {one.product.sku!r} is also on line {first.line}; SKUs must be unique")
@@ -155,12 +162,15 @@ def read_products(path: Path, options: Options) -> ProductFile:
     return ProductFile(table.format.name, list(products.values()), reader.findings.notes())
 
 
-def read_product(row: Row, reader: Reader) -> FileProduct:
-    sku, name, currency = reader.sku(row["sku"]), reader.name(row["name"]), reader.currency(row)
+def read_product(row: Row, reader: Reader, catalogue: Catalogue) -> FileProduct:
+    sku, name = reader.sku(row["sku"]), reader.name(row["name"])
+    currency = reader.currency(row, catalogue[sku].currency if sku in catalogue else "")
     if not (sku and name):
         raise ValueError(
             f"{'name' if sku else 'sku'} is empty; fill in this cell, or delete the row if it is not a product"
         )
+    if is_sale_price_used(row, reader, currency):
+        row = row | {"price": row["sale_price"]}
     price_minor = reader.money(row, "price", currency)
     if not 0 <= price_minor <= PRICE_MINOR_MAX:
         raise ValueError(f"price {row['price']!r} must be 0 to {format_amount(PRICE_MINOR_MAX, currency)}")
@@ -244,12 +254,12 @@ def from_woocommerce(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
     for line, row in rows:
         with reader.reading(line):
             kind = row.get("type", "simple").casefold()
-            price = row["sale_price"] if is_sale_on(row, reader) else row["price"]
+            sale_price = row["sale_price"] if is_sale_on(row, reader) else ""
             if "variable" in kind:
                 continue  # its variations are the products
             if not kind:
                 raise ValueError("the Type cell is empty; fill it in, or delete the row if it is not a product")
-            if "grouped" in kind or "external" in kind or not price:
+            if "grouped" in kind or "external" in kind or not (row["price"] or sale_price):
                 reader.note("skipped, because it is a group, is sold elsewhere or has no price")
                 continue
             parent = parents.get(row.get("parent", ""), row)
@@ -260,7 +270,7 @@ def from_woocommerce(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
                 sku = derived_id(f"{name} {post_id(row)}")
             stock = "" if row.get("stock", "").casefold() == "parent" else row.get("stock", "")
             picture_url = (row.get("picture_url") or parent.get("picture_url", "")).partition(", ")[0]
-            cells = {"sku": sku, "name": name, "price": price, "stock": stock, "picture_url": picture_url}
+            cells = {"sku": sku, "name": name, "sale_price": sale_price, "stock": stock, "picture_url": picture_url}
             yield line, row | cells | {"status": status_cell(reader, row, parent)}
 
 
@@ -280,7 +290,7 @@ def note_unknown_sale_dates(table: Table, rows: Rows, reader: Reader) -> None:
 
 
 def is_sale_on(row: Row, reader: Reader) -> bool:
-    """Return whether WooCommerce would charge a row's sale price today, and note the reason."""
+    """Return whether a row has a sale price whose dates include today."""
     if not row.get("sale_price"):
         return False
     today = int(time.time() * 1000) // DAY_MS
@@ -288,8 +298,14 @@ def is_sale_on(row: Row, reader: Reader) -> bool:
     if not starts <= today <= ends:
         reader.note("the sale is not on, so its price is ignored")
         return False
+    return True
+
+
+def is_sale_price_used(row: Row, reader: Reader, currency: str) -> bool:
+    """Return whether WooCommerce would charge the price of a sale that is on, and note the reason."""
+    if not row.get("sale_price"):
+        return False
     if row["price"]:
-        currency = reader.currency(row)
         sale, regular = (reader.notation.money(field, row[field], currency) for field in ("sale_price", "price"))
         if sale >= regular:
             reader.note("the sale price is not below the regular price, so it is ignored")

@@ -26,7 +26,7 @@ from .formula_escaping import (
     without_zero_fraction,
 )
 from .import_diagnostics import FileError, Findings
-from .number_and_date_parsing import Notation
+from .number_and_date_parsing import Notation, currency_units
 from .table import Row, Table
 
 DEFAULT_CURRENCY = "USD"
@@ -95,10 +95,14 @@ class Reader:
         if table.ignored:
             self.findings.note(f"ignoring the columns {', '.join(map(repr, table.ignored))}")
 
-    def currency(self, row: Row) -> str:
+    def currency(self, row: Row, stored: str = "") -> str:
         """Return the one currency on which a row, the headers, the titles and ``--currency`` agree.
 
         If the file has none of these, the symbols of its amounts decide.
+
+        Args:
+            stored: The currency that the row's product has in the shop. It applies unless the file contradicts it.
+                The symbols in other rows do not count then, because a catalogue can have several currencies.
         """
         cell, given = row.get("currency", ""), self.options.currency
         if cell and not currencies_of(cell):
@@ -106,7 +110,10 @@ class Reader:
         claims = [(f"--currency is {given}", given), (f"the currency is {cell}", cell)]
         claims += [(f"{place} is in {unit}", unit) for place, unit in self.units.items()]
         if not (given or self.units or "currency" in row):
-            claims += [(f"an amount is in {unit}", unit) for unit in sorted(self.notation.units)]
+            units = self.notation.units
+            if stored:
+                units = currency_units(row["price"]) | currency_units(row.get("sale_price", ""))
+            claims += [(f"an amount is in {unit}", unit) for unit in sorted(units)]
         source, possible = "", list[str]()
         for claim, unit in claims:
             codes = currencies_of_amount(unit)
@@ -116,8 +123,13 @@ class Reader:
                 source, possible = claim, [code for code in codes if code in possible or not possible]
         if len(possible) == 1:
             return possible[0]
+        if stored and not self.currency_hint and (stored in possible or not (possible or self.units)):
+            self.note(f"the price is read as {stored}, which is the product's currency in the shop; see --currency")
+            return stored
         if self.currency_hint:
-            raise FileError(f"the column {self.currency_hint!r} may not be in {DEFAULT_CURRENCY}; pass --currency")
+            raise FileError(
+                f"the column {self.currency_hint!r} may not be in {stored or DEFAULT_CURRENCY}; pass --currency"
+            )
         if DEFAULT_CURRENCY in possible:
             self.findings.note(f"{source}, which is read as {DEFAULT_CURRENCY}; see --currency")
         elif possible or self.units:

@@ -1,0 +1,72 @@
+"""``shop product import --update`` keeps a product's currency, and says when it replaces stock."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.cli_kit import ExitCode
+from shop_sm import commands as c
+
+from .conftest import Shop
+from .memory_log import MemoryLog
+from .test_import_commands import SHOPIFY_PRODUCTS, WOOCOMMERCE, Import, exported, log, run_import
+
+__all__ = ["log", "run_import"]
+
+pytestmark = pytest.mark.slow
+
+PRICES = "sku,name,price\n"
+
+
+@pytest.mark.parametrize(
+    ("stored", "content", "options", "expected"),
+    [
+        ("JPY", PRICES + 'a,A,"1,200"', (), ["1200 JPY"]),
+        ("KWD", PRICES + "a,A,1.255", (), ["1.255 KWD"]),
+        ("EUR", PRICES + "a,A,9.50\nb,B,2", (), ["9.50 EUR", "2.00 USD"]),
+        ("CAD", PRICES + "a,A,$9.50\nb,B,$2", (), ["9.50 CAD", "2.00 USD"]),
+        ("JMD", "sku,name,price ($)\na,A,9.50", (), ["9.50 JMD"]),
+        ("NOK", PRICES + "a,A,95 kr", (), ["95.00 NOK"]),
+        ("JPY", PRICES + "a,A,1200\nb,B,€2", (), ["1200 JPY", "2.00 EUR"]),
+        ("JPY", "sku,name,price,currency\na,A,1200,\nb,B,2,EUR", (), ["1200 JPY", "2.00 EUR"]),
+        ("JPY", 'Type,SKU,Name,Sale price,Regular price\nsimple,a,A,"¥1,100","¥1,200"', (), ["1100 JPY"]),
+        ("JPY", "Handle,Title,Variant Price\na,A,1200.00", (), ["1200 JPY"]),
+        ("JPY", PRICES + "a,A,12", ("--currency", "USD"), ["12.00 USD"]),
+        ("JPY", PRICES + "a,A,€12", (), ["12.00 EUR"]),
+        ("EUR", PRICES + "a,A,$12", (), ["12.00 USD"]),
+        ("CAD", PRICES + "a,A,US$12", (), ["12.00 USD"]),
+        ("JPY", "sku,name,price (GBP)\na,A,12", (), ["12.00 GBP"]),
+    ],
+)
+def test_a_product_keeps_its_currency_unless_one_is_named(
+    run_import: Import, log: MemoryLog, shop: Shop, stored: str, content: str, options: tuple[str], expected: list[str]
+) -> None:
+    log.shop.do(c.PutProduct("a", "A", 1, stored))
+    done = run_import("product", content, "--update", *options)
+    assert (done.code, exported(shop, "product", "price", "currency")) == (0, expected), done.err
+    assert "replaces the stock" not in done.err
+
+
+@pytest.mark.parametrize("content", ["sku,name,price (pounds)\na,A,12", PRICES + "a,A,12 kr"])
+def test_a_price_in_an_unclear_other_currency_is_refused(run_import: Import, log: MemoryLog, content: str) -> None:
+    log.shop.do(c.PutProduct("a", "A", 1, "EUR"))
+    assert (run_import("product", content, "--update").code, log.submitted) == (ExitCode.USAGE, 0)
+
+
+@pytest.mark.parametrize("content", [SHOPIFY_PRODUCTS, WOOCOMMERCE], ids=["Shopify", "WooCommerce"])
+def test_a_repeat_without_the_currency_changes_nothing(run_import: Import, content: str) -> None:
+    run_import("product", content, "--currency", "CHF")
+    again = run_import("product", content, "--update", "--column", "stock=", "--json").fields
+    assert (again["written"], "USD" in str(again["notes"])) == (0, False)
+
+
+def test_the_advice_for_an_edited_export_keeps_sold_goods_sold(run_import: Import, shop: Shop, log: MemoryLog) -> None:
+    for command in (c.PutProduct("a", "A", 500, "EUR"), c.AdjustStock("a", 10, "d"), c.RegisterCustomer("ann", "Ann")):
+        log.shop.do(command)
+    edited = shop("product", "export").out.replace("5.00", "6.00")
+    log.shop.do(c.PlaceOrder("o-1", "ann", [c.Wanted("a", 8)]))
+    assert "--column stock=" in run_import("product", edited).err.partition("refused:")[2]
+    run_import("product", edited, "--update", "--column", "stock=")
+    assert exported(shop, "product", "price", "stock") == ["6.00 2"]
+    assert "replaces the stock of 1 product" in run_import("product", edited, "--update").err
+    assert exported(shop, "product", "stock") == ["10"]

@@ -40,6 +40,7 @@ COMMANDS = (
     (_FAULTS, "deploy", "rolling_deploy:deploy", "Measure the cost of guarded replies during a deploy."),
     (_FAULTS, "backup", "backup:backup", "Measure a backup under load, and the restore."),
     (_FAULTS, "scale", "scale:scale", "Measure puts as log, sessions, state and cluster grow."),
+    (_FAULTS, "lived-in", "lived_in:lived_in", "Measure pages, commands and an outage in a large shop."),
     (_MICRO, "cost", "cpu_cost:cost", "Estimate the CPU cost per slot, client frame and command."),
     (_MICRO, "calls", "call_counts:calls", "Count calls per slot, client frame and command."),
     (_MICRO, "storage", "storage:storage", "Measure log commits and state flushes on this disk."),

@@ -45,7 +45,7 @@ class CheckpointFields:
                 and (will_trim or await self._is_trimmed())
                 and await self._fits(previous.writer, previous.position, position)
             ):
-                return attrs.evolve(self._own, fields=previous.writer.fields)
+                return self._own.inheriting(previous.writer)
             after = previous.position if previous is not None and self._trusts(previous) else 0
             if await self._reads_whole(after, self._unchecked_through):
                 return self._own

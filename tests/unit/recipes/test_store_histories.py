@@ -109,7 +109,7 @@ class StoreClient(FaultyClient):
     async def submit(self, payload, **options):
         if (request := decode_request(payload)).method.endswith("begin_upload"):
             history, position = self.history, position_of("log", request.arguments["after"][1])
-            listed = {step for _, step, _ in request.arguments["writer"]["fields"]}
+            listed = {step for start, step, _ in request.arguments["writer"]["fields"] if start >= INCOMPLETE_EDGE[0]}
             for column, name in ((1, "size"), (2, "tag")):
                 needed = f".{name}" if name in attrs.fields_dict(self.cls) else INCOMPLETE_EDGE[1]
                 if needed not in listed and any(row[column] for row in history.model[:position]):

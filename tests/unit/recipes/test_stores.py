@@ -16,6 +16,7 @@ import replog
 from replog import testing
 from replog.apply.submission_format import ActivateCluster, Commands, PrepareCluster
 from replog.recipes import Log, PositionMismatch, ResultLost, Trimmed
+from replog.recipes.checkpoint import INCOMPLETE_EDGE
 from replog.recipes.clients import checkpoint_transfer, store_applier
 from replog.recipes.parts.record_table import RecordTable
 from replog.sandbox_io.async_client import AsyncSandboxClient
@@ -273,7 +274,84 @@ Basket, NewBasket = (attrs.make_class("Basket", {"order": attrs.field(type=one)}
 
 
 def listed_fields(sandbox):
-    return {step for _, step, _ in sandbox.call(After.orders._checkpoints.current).writer.fields}
+    fields = sandbox.call(After.orders._checkpoints.current).writer.fields
+    return {step for start, step, _ in fields if start >= INCOMPLETE_EDGE[0]}
+
+
+class Strict(Units):
+    """A store whose ``restore`` fails after a second."""
+
+    calls = 0
+
+    async def restore(self, file):
+        self.calls += 1
+        await trio.sleep(1)
+        raise TypeError("private data")
+
+    def snapshot(self, file):
+        self.calls += 1
+
+
+async def deployed(*programs):
+    """Return a sandbox in which each program has taken a checkpoint, and no record has used the added field."""
+    sandbox = FastSandbox(After())
+    for program in programs:
+        sandbox.call(After.orders.append, New(7))
+        await checkpoint(program.orders, sandbox, Units(), trim=True, kind="units")
+    return sandbox
+
+
+async def test_a_store_that_cannot_restore_an_added_field_pauses_and_is_not_called_again(autojump_clock, events):
+    sandbox, store = await deployed(Before, After), Strict()
+    async with Before.orders.replicate(sandbox.async_client(), store, kind="units", trim_after=HOUR) as replicated:
+        await checkpoint(Before.orders, sandbox, Units(), kind="units")
+        sandbox.call(After.orders.append, New(7))
+        await trio.sleep(60)
+        for call in replicated.sync, replicated.checkpoint, lambda: replicated.submit(Old(1)):
+            with pytest.raises(replog.Unavailable, match=r"TypeError.*value\.units"):
+                await call()
+    (paused,) = events("store_paused")
+    assert (store.calls, store.units, type(paused["exc_info"])) == (1, 0, TypeError)
+    assert "private" not in paused["reason"]
+
+
+async def test_a_checkpoint_that_has_waited_for_a_failing_restore_takes_no_snapshot(
+    autojump_clock, events, monkeypatch
+):
+    sandbox, store = await deployed(Before), Strict()
+    sync = store_applier.StoreApplier.sync
+
+    async def sync_and_fall_behind(applier):
+        monkeypatch.undo()
+        await sync(applier)
+        async with applier._store_lock:
+            for _ in range(3):
+                sandbox.call(After.orders.extend, [New(7)] * 3)
+                await checkpoint(After.orders, sandbox, Units(), trim=True, kind="units")
+        await trio.sleep(0.5)
+        assert store.calls == 1
+
+    async with Before.orders.replicate(sandbox.async_client(), store, after=1, kind="units") as replicated:
+        monkeypatch.setattr(store_applier.StoreApplier, "sync", sync_and_fall_behind)
+        with pytest.raises(replog.Unavailable):
+            await replicated.checkpoint()
+    assert store.calls == 1
+
+
+@pytest.mark.parametrize(
+    ("writers", "reader", "kind"),
+    [((Before, After), After, "units"), ((Before, After), Before, None), ((Before, After, Before), Before, "units")],
+)
+async def test_any_other_failure_of_restore_ends_the_block(autojump_clock, events, writers, reader, kind):
+    sandbox = await deployed(*writers)
+    with pytest.raises(TypeError, match="private"):
+        await started(reader.orders, sandbox, Strict(), kind=kind)
+
+
+async def test_an_inherited_list_of_fields_does_not_grow(autojump_clock, events):
+    once, twice = await deployed(Before, After), await deployed(Before, After, After)
+    current = After.orders._checkpoints.current
+    assert once.call(current).writer == twice.call(current).writer
 
 
 @pytest.mark.slow(newest_python=True)

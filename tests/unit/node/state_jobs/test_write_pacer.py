@@ -39,3 +39,11 @@ def test_a_follower_owes_no_wait_once_it_leads(pacer: WritePacer) -> None:
     assert pacer.resume_at_s(0.9, 1.0) > 1.0
     pacer.forgive(1.0)
     assert pacer.resume_at_s(0.9, 1.0) == 1.0
+
+
+@pytest.mark.parametrize(("flushed", "is_paced"), [(0.0, False), (0.06, False), (0.1, True)])
+def test_a_flush_of_a_nearly_empty_buffer_paces_nobody(pacer: WritePacer, flushed: float, is_paced: bool) -> None:
+    pacer.on_flushed(10.0)
+    pacer.on_frozen(flushed, 10.0)
+    assert any(pacer.resume_at_s(percent / 100, 10.0) > 10.0 for percent in range(99)) == is_paced
+    assert pacer.slow_from_s == 10.0, "the node must still report its slow disk"

@@ -84,3 +84,9 @@ def test_the_report_states_the_bound_on_calls_in_flight(
 def test_an_invalid_load_submits_nothing(replog: Replog, client: mock.AsyncMock, word: str) -> None:
     assert replog("bench", "--submit", "x", word).code
     assert not client.method_calls
+
+
+@pytest.mark.parametrize("rate", [0.001, 1_000_000])
+def test_unsent_calls_cause_a_warning(replog: Replog, client: mock.AsyncMock, rate: float) -> None:
+    result = replog("bench", "--submit", "x", "--seconds", 0.01, "--json", "--callers", 1, "--rate", rate)
+    assert ("not sent" in result.err) == bool(result.fields["not_sent"])

@@ -8,6 +8,7 @@ The recent rate of replies is below the cluster's capacity in two harmless cases
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import deque
 from math import exp, inf
 from typing import Final
@@ -47,7 +48,16 @@ class ReplyHistory:
             arrivals.popleft()
         self._queued, self._updated_s = queued, now_s
 
+    @property
+    def has_wait_grown(self) -> bool:
+        """Whether the latest replies took longer than the round trip alone can explain."""
+        return self._wait_s > _GROWTH * self._round_trip_s
+
+    def waited_s(self, ahead: int) -> float:
+        """Return how long the call behind ``ahead`` others had waited at the last update, or 0 if it came later."""
+        index = bisect_right(self._arrivals, self._arrived - self._queued + ahead, key=lambda arrival: arrival[1])
+        return self._updated_s - self._arrivals[index][0] if index < len(self._arrivals) else 0.0
+
     def confirms_overload(self, queued: int, timeout_s: float) -> bool:
         """Return whether calls already wait for half of ``timeout_s``, or neither harmless case explains the queue."""
-        has_wait_grown = self._wait_s > _GROWTH * self._round_trip_s
-        return self._wait_s > timeout_s / 2 or (has_wait_grown and queued > timeout_s * self._rate_per_s)
+        return self._wait_s > timeout_s / 2 or (self.has_wait_grown and queued > timeout_s * self._rate_per_s)

@@ -156,3 +156,15 @@ def test_each_command_of_a_batch_counts_towards_the_rate() -> None:
     harness.open()
     harness.run()
     assert harness.session.shedder.answered == 5
+
+
+def test_reads_that_were_sent_on_a_lost_connection_no_longer_count_as_queued() -> None:
+    reads = Reads(lambda _: None, replog.ClientOptions(), random.Random(0))
+    for _ in range(50):
+        reads.add(Read(b"", 10.0, is_stale=False))
+    reads.take(0.0, is_accepting=True)
+    reads.on_disconnected()
+    reads.take(0.0, is_accepting=True)
+    with mock.patch.object(reads.shedder, "measure") as measure:
+        reads.end_overdue(1.0, str)
+    measure.assert_called_once_with(1.0, 50)

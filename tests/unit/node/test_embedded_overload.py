@@ -6,6 +6,7 @@ from collections import deque
 from types import SimpleNamespace
 from unittest import mock
 
+import pytest
 import trio
 
 from replog.client.core.reads import Read
@@ -17,7 +18,8 @@ from replog.wire.codec import Kind, encode_frame
 CAPACITY_PER_S = 25
 
 
-async def test_the_node_stays_busy_with_reads_that_are_still_awaited(autojump_clock, nursery) -> None:
+@pytest.mark.parametrize("cancel_s", [60, pytest.param(0.8, marks=pytest.mark.slow)])
+async def test_the_node_stays_busy_with_reads_that_are_still_awaited(autojump_clock, nursery, cancel_s) -> None:
     at_node, answered = deque[int](), list[bool]()
 
     def to_node(_receive, messages) -> bool:
@@ -31,7 +33,8 @@ async def test_the_node_stays_busy_with_reads_that_are_still_awaited(autojump_cl
     reads = LocalReads(bridge, TrioLoop())
 
     async def read() -> None:
-        answered.append(await reads.read(Read(b"", trio.current_time() + 10, is_stale=False)))
+        with trio.move_on_after(cancel_s):
+            answered.append(await reads.read(Read(b"", trio.current_time() + 10, is_stale=False)))
 
     async def share_of_capacity(seconds: int, *, is_answering: bool = True) -> float:
         answered.clear()
@@ -45,6 +48,10 @@ async def test_the_node_stays_busy_with_reads_that_are_still_awaited(autojump_cl
                 reads.on_frame(encode_frame(Kind.NODE, [QueryAnswers(at_node.popleft(), 1, [b""])]))
         return sum(answered) / seconds / CAPACITY_PER_S
 
+    if cancel_s < 10:
+        await share_of_capacity(10)  # the shedder learns when the callers cancel
+        assert await share_of_capacity(10) > 0.9
+        return
     assert await share_of_capacity(10) > 0.9
     await share_of_capacity(6, is_answering=False)
     assert await share_of_capacity(3) > 0.9, "the reads avoid a node that has recovered"

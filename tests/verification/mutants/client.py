@@ -27,7 +27,28 @@ def _polling_mutant(name: str, old: str, new: str) -> Mutant:
     return Mutant(name, 0, (Change("client/io_loop.py", old, new),), tests=("tests/unit/client/test_io_loop.py",))
 
 
+def _shedding_mutant(name: str, module: str, old: str, new: str) -> Mutant:
+    tests = ("tests/unit/client/test_shedding.py", "tests/unit/client/core/test_overload_recovery.py")
+    return Mutant(name, 0, (Change(f"client/core/{module}.py", old, new),), tests=tests)
+
+
 MUTANTS = (
+    _shedding_mutant("shedding never probes", "load_shedder", "self._on(Event.PROBE_DUE)", "pass"),
+    _shedding_mutant(
+        "shedding lets any timeout end a probe", "load_shedder", " and timeout_s > 0.9 * self._missed_timeout_s", ""
+    ),
+    _shedding_mutant(
+        "shedding ignores cancellations", "load_shedder", "self._callers.waits_s.append(waited_s)", "pass"
+    ),
+    _shedding_mutant(
+        "shedding follows one cancelled batch", "caller_patience", "_WINDOWS_MIN: Final = 4", "_WINDOWS_MIN: Final = 1"
+    ),
+    _shedding_mutant(
+        "shedding counts the reads of a lost connection",
+        "reads",
+        "self.cancelled, self._answered_below = [], self._sent_below",
+        "self.cancelled = []",
+    ),
     _polling_mutant("an idle client keeps polling", "await self._park(self._poller)", "pass"),
     _polling_mutant("a connected client never polls again", "if self._poller.waiter is not None:\n", "if False:\n"),
     _polling_mutant(

@@ -1,0 +1,51 @@
+"""Estimate the deadline of callers that cancel their calls instead of passing a timeout (sans-IO).
+
+The cluster runs a sent call even if its caller has cancelled it, for example with ``asyncio.timeout``. If such callers
+retry, they keep the queue longer than they are willing to wait, and none of them succeeds again (a metastable failure).
+So load shedding treats their *patience*, the time after which they cancel, as a limit on every timeout.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+_WINDOW_S: Final = 1.0
+"""A window lasts at least this long, and until a reply arrives. So a pause of the cluster is only one window."""
+_WASTE: Final = 0.5
+"""A window is *wasteful* if it has more than this many cancellations for each reply."""
+_WINDOWS_MIN: Final = 4
+"""The first estimate needs this many wasteful windows in a row, so that one cancelled batch has no effect."""
+_KEPT_S, _DOUBLING_S, _FORGOTTEN_S = 20.0, 5.0, 40.0
+"""After the last wasteful window, the estimate is kept, then grows, and is finally forgotten.
+
+Shedding prevents the cancellations, so only a longer queue can show whether those callers are still there.
+"""
+
+
+class CallerPatience:
+    """Tracks the cancellations in one queue of calls, until that queue drains."""
+
+    def __init__(self) -> None:
+        self.patience_s = self._measured_s = inf
+        """The estimate, which is infinite while few callers cancel, and its value in the last wasteful window."""
+        self.waits_s: list[float] = []
+        """How long each call that was cancelled in this window had waited. The shedder appends to it."""
+        self._began_s = self._measured_at_s = -inf
+        self._replies = self._wasteful_windows = 0
+
+    def update(self, now_s: float, replies: int, *, is_shedding: bool) -> None:
+        """Count the replies since the last update, and revise the estimate at the end of a window."""
+        self._replies += replies
+        if now_s < self._began_s + _WINDOW_S:
+            return
+        if len(self.waits_s) > _WASTE * self._replies:
+            self._wasteful_windows += 1
+            if self._wasteful_windows >= _WINDOWS_MIN or self.patience_s < inf:
+                self._measured_s, self._measured_at_s = sum(self.waits_s) / len(self.waits_s), now_s
+        elif not is_shedding:  # shed callers have nothing to cancel, so such a window does not show that they have left
+            self._wasteful_windows = 0
+        age_s = now_s - self._measured_at_s
+        growth = 2 ** max(0, (age_s - _KEPT_S) / _DOUBLING_S) if age_s < _FORGOTTEN_S else inf
+        self.patience_s = growth * self._measured_s
+        self._began_s, self._replies, self.waits_s = now_s, 0, []

@@ -46,9 +46,10 @@ def estimate_space(apply: _Apply, store: StateStore, timers: TimerTable, command
 
 
 def estimate_timer_space(apply: _Apply, store: StateStore, timers: TimerTable, template: Command) -> SpaceEstimate:
-    """Run on trial the timers that are due at the log time of ``template``. Raises ``StorageError``.
+    """Estimate the effect of the timers that are due at the log time of ``template``. Raises ``StorageError``.
 
-    Timers fire in order, so all of them lead to space if one does, or if more may wait for the next slot.
+    Timers fire in order, so a timer that helps to free space can run only after the earlier ones. The result therefore
+    has ``leads_to_space`` if any timer has it, or if further timers may be waiting for the next slot.
     """
     trial = _Trial(apply, store, timers)
     each = [
@@ -78,7 +79,10 @@ class _Trial:
         return SpaceEstimate(self._written_bytes, self._growth_bytes, leads_to_space)
 
     def run(self, command: Command) -> SpaceEstimate:
-        """Return the effect of one command."""
+        """Run one command, discard its writes, and return how they would change the size of the state.
+
+        The sizes are also added to the trial's total. A command that fails writes nothing, so it counts as zero.
+        """
         written_before, growth_before = self._written_bytes, self._growth_bytes
         state = StagedState(self._store, self._timers)
         state.begin()
@@ -98,7 +102,11 @@ class _Trial:
         return SpaceEstimate(self._written_bytes - written_before, growth_bytes, is_allowed)
 
     def _count(self, sizes: dict[bytes, int], key: bytes, stored_bytes: int, new_bytes: int) -> None:
-        """Count one write. ``sizes`` has the size that each key was last given in this trial."""
+        """Add one write to the totals.
+
+        Several commands may write the same key, and its growth must count only once. So ``sizes`` remembers the size
+        that each key was last given in this trial.
+        """
         self._written_bytes += new_bytes
         self._growth_bytes += new_bytes - sizes.get(key, stored_bytes)
         sizes[key] = new_bytes

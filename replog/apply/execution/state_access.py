@@ -53,12 +53,18 @@ _NO_TIMERS: Final = (
 READS_PER_CHECKPOINT: Final = 32
 """How many rows a query reads between two checks of its time."""
 _SMALL_WINDOW_ROWS: Final = 100
-"""Windows grow slowly up to this size, so that a query of a few hundred large rows can pause. Then they double."""
+"""A scan reads its rows in batches, called windows, which grow slowly up to this size and then double.
+
+A query can pause only between windows, so small ones let it pause within a few hundred large rows.
+"""
 _WINDOW_ROWS_MAX: Final = 4096
 _FIRST_WINDOW_ROWS: Final = 4
 """How many rows ``first_row`` reads at once. The rows that its previous calls have found may be deleted by now."""
 _SEARCHED_WRITES_MAX: Final = 32
-"""A scan looks through this many writes of its command. If none is in its range, it need not sort and merge them."""
+"""Up to this many staged writes, a scan first checks whether any of them is in its range.
+
+If none is, the scan reads the store directly, and saves sorting and merging the writes.
+"""
 SMALL_VALUE_BYTES = 1024
 """Values up to this size are limited only by the number of writes. Larger ones count towards a byte limit."""
 
@@ -97,7 +103,10 @@ class Reader:
         "misuse",
     )
     is_local: ClassVar[bool] = True
-    """Whether only this replica computes the result. Library code may then take ways that a command must not."""
+    """Whether only this replica computes the result, as for a query.
+
+    Library code may then use shortcuts that a command must avoid, because no other replica has to agree.
+    """
 
     def __init__(
         self,
@@ -218,7 +227,10 @@ class Reader:
         return (payload for _, payload in self.scan_timers(prefix, b""))
 
     def scan_timers(self, prefix: bytes, start: bytes) -> Rows:
-        """Iterate over the names and payloads of those timers, from the name ``start`` on. For library code only."""
+        """Iterate over the names and payloads of the pending timers whose names start with ``prefix``.
+
+        The iteration begins at the name ``start``. For library code only.
+        """
         try:
             yield from ((timer.name, timer.payload) for timer in scan_timers(self._store, prefix, start))
         except StorageError as error:
@@ -235,7 +247,11 @@ class Reader:
         return first if first is not None and first.name == name else None
 
     def row_error(self, key: bytes) -> str:
-        """Return the text that ``set_row_error`` has kept, or "". For library code only, and only if ``is_local``."""
+        """Return the error text that ``set_row_error`` has stored for the row ``key``, or "". For library code only.
+
+        The digest does not cover this text, so it may differ between replicas. A command must therefore never read it,
+        and the view must be ``is_local``.
+        """
         assert self.is_local
         try:
             return read_row_error(self._store, key)
@@ -385,7 +401,10 @@ class StagedState(Reader):
         self.is_rejected = False
         """Whether the running command's reply is a rejection, which replicas do not compare."""
         self.full_disk_bytes_max = 0
-        """What a step towards freeing space may add on a full disk, or 0. Only ``space_estimate`` reads it."""
+        """How many bytes the running command may add although the disk is full, because it helps to free space.
+
+        It is 0 for an ordinary command. Only ``space_estimate`` reads it.
+        """
         self.has_met_lossy_down = False
         """Whether a conversion has changed a result in this slot. See ``Safe.lossy_down_at_ms``."""
         self._id_floor: int | None = None
@@ -393,7 +412,9 @@ class StagedState(Reader):
         self._own: Generation | None = None
         """The scans' view of the staged writes. The first scan over them creates it, and later writes go through it."""
         self._usual_writes = WRITES_MAX
-        """The fast path applies while fewer keys than this are staged. It is 0 while scans or savepoints follow writes.
+        """A write takes the fast path while fewer keys than this are staged.
+
+        It is 0 while a scan or a savepoint must see each write, because only the slow path updates them.
         """
         self._overwritten: list[tuple[bytes, bytes | None]] | None = None
         """The staged values that were replaced since the command's first savepoint, or None if it has none."""
@@ -462,12 +483,18 @@ class StagedState(Reader):
         self.forget()
 
     def report_failure(self, method: str, payload: bytes, error: BaseException) -> None:
-        """List an exception that library code has caught among the failed timers, if the running command succeeds."""
+        """Add an exception that library code has caught to the list of failed timers, where an operator sees it.
+
+        The entry is stored only if the running command succeeds.
+        """
         self.reported.append((method, payload, error))
         self.needs_cleanup = True
 
     def set_row_error(self, key: bytes, error: BaseException | None) -> None:
-        """Keep the exception of a row outside the digest, or remove it with None. This is undone like a write."""
+        """Store the exception that belongs to the row ``key``, or remove it with None.
+
+        Its text may differ between replicas, so the digest does not cover it. A rollback undoes this like a write.
+        """
         self.row_errors.append((key, error))
         self.needs_cleanup = True
 

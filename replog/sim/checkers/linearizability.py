@@ -227,7 +227,11 @@ class _Counting(MachineWrapper):
         return attrs.evolve(hooks_of(self.machine), repair=self._repair)
 
     def _repair(self, state: StagedState, command: Command) -> bytes:
-        """Run a repair, and check that it is made only if its row is unchanged, and then has the effect asked for."""
+        """Run a repair, and record a violation if it has the wrong effect.
+
+        A repair of a row is a compare-and-set. If it succeeds, the old row must have had the expected etag, and the new
+        row must be the requested one. If it is refused, which a non-empty reply shows, the row must be unchanged.
+        """
         repair = decode_repair(command.payload)
         before = state.get(repair.key) if isinstance(repair, RowRepair) else None
         reply = self.apply(state, command, hooks_of(self.machine).repair)
@@ -277,7 +281,8 @@ def judge(
 ) -> list[Violation]:
     """Replay the whole log and return all violations found by comparing the clients' results with it.
 
-    Each slot runs with the code that computed its verified digest. A read may come from any of ``behaviours``.
+    A run may deploy several versions of the code, which ``behaviours`` lists. Each slot is replayed with the version
+    that computed its verified digest. A read is valid if any version gives its answer.
     """
     history.take_late()
     deploys, machines = protocol.deploys, {behaviour: behaviour() for behaviour in behaviours}

@@ -9,6 +9,7 @@ import attrs
 import msgspec
 import pytest
 import trio
+import trio.testing
 
 import replog
 from replog.errors import CommandFailed, Unavailable
@@ -216,9 +217,8 @@ async def test_violations_beyond_the_limit_are_counted(monkeypatch: pytest.Monke
     assert (await audit_replica(OneReplica(shop))).violations[2:] == ["3 more violations are not listed"]
 
 
-@pytest.mark.usefixtures("autojump_clock")
 async def test_the_timeout_limits_silence_and_not_the_scan(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     shop, began_s = busy_shop(), trio.current_time()
 

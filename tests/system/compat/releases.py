@@ -70,6 +70,7 @@ RELEASES = (
     Release("f21e9673", "0.4.0.dev0", 12),
     Release("8ebad238", "0.5.0.dev0", 13),
     Release("865040a0", "0.6.0.dev0", 14),
+    Release("3504eb19", "0.7.0.dev0", 14),
 )
 """Oldest first. To add a release, add a row."""
 

@@ -23,12 +23,12 @@ from replog.node.driver.driver import Driver
 from replog.node.runtime.log_worker import LogWorker
 from replog.node.runtime.threads import in_thread
 from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.shared.catch_up_tracker import CatchUpTracker
 from replog.paxos.values import stamp_of
 from replog.storage.log.interface import LogStore
 from replog.storage.state.interface import StateStore
 from replog.wire.status import Activity, SlowSlot
 
-from .catch_up_tracker import CatchUpTracker
 from .event_loop_stalls import EventLoopStalls
 from .method_statistics import MethodStatistics
 
@@ -132,7 +132,9 @@ class Sampler:
         elif self._behind_since_s is None:
             self._behind_since_s = self._goal_at_s
         self._goal, self._goal_at_s = replica.goal, now_s
-        if replica.leader:
+        # A restarted node gets no tolerance until it has been current once. A deploy stops the next node when this one
+        # has caught up, and every reply then waits for this node's result.
+        if replica.leader and (self._catch_up.has_observed or not self._replica.is_lagging):
             self._catch_up.observe(now_s, self._goal)
 
     def slow_slots(self) -> list[SlowSlot]:

@@ -20,14 +20,16 @@ Differences from the paper:
 - The ballot that a node follows is its acceptor's promise, not a separate copy.
 - When the connection to the leader closes, the node is *suspicious*: it starts a round immediately and runs shorter
   rounds.
-- Among candidates that see each other, the one with the longest log goes first and the others back off.
+- Among candidates that see each other, the best one goes first and the others back off. A leader replies to nothing
+  until it has applied its log, so a node that keeps up with applying is better than one with a longer log.
 """
 
 from __future__ import annotations
 
+import math
 import random as random_module
 from collections import deque
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import structs
 
@@ -42,6 +44,18 @@ from .failure_detector import PROMISE_BACKOFF_MAX, QUARTERS, FailureDetector
 
 _TIMED_ROUNDS: Final = 256
 """The round trip of an older heartbeat counts as this many rounds."""
+
+
+class _Rank(NamedTuple):
+    """The sort key that picks the next leader. The greatest one wins."""
+
+    is_able: bool
+    is_clock_right: bool
+    applied_through: float
+    """Infinite for a node that does not lag, so that the later fields decide among such nodes."""
+    accepted_through: Slot
+    priority: int
+    node: NodeId
 
 
 class Election:
@@ -347,43 +361,72 @@ class Election:
             return False
         return self._is_quorum(voting)
 
-    def consider(self, accepted_through: Slot, chosen_through: Slot, now_s: float, *, is_able: bool = True) -> None:
+    def consider(
+        self,
+        accepted_through: Slot,
+        chosen_through: Slot,
+        now_s: float,
+        *,
+        is_able: bool = True,
+        is_lagging: bool = False,
+    ) -> None:
         """Schedule this node's candidacy if the election timeout has expired. Better candidates go first.
 
         A node that is unfit to lead (full disk, stalled disk or state machine) gives fit nodes one more election
-        timeout. It waits no longer, because they may be blocked by something that this node cannot see.
+        timeout. It waits no longer, because they may be blocked by something that this node cannot see. A lagging node
+        does the same for a node that would reply sooner, whose timeout may expire a whole round later than its own.
         """
         if self.take_over_at_s is not None or not self.can_take_over(chosen_through):
             return
         rounds = self._options.election_rounds
-        if not is_able and self.best_successor() is not None:
+        node, state, best = self._local_state.node, self._local_state, self.best_successor()
+        applied_through = state.applied_through if is_lagging else math.inf
+        own = _Rank(is_able, node not in self.astray, applied_through, accepted_through, self.priority, node)
+        if best is not None and (not is_able or (is_lagging and self._rank(best)[:3] > own[:3])):
             has_waited = self._unhappy_rounds >= 2 * rounds
         else:
             has_waited = self._is_suspicious or self._unhappy_rounds >= rounds
         if not has_waited:
             return
-        own = self._rank(self._local_state.node, accepted_through, is_able=is_able)
         ahead = sum(
-            reply.is_voting and self._rank(node, reply.accepted_through, is_able=not reply.is_full) > own
+            reply.is_voting and self._rank(node) > own
             for node, reply in self._fresh_replies().items()
             if not self._peers[node].is_witness
         )
         self.take_over_at_s = now_s + ahead * self._options.patience_max_s * self._random.uniform(0.5, 1.0)
 
     def best_successor(self, *, is_fast: bool = False) -> NodeId | None:
-        """Return the reachable, healthy voter that should lead next, preferring a correct clock and then a long log.
+        """Return the reachable, healthy voter that should lead next, in the order of ``_Rank``.
 
         ``is_fast`` excludes voters with slow disks. The result is None if no voter qualifies.
         """
         replies = {node: reply for node, reply in self._fresh_replies().items() if not (is_fast and reply.is_slow)}
         able = [node for node in replies if self.is_able(node) and self._local_state.membership.is_voter(node)]
-        return max(able, key=lambda node: self._rank(node, replies[node].accepted_through, is_able=True), default=None)
+        return max(able, key=self._rank, default=None)
 
-    def _rank(self, node: NodeId, accepted_through: Slot, *, is_able: bool) -> tuple[bool, bool, Slot, int, NodeId]:
-        """Return the sort key that picks the next leader: healthy, correct clock, longest log, highest priority."""
-        reply = self._peers[node].reply if node in self._peers else None
-        priority = self.priority if reply is None else reply.priority
-        return (is_able, node not in self.astray, accepted_through, priority, node)
+    def _rank(self, node: NodeId) -> _Rank:
+        reply = self._peers[node].reply
+        assert reply is not None, node
+        applied = reply.applied_through if reply.is_lagging else math.inf
+        return _Rank(not reply.is_full, node not in self.astray, applied, reply.accepted_through, reply.priority, node)
+
+    def is_behind(self, node: NodeId) -> bool:
+        """Return whether a reachable peer lags, and has also applied less than this node.
+
+        With long slots every node lags, and a peer that keeps pace is as good a leader as this node.
+        """
+        return self._rank(node).applied_through < self._local_state.applied_through
+
+    @property
+    def is_informed(self) -> bool:
+        """Whether this node has just heard the commit position from the leader or from a quorum."""
+        return self.is_led or self._is_backed or self._is_quorum(list(self._fresh_replies()))
+
+    @property
+    def is_overtaken(self) -> bool:
+        """Whether a voter that is able to lead has applied more than this node."""
+        replies, own = self._fresh_replies(), self._local_state.applied_through
+        return any(reply.applied_through > own and self.is_able(node) for node, reply in replies.items())
 
     @property
     def reported_priority(self) -> int:

@@ -174,6 +174,22 @@ def test_rolling_upgrade_rollback_and_finalizing(
             assert (again["has_changed"], again["cluster_version"]) == (False, NEWEST_CLUSTER_VERSION)
 
 
+@pytest.mark.timeout(900)
+def test_followers_of_two_releases_replace_a_killed_leader(tree_of: Callable[[Release], Tree], tmp_path: Path) -> None:
+    """The releases may rank the candidates differently. The leader is first an old node, then a new one."""
+    previous = tree_of(RELEASES[-1])
+    with Cluster(tmp_path, "ledger", 3) as cluster:
+        start(cluster, previous)
+        with under_load(cluster, old=previous, new=TODAY) as load:
+            restart(cluster, load, "n3", TODAY)
+            for leader in ("n1", "n3"):
+                TODAY.replog("leader", "transfer", leader, "--endpoints", cluster.endpoints, "--timeout", WAIT_S_MAX)
+                cluster.stop_node(leader, is_killed=True)
+                load.wait_for_progress()
+                cluster.start_node(leader, TODAY)
+                cluster.wait_until_healthy(TODAY)
+
+
 @pytest.mark.timeout(1800)
 def test_rolling_change_of_python(tree_of: Callable[[Release], Tree], other: Tree, tmp_path: Path) -> None:
     """The first node changes its Python before the upgrade of replog is finalized, and the others afterwards."""

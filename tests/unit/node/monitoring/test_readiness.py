@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from replog.node.monitoring.catch_up_tracker import CatchUpTracker
 from replog.node.monitoring.health import ready_checks
 from replog.paxos.catch_up.requester import CatchUpRequester
+from replog.paxos.shared.catch_up_tracker import CatchUpTracker
 from tests.polling import eventually
 from tests.unit.node.in_process_cluster import running_cluster
 

@@ -1,4 +1,4 @@
-"""Decide whether a node has caught up, for the readiness probe.
+"""Decide whether a node has caught up, for the readiness probe and for the choice of the next leader.
 
 Under load a healthy node is always a few slots behind, and slots vary in size, so a slot count is no measure. A node
 counts as caught up if it has applied everything that a leader had committed a moment ago. A node that has just started
@@ -11,22 +11,28 @@ from collections import deque
 from typing import Final
 
 STALE_S_MAX: Final = 2.0
-"""How old the commit position that a node has reached may be."""
+"""How old the commit position that a node has reached may be for it to be ready."""
 
 
 class CatchUpTracker:
-    """Remembers the cluster's commit positions of the last ``STALE_S_MAX`` seconds."""
+    """Remembers the cluster's commit positions of the last ``stale_s_max`` seconds."""
 
-    def __init__(self) -> None:
+    def __init__(self, stale_s_max: float = STALE_S_MAX) -> None:
+        self._stale_s_max = stale_s_max
         self._seen: deque[tuple[float, int]] = deque()
 
     def observe(self, now_s: float, committed: int) -> None:
-        """Record the commit position. Call this periodically, and only while the node knows a leader."""
+        """Record the commit position. Call this periodically, and only while the node hears from the cluster."""
         self._seen.append((now_s, committed))
-        while self._seen[0][0] < now_s - STALE_S_MAX:
+        while self._seen[0][0] < now_s - self._stale_s_max:
             self._seen.popleft()
+
+    @property
+    def has_observed(self) -> bool:
+        """Whether the node has recorded a commit position since it started."""
+        return bool(self._seen)
 
     def slots_behind(self, now_s: float, committed: int, applied: int) -> int:
         """Return how many committed slots the node has not applied, or 0 if it counts as caught up."""
-        is_recent = any(at_s >= now_s - STALE_S_MAX and applied >= slot for at_s, slot in self._seen)
+        is_recent = any(at_s >= now_s - self._stale_s_max and applied >= slot for at_s, slot in self._seen)
         return 0 if is_recent else max(0, committed - applied)

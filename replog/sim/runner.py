@@ -40,8 +40,9 @@ from .clients.watcher import WATCHERS_MAX
 from .code_versions import Behaviour, releases
 from .disk import SimDisk
 from .faults.injector import FaultInjector
+from .faults.slow_restart import fail_over_beside_slow_follower
 from .host.host import Host
-from .host.options import HostOptions
+from .host.options import DiskFaultParameters, HostOptions
 from .leases import Leased
 from .leases.clients import DRAIN_LIMIT_S, LeaseClients, adapt
 from .network import Network
@@ -229,6 +230,7 @@ class Simulation:
         try:
             self._run_events(60.0, self._steps, is_done=lambda: False)
             self._progress()
+            self._check_takeover()
             self._check_final_state()
         finally:
             for host in self.hosts.values():
@@ -283,6 +285,10 @@ class Simulation:
         limit_s = PROGRESS_LIMIT_S + self._founder_wait_s()
         if isinstance(self.workload, RegisterWorkload):  # a user's state machine would only take longer to simulate
             self.faults.slow_down_snapshots(self._healed, 1.25 * limit_s)
+        self._settle(limit_s)
+
+    def _settle(self, limit_s: float) -> None:
+        """Run until all operations have finished and the replicas agree, which must happen within ``limit_s``."""
         self._run_until(self._is_settled, limit_s, lambda: self._is_idle)
         if not self._is_idle:
             waiting = [client.number for client in self.clients if not client.is_idle]
@@ -297,6 +303,28 @@ class Simulation:
                     "a timer, migration or new command is overdue, or a watcher's copy is stale",
                 )
             )
+
+    def _check_takeover(self) -> None:
+        """Check that a current voter succeeds the leader, if the healed voters can spare one and are equally fit."""
+
+        def write() -> None:
+            goal = self.checker.chosen_through + 6
+            for client in self.clients:
+                client.is_active = True
+                client.start()
+            self.scheduler.run(self.scheduler.now_s + 1.0, lambda: self.checker.chosen_through >= goal)
+            for client in self.clients:
+                client.is_active = False
+
+        members = self.checker.members.newest
+        voters = [self.hosts[node] for node in members.voters if node in self._healed and node in members.states]
+        is_plain = isinstance(self.workload, RegisterWorkload) and not self.faults.may_wait_for_any_member
+        if is_plain and len(voters) > members.quorum_count and all(abs(one.wall_skew_ms) <= 500 for one in voters):
+            self.faults.speed_up(self._healed)
+            for host in voters:
+                host.faults, host.options.has_local_reads = DiskFaultParameters(), True
+            fail_over_beside_slow_follower(self.scheduler, voters, write)
+            self._settle(PROGRESS_LIMIT_S)
 
     def _finish_leases(self, leases: LeaseClients) -> None:
         """Let the workers finish, if necessary in a cluster that is sped up.

@@ -197,6 +197,8 @@ class Host:
         self.stack = scheduler.stream(f"stack {self.node}")
         self.cuts = scheduler.stream(f"cuts {self.node}")
         self.peers: dict[NodeId, Host] = {}
+        self.later_members: set[NodeId] = set()
+        """The members that the configuration lists in addition to the founders."""
         self.run_number = 0
         self.is_up = False
         self.is_paused = False
@@ -293,9 +295,10 @@ class Host:
         self.messages_sent = 0
         self._log_port = SimLogPort(self, self.log, self.random)
         self.links, self.peer_links = SimClients(self), SimPeers(self)
+        listed = (*self.disk.identity.membership.members, *sorted(self.later_members))
         origin = Origin(
             node=self.node,
-            seeds={node: address_of(node) for node in self.disk.identity.membership.members},
+            seeds={node: address_of(node) for node in listed},
             paxos=self.options.paxos,
             options=self.options.node,
             recovered=recovered,

@@ -156,7 +156,7 @@ class WatchedApplier(Applier):
         super().begin(slot, value)
         self._check_release(slot, value)
         self._before = self.digest, self.code_state
-        self._versions_before = self.versions
+        self._versions_before, self._began_s = self.versions, self._host.scheduler.now_s
         behaviour = self._code.by_slot.get(slot)
         self._flaky_machine.machine = self._machine_of_code if behaviour is None else behaviour()
         if self._detector.is_enabled:  # watching is slow, so only the first replica that runs a slot does it
@@ -222,6 +222,9 @@ class WatchedApplier(Applier):
 
     def run(self, is_over: Callable[[], bool]) -> list[Outcome] | None:
         host = self._host
+        if host.scheduler.now_s < self._began_s + host.options.slot_s:
+            host.spent_s += host.options.paxos.heartbeat_interval_s / 10
+            return None
         before, failed_before, fired_before = self.commands_applied, self.commands_failed, self.timers_fired
         depth = int(self._stack_random.random() * STACK_DEPTH_MAX)
         self._flaky_machine.is_applying_log = True

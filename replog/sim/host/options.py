@@ -74,6 +74,8 @@ class HostOptions:
     """The maximum random scheduling delay before a driver turn."""
     apply_s: float = 0.0
     """The time that applying one slot adds to a driver turn."""
+    slot_s: float = 0.0
+    """The least time that applying one slot takes. Unlike ``apply_s``, it is spread over many driver turns."""
     cut_rate: float = 0.0
     """The probability that a deadline check in the middle of a slot reports that the turn's time is used up."""
     query_cut_rate: float = 0.0

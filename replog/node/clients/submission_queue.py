@@ -1,8 +1,8 @@
 """Admission control for submissions: pass them to the Paxos core in fair order, in limited rounds.
 
 The core processes submissions first come, first served. So under overload they wait here instead, where a light client
-waits only for the current *round*, the amount that the core is given at one time. The round size adapts to how long
-rounds take, and is smaller while a light client competes with a heavy one.
+waits only for the current *round*, the amount that the core is given at one time. The round size starts small and
+adapts to how long rounds take. It is smaller while a light client competes with a heavy one.
 
 Without a backlog this costs one comparison per submission. The queue never rejects a submission, and never holds one
 back from an idle core once the cluster is founded.
@@ -10,6 +10,7 @@ back from an idle core once the cluster is founded.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -28,7 +29,10 @@ FLOODED_ROUND_S: Final = 0.002
 """The target duration of a round while a light client competes with a heavy one. Short rounds reduce the light client's
 latency, but each round costs a slot and a log write.
 """
-_ROUND_COST_FIRST: Final = 256 * 1024
+_SPENT_S_MAX: Final = 0.25
+"""A round grows only if it was used up within this time. A light load needs much longer, and so does not show how long
+the state machine would take for a whole round at once.
+"""
 _ROUND_COST_MIN: Final = 16 * 1024
 _ROUND_COST_MAX: Final = 4 * 2**20
 _COMMAND_COST: Final = 100
@@ -58,7 +62,8 @@ class SubmissionQueue:
         self._submit = submit
         self.queue: FairQueue[tuple[ConnectedClient, Submit, Submission, int]] = FairQueue()
         """The submissions that are held back; read-only for callers."""
-        self._round_cost = _ROUND_COST_FIRST
+        self._round_cost = _ROUND_COST_MIN
+        self._began_s = -math.inf
         self._left = 0 if is_founding() else self._round_cost
         """The cost that the current round may still spend."""
         self._held_since_s: float | None = None
@@ -123,7 +128,8 @@ class SubmissionQueue:
     def _begin_round(self, now_s: float) -> None:
         if self._held_since_s is not None:
             is_long = now_s > self._held_since_s + (FLOODED_ROUND_S if self.queue.is_flooded else ROUND_S)
-            cost = self._round_cost // 2 if is_long else self._round_cost + self._round_cost // 4
+            growth = self._round_cost // 4 if now_s < self._began_s + _SPENT_S_MAX else 0
+            cost = self._round_cost // 2 if is_long else self._round_cost + growth
             self._round_cost = min(max(cost, _ROUND_COST_MIN), _ROUND_COST_MAX)
             self._held_since_s = None
-        self._left = self._round_cost
+        self._left, self._began_s = self._round_cost, now_s

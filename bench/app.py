@@ -66,7 +66,7 @@ def build_app(tokens: Sequence[str] = ()) -> cyclopts.App:
         "Measure replog's performance on this machine, and check a change for regressions.\n\n"
         "Each benchmark prints a table and writes a result file that records the machine, versions and settings. "
         "docs/internals/benchmarking.md explains the results. Run benchmarks on an otherwise idle machine.\n\n"
-        "Example: `python -m bench throughput --clients 64 --rounds 3`",
+        "Example: `python -m bench quick`",
     )
     app["--help"].group = _ABOUT
     for group, name, target, summary in COMMANDS:

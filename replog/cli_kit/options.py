@@ -11,6 +11,7 @@ from cyclopts import Parameter
 
 from replog.wire.addresses import check_address
 
+from .advice import named_endpoints
 from .logging_setup import LogFormat, LogLevel
 
 SECONDS_MAX = 1e9
@@ -82,7 +83,8 @@ def _seconds(_type: Any, tokens: Sequence[Any]) -> float:
 
 
 def _endpoints(_type: Any, tokens: Sequence[Any]) -> tuple[str, ...]:
-    return parse_endpoints(",".join(token.value for token in tokens))
+    named_endpoints.set(parse_endpoints(",".join(token.value for token in tokens)))
+    return named_endpoints.get()
 
 
 def _unsplit(_type: Any, text: str, *, delimiter: str | None = None) -> list[str]:

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Literal, TextIO
 
 from replog.process.operating_system import stream_error
 
+from .advice import with_endpoints
 from .console import shown, shown_in_json
 from .log_sink import open_standard_streams
 
@@ -176,6 +177,7 @@ def note(*parts: RenderableType | tuple[str, str], text: RenderableType | None =
         text: One more part, passed by keyword.
     """
     parts = parts if text is None else (*parts, text)
+    parts = tuple(with_endpoints(part) if isinstance(part, str) else part for part in parts)
     try:
         stderr_console().print(_joined(parts), soft_wrap=True)
     except (OSError, MemoryError):  # importing rich failed: out of file descriptors or memory

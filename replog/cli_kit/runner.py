@@ -26,6 +26,7 @@ from replog.errors import COMMAND_ADVICE, ReplogError, leaves
 from replog.process.operating_system import set_soft_limit
 from replog.process.resource_limits import exhaustion_errno, remedy_of
 
+from .advice import named_endpoints, with_endpoints
 from .exit_codes import NEXT_STEPS, ExitCode
 from .printing import flush_or_discard, note, print_json, ready_streams
 
@@ -130,6 +131,7 @@ def run(app: Callable[[Sequence[str]], object], tokens: Sequence[str]) -> int:
         with _ignoring_sigint():
             return _report(error, is_json=is_json)
     finally:
+        named_endpoints.set(())
         flush_or_discard()
 
 
@@ -262,6 +264,7 @@ def _usage_text(error: cyclopts.CycloptsError) -> str:
 
 
 def _report_error(kind: str, text: str, next_step: str, code: int, *, is_json: bool) -> int:
+    text, next_step = with_endpoints(text), with_endpoints(next_step)
     if is_json:
         with suppress(OSError):
             error = {"kind": kind, "message": text, "next": next_step, "exit_code": int(code)}

@@ -153,7 +153,7 @@ async def _added(
         if name in members.voters and there != address:
             raise Refused(
                 f"this directory belongs to the voter {name} at {there}. Use an empty directory for a new node, or "
-                f"move {name} (replog member set-address {name}={address})."
+                f"move {name} (`replog member set-address {name}={address}`)."
             )
         return members
     asked = attrs.evolve(members, learners=(*members.learners, name))
@@ -309,7 +309,7 @@ async def _exchanged(
     if not address:
         raise Refused(
             f"cannot rejoin {node_name(becoming.was)} as {name}: the cluster has no address for the old node; give "
-            f"the address of {name} (replog rejoin --address HOST:PORT)."
+            f"the address of {name} (`replog rejoin --address HOST:PORT`)."
         )
     await check_vacant(name, address, members, timeout_s=seconds_left(deadline_s))
     asked = attrs.evolve(

@@ -269,7 +269,7 @@ def replacing(node: str, by: str) -> Planner:
         if node in (*members.voters, *members.learners) and (by in members.voters or by == node):
             raise ConfigError(
                 f"{by} cannot replace {node}, because it is already a voter; name a learner, or only remove {node} "
-                f"(replog member remove {node})."
+                f"(`replog member remove {node}`)."
             )
         voters = (*_without(members.voters, node), by)
         return Plan(voters, _without(members.learners, node, by), gone=(node,))

@@ -256,6 +256,7 @@ class NodeStatus:
         is_quota_full: Whether the exhausted limit is `[log] bytes_max` rather than the disk.
         is_address_space_full: Whether the exhausted limit is the address space for mapping the state.
         is_disk_stalled: Whether a log write is hanging, so that the node cannot accept new slots.
+        is_catching_up: Whether the node fails the ``caught_up`` check of ``/readyz``.
         is_left_behind: Whether the node must catch up before it can accept new slots.
         is_contradicted: Whether the node's state differs from other voters' and no majority is known to share it.
         is_clock_right: Whether the node's wall clock is close to the clocks of a quorum.
@@ -334,6 +335,7 @@ class NodeStatus:
     is_quota_full: bool = False
     is_address_space_full: bool = False
     is_disk_stalled: bool = False
+    is_catching_up: bool = False
     is_left_behind: bool = False
     is_contradicted: bool = False
     is_clock_right: bool = True

@@ -431,4 +431,4 @@ def _print(joined: _Joined, directory: Path, *, is_json: bool) -> None:
     else:
         was = _predecessor(joined)
         step = f"replace {was} {name}" if was else f"promote {name}"
-        note(("next:", "bold"), f"  replog member {step}, to make it a voter")
+        note(("next:", "bold"), f"  `replog member {step}`, to make it a voter")

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 from cyclopts import Parameter
 
 from replog.cli.support.machine_loader import load_machine
+from replog.cli_kit.advice import with_endpoints
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import note, print_json, print_line
@@ -80,7 +81,7 @@ def check(
                         f"{state_machine} called sys.exit({error.code!r:.100}) for a stored value; remove that call."
                     ) from error
     if json:
-        findings = {"changes": report.changes, "edits": report.edits, "steps": report.steps}
+        findings = {"changes": report.changes, "edits": report.edits, "steps": [*map(with_endpoints, report.steps)]}
         print_json({"is_complete": report.is_complete, "deployed_version": deployed and deployed.version, **findings})
     else:
         for line in _lines(
@@ -187,7 +188,7 @@ def _lines(report: Report, source: str) -> Iterator[str]:
     if report.steps:
         yield from ("", "Steps:")
     for number, step in enumerate(report.steps, 1):
-        yield from _wrapped(step, f"  {number}. ")
+        yield from _wrapped(with_endpoints(step), f"  {number}. ")
 
 
 def _wrapped(text: str, label: str) -> list[str]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 from cyclopts import Parameter
 
 from replog.cli.support.progress import noting_interruption, text_progress
+from replog.cli_kit.advice import with_endpoints
 from replog.cli_kit.console import shown
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text
@@ -35,6 +36,7 @@ def status(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 2.0, json
     from replog.client.admin.upgrade import ask_upgrade_status
 
     found = trio.run(partial(ask_upgrade_status, endpoints, timeout_s=timeout))
+    found = attrs.evolve(found, next_steps=tuple(map(with_endpoints, found.next_steps)))
     if json:
         print_json(attrs.asdict(found))
     else:

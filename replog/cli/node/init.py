@@ -138,15 +138,18 @@ def _print_identity(directory: Path, identity: Identity, members: dict[NodeId, s
     print_text(f"incarnation  {identity.incarnation.hex()}")
     others = [node for node in members if node != identity.node]
     if others:
-        note(("next:", "bold"), f"  once for each other node: {_command_for(others[0], identity, members)}")
+        note(("next:", "bold"), f"  for each node that is not formatted yet: {_command_for(identity, members)}")
     serve = shlex.join(["replog", "serve", "--data-dir", str(directory), "--state-machine", "MODULE:CLASS"])
     note(("then:" if others else "next:", "bold"), f"  {serve}")
     note("       or start your own program, if it embeds the replica")
 
 
-def _command_for(node: NodeId, identity: Identity, members: dict[NodeId, str]) -> str:
-    """Return the ``replog init`` command for another node, with the same members and cluster id."""
-    words = ["replog", "init", "DIR", "--node", node_name(node)]
+def _command_for(identity: Identity, members: dict[NodeId, str]) -> str:
+    """Return the ``replog init`` command for another node, with the same members and cluster id.
+
+    It names no node, because any of the others may be formatted already.
+    """
+    words = ["replog", "init", "DIR", "--node", "NODE"]
     for other, address in members.items():
         words += ["--member", f"{node_name(other)}={address}"]
     return shlex.join([*words, "--cluster", identity.cluster.hex()])

@@ -14,7 +14,7 @@ import attrs
 import trio
 
 from replog.cli_kit.printing import note, stderr_console
-from replog.client.admin.cluster_report import lag_of
+from replog.client.admin.cluster_report import is_catching_up, lag_of
 from replog.client.admin.status_poll import survey
 from replog.errors import Unavailable
 
@@ -87,7 +87,12 @@ async def wait_until_near(node: str, endpoints: tuple[str, ...], timeout_s: floa
 
 
 def is_near(found: MemberReport, report: ClusterReport) -> bool:
-    """Return whether a member can be promoted: its lag is small, and it needs no slot that the leader has compacted."""
+    """Return whether a member can be promoted: its lag is small, and it needs no slot that the leader has compacted.
+
+    A voter must also have caught up as ``replog status`` defines it, because a rolling restart waits for that.
+    """
+    if found.is_voter and is_catching_up(found, report.members):
+        return False
     floor = next((member.compacted_through or 0 for member in report.members if member.node == report.leader), 0)
     return found.up and lag_of(found, report.members) <= NEAR_SLOTS and (found.applied_through or 0) >= floor
 

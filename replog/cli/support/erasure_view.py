@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import attrs
 
+from replog.cli_kit.advice import with_endpoints
 from replog.cli_kit.console import shown
 from replog.cli_kit.printing import note, print_line
 from replog.client import connect
@@ -93,7 +94,7 @@ def print_erasure(erasure: ErasureResult, jobs: Mapping[str, int] | None, logs: 
     if lines := list(_left(erasure, jobs, logs)):
         print_line("These can still hold such data. Erase again once they are gone:")
     for line in lines:
-        print_line(f"  {line}")
+        print_line(f"  {with_endpoints(line)}")
 
 
 def warn_of_history(erasure: ErasureResult) -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from replog.cli_kit.advice import with_endpoints
 from replog.cli_kit.console import shown
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, MembersReport, SavedReport, lag_of
 from replog.client.admin.quorum_analysis import connected_peers_of
@@ -72,7 +73,7 @@ def brief_state(member: MemberReport, report: ClusterReport) -> str:
 
 def fetching_text(member: MemberReport, report: ClusterReport) -> str:
     """Describe the progress of a member's snapshot download, using the largest state in the cluster as the total."""
-    whole = max(other.state_bytes for other in report.members)
+    whole = max(other.live_state_bytes or other.state_bytes for other in report.members)
     return f"fetching the state: {format_bytes(member.fetched_bytes)} of about {format_bytes(whole)}"
 
 
@@ -150,7 +151,7 @@ def render_cluster(report: ClusterReport, *, width: int) -> Group:
         lines.append(Text(shown(f"code: {line}")))
     lines += [Text(line) for line in saved_lines(report.saved)]
     for step in report.next_steps:
-        lines.append(Text.assemble(("next: ", "bold"), step))
+        lines.append(Text.assemble(("next: ", "bold"), with_endpoints(step)))
     return Group(*lines)
 
 

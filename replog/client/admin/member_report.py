@@ -28,6 +28,7 @@ class MemberReport:
         is_address_space_full: Storage is full because the process has no address space for a larger state map.
         is_voting: False for a voter that has stopped voting because it cannot trust its disk (P9, P10).
         is_doubted: The node's disk may have been rolled back. It ignores its peers until that is resolved (P9).
+        is_catching_up: The node fails the ``caught_up`` check of ``/readyz``.
         is_left_behind: The node cannot vote on new slots until it has caught up.
         is_contradicted: The node's state differs from other voters', and no majority is known to share it.
         problem: A short reason why the node is not fully operational; empty if it is.
@@ -76,6 +77,7 @@ class MemberReport:
     is_quota_full: bool = False
     is_address_space_full: bool = False
     is_disk_stalled: bool = False
+    is_catching_up: bool = False
     is_left_behind: bool = False
     is_contradicted: bool = False
     problem: str = ""

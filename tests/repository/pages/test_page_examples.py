@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import fcntl
 import re
 import subprocess
@@ -70,6 +71,15 @@ def test_each_module_of_a_page_is_run_or_imported_by_another_block(page: str) ->
         name = file_name(module).removesuffix(".py")
         use = re.compile(rf"(import|from|--state-machine|python|pytest.*|uvicorn) {name}\b|\b{name}:[A-Z]")
         assert any(use.search(block.text) for block in found if block is not module), name
+
+
+def test_a_program_that_defines_a_state_machine_runs_nothing_on_import() -> None:
+    """``replog serve`` imports such a module."""
+    sources = [block.text for page in LESSONS for block in blocks((ROOT / page).read_text()) if block.kind == "python"]
+    for source in (*sources, *(path.read_text() for path in ROOT.glob("examples/**/*.py"))):
+        if re.search(r"^class \w+\(.*(Service|StateMachine)", source, re.MULTILINE):
+            statements = [one.value if isinstance(one, ast.Expr) else one for one in ast.parse(source).body]
+            assert not any(isinstance(one, ast.Call | ast.With | ast.For) for one in statements), source[:80]
 
 
 def test_no_two_pages_use_the_same_data_directory() -> None:

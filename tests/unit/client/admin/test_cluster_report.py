@@ -7,6 +7,7 @@ from typing import Any
 import attrs
 
 from replog.cli.cluster.status import exit_code
+from replog.cli.support.catch_up_wait import is_near
 from replog.cli_kit.exit_codes import ExitCode
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, judge, lag_of
 from replog.client.admin.upgrade import upgrade_status_of
@@ -467,3 +468,33 @@ def test_the_advice_for_a_full_disk_gives_needed_and_reclaimable_space() -> None
     assert "n3 needs about 380 MiB more" in steps
     steps = " ".join(cluster_report(up(1), up(2), up(3, is_storage_full=True, free_page_bytes=280 * mib)).next_steps)
     assert "`replog compact` to return 280 MiB on n3" in steps
+
+
+def test_a_voter_that_is_catching_up_is_named_and_the_exit_code_stays_0() -> None:
+    late = attrs.evolve(up(3), is_catching_up=True)
+    report = cluster_report(up(1), up(2), late)
+    assert (report.verdict, exit_code(report)) == ("degraded", ExitCode.OK)
+    assert "n3 is catching up" in report.summary
+    assert report.next_steps[0].startswith("wait for n3")
+    assert not is_near(late, report)
+    assert cluster_report(up(1), up(2), attrs.evolve(late, is_catching_up=False)).verdict == "healthy"
+    learner = attrs.evolve(late, is_voter=False)
+    assert cluster_report(up(1), up(2), learner, voters=2).verdict == "healthy"
+    assert is_near(learner, report)
+
+
+def test_voters_in_the_same_long_slot_are_healthy() -> None:
+    busy = [attrs.evolve(up(number), is_catching_up=True, applied_through=1_204_300) for number in (1, 2, 3)]
+    assert cluster_report(*busy).verdict == "healthy"
+    assert cluster_report(*busy[:2], attrs.evolve(up(3), role="witness")).verdict == "healthy"
+
+
+def test_the_first_node_of_a_new_cluster_asks_for_the_others() -> None:
+    first = attrs.evolve(up(1), role="follower", leader=None, chosen_through=0, applied_through=0)
+    for node in first, attrs.evolve(first, is_voting=False, awaited_peers=("n2", "n3")):
+        report = cluster_report(node, down(2), down(3))
+        assert (report.verdict, report.summary[:16]) == ("no_quorum", "1 of 3 voters up")
+        (step,) = report.next_steps
+        assert step.startswith("start n2 and n3")
+    for node in attrs.evolve(first, chosen_through=1), attrs.evolve(first, is_voting=False):
+        assert "If a disk is lost" in cluster_report(node, down(2), down(3)).next_steps[0]

@@ -48,7 +48,7 @@ def test_every_core_and_log_statistic_is_exposed() -> None:
     modules = (ast.parse(inspect.getsource(module)) for module in (metrics_module, report_module))
     read = {node.attr for module in modules for node in ast.walk(module) if isinstance(node, ast.Attribute)}
     fields = {name for kind in (ReplicaStatus, PeerStatus, WriterStatistics) for name in kind.__struct_fields__}
-    assert fields - read == {"goal", "oldest_write_at_s"}  # exposed as `is_left_behind` and `oldest_write_age_s`
+    assert fields - read == {"oldest_write_at_s"}  # exposed as `oldest_write_age_s`
 
 
 @pytest.mark.slow

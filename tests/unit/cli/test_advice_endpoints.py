@@ -1,0 +1,75 @@
+"""A printed command that changes a cluster names the endpoints that the user passed."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+import attrs
+import pytest
+
+from replog import Refused
+from replog.cli.app import command
+from replog.cli_kit.advice import named_endpoints, with_endpoints
+from replog.cli_kit.printing import note
+from replog.client.admin import status_poll
+from replog.client.admin.cluster_report import judge
+
+from .clusters import down, up
+
+ADVICE = "`replog member remove n2 --endpoints '[::1]:9'`"
+
+
+@pytest.fixture(params=["report", "note", "error"])
+def advising(request, monkeypatch):
+    async def survey(*_, **__):
+        if request.param == "report":
+            return judge([up(1), attrs.evolve(down(2), is_voter=False)], voter_count=1)
+        if request.param == "error":
+            raise Refused("run `replog member remove n2`")
+        note("run `replog member remove n2`")
+        return judge([up(1)], voter_count=1)
+
+    monkeypatch.setattr(status_poll, "survey", survey)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("flags", [[], ["--json"]])
+def test_advice_names_the_flag_or_the_variable_but_not_the_default(advising, flags, capsys, monkeypatch):
+    def advice(*words):
+        command(["status", *flags, *words])
+        out, err = capsys.readouterr()
+        assert not flags or json.loads(out)
+        return set(re.findall("`replog member.*?`", out + err))
+
+    assert advice("--endpoints", "[::1]:9") == {ADVICE}
+    assert advice() == {"`replog member remove n2`"}
+    monkeypatch.setenv("REPLOG_ENDPOINTS", "[::1]:9")  # it may have been set for this one command
+    assert advice() == {ADVICE}
+
+
+@pytest.fixture
+def named():
+    token = named_endpoints.set(("a:1", "b:2"))
+    yield
+    named_endpoints.reset(token)
+
+
+@pytest.mark.parametrize("words", ["compact DIRECTORY", "init", "upgrade rehearse B", "call", "join D --endpoints c:3"])
+def test_other_commands_stay(named, words):
+    assert with_endpoints(f"`replog {words}`") == f"`replog {words}`"
+
+
+def test_every_command_that_takes_endpoints_gets_them_or_only_reads(named):
+    reading = "list|show|status|export|get|scan|tail|wait|check|dump|bundle|top|query|watch|totals|audit|create|archive"
+    never_advised = "gateway|bench|serve|webhooks|load|bisect|history"
+    reference = (Path(__file__).parents[3] / "docs/reference/cli.md").read_text()
+    sections = re.findall(r"^#+ `?((?:replog|shop) [a-z -]+)`?\n(.*?)(?=^#|\Z)", reference, re.M | re.S)
+    assert len(sections) > 50
+    wrong = []
+    for name, text in sections:
+        is_changing = "--endpoints" in text and not re.search(f" ({reading}|{never_advised})$", name)
+        if with_endpoints(f"`{name} --json`").endswith(" --endpoints a:1,b:2`") != is_changing:
+            wrong.append(name)
+    assert wrong == []

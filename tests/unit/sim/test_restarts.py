@@ -1,0 +1,34 @@
+"""The simulated slow restart and wipe of a sole founder cause a violation without the rules that they test."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.paxos.leader.leader_health import LeaderHealth
+from replog.sim import run_seed
+from replog.sim.host.host import Host
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_slow_follower_takes_over_only_if_it_hides_its_lag(monkeypatch):
+    def run(seed):
+        return run_seed(seed, replicas=3, changes=False, steps=100)
+
+    monkeypatch.setattr(LeaderHealth, "watch_lag", lambda self, *_, **__: setattr(self, "is_lagging", False))
+    failed = next(result for result in map(run, range(200)) if result.violation)
+    assert failed.violation.checker == "takeover"
+    monkeypatch.undo()
+    result = run(failed.seed)
+    assert (result.violation, result.faults["failover_beside_slow_follower"]) == (None, 1)
+
+
+def test_a_wiped_sole_founder_starts_a_second_log_only_if_it_lists_no_later_member(monkeypatch):
+    def run():
+        return run_seed(3, replicas=1, changes=True, steps=12_000)
+
+    result = run()
+    assert result.violation is None
+    assert result.faults["reformat_detected"]
+    monkeypatch.setattr(Host, "later_members", property(lambda _: set(), lambda *_: None), raising=False)
+    assert run().violation is not None

@@ -23,9 +23,12 @@ def charts(result: Result) -> list[Chart]:
 def _draw(result: Result, theme: Theme) -> Figure:
     caption = (
         "An order is acknowledged when two nodes have fsynced it. The nodes and the callers share one machine.\n"
+        "Every node runs every order, so a killed node leaves more CPU time to the others.\n"
         f"{result['machine']['cpu']}, {machine_line(result)}"
     )
-    figure, ((left, right),) = new_figure(theme, "Shop orders on three nodes", caption, size=(9.0, 4.0), columns=2)
+    runs = result["facts"][0].get("runs", 1)
+    title = "Shop orders on three nodes" + (f": medians and ranges of {runs} runs" if runs > 1 else "")
+    figure, ((left, right),) = new_figure(theme, title, caption, size=(9.0, 4.0), columns=2)
     _draw_rates(left, result["facts"], theme)
     _draw_kill(right, result["facts"][-1], theme)
     for axes in (left, right):
@@ -41,7 +44,11 @@ def _draw_rates(axes: Axes, facts: list[dict[str, Any]], theme: Theme) -> None:
     ):
         rows = [fact for fact in facts if fact["load"] == load]
         places = [place + side * _BAR_WIDTH for place in range(len(rows))]
-        bars = axes.bar(places, [row["rate_per_s"] for row in rows], _BAR_WIDTH, color=colour, label=label)
+        rates = [row["rate_per_s"] for row in rows]
+        ranges = None
+        if rows[0].get("runs", 1) > 1:
+            ranges = [[abs(row["rate_range_per_s"][end] - row["rate_per_s"]) for row in rows] for end in (0, 1)]
+        bars = axes.bar(places, rates, _BAR_WIDTH, color=colour, label=label, yerr=ranges, ecolor=theme.shades[1])
         axes.bar_label(bars, fmt="{:,.0f}", padding=2, fontsize=9)
         axes.set_xticks(range(len(rows)), [str(row["callers"]) for row in rows])
     axes.margins(y=0.12)

@@ -120,13 +120,16 @@ class Shop(StateMachine, version=NEWEST_VERSION, min_version=1):
             return MALFORMED
         version = self.shop_version_at(command.version)
         context = load_context(state, command.time_ms, version)
+        if version >= 4 and not context.unpaid_index:
+            if unpaid_index.is_new_shop(state):  # a new cluster runs no migration
+                context.unpaid_index = INDEX_COMPLETE
+            else:  # until the shop's own migration begins, the version may be that of a class that delegates to it
+                version = context.version = 3
         if version < NEWEST_VERSION and version_needed(wanted) > version:
             return MALFORMED
         if version == 1:
             expire_orders(state, context, EXPIRED_PER_COMMAND_MAX)
         next_due = context.next_due
-        if next_due == keys.NEVER_DUE and version >= 4:
-            context.unpaid_index = INDEX_COMPLETE  # no order is unpaid, as in a new shop, which runs no migration
         result = run(state, wanted, context)
         is_timer = command.session == 0
         if version >= 2 and (is_timer or context.next_due != next_due):
@@ -143,6 +146,8 @@ class Shop(StateMachine, version=NEWEST_VERSION, min_version=1):
         """
         before, after = self.shop_version_at(migration.from_version), self.shop_version_at(migration.version)
         cursor, needs_index = migration.cursor, before < 4 <= after
+        if needs_index and not cursor:
+            unpaid_index.begin(state)
         is_indexing = needs_index and cursor.startswith((keys.UNPAID, unpaid_index.FIRST_CURSOR))
         if before < 2 <= after and not is_indexing:
             set_timer(cast("TimerState", state), load_context(state, migration.time_ms).next_due)

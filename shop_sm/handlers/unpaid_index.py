@@ -15,6 +15,18 @@ from shop_sm.model.context import INDEX_COMPLETE, INDEX_PARTIAL, load_context
 FIRST_CURSOR = keys.past(keys.UNPAID)
 
 
+def is_new_shop(state: State) -> bool:
+    """Return whether the shop has no product, customer or order yet."""
+    return state.get(keys.COUNTS) is None and not any(state.scan(keys.ORDER))
+
+
+def begin(state: State) -> None:
+    """Store the marker that makes commands follow the rules of version 4."""
+    context = load_context(state, 0)
+    context.unpaid_index = context.unpaid_index or INDEX_PARTIAL
+    context.save(state)
+
+
 def index_unpaid_orders(state: State, before: bytes) -> bytes | None:
     """Index one batch of the unpaid orders before the key ``before``. Return its last key, or None at the end.
 

@@ -6,9 +6,11 @@ import random
 from datetime import timedelta
 
 import pytest
+from msgspec.structs import replace
 
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.submission_format import ActivateCluster, ActivateMachine, MigrateStep
+from replog.state_machine import Command, StateMachine, StateView, TimerState
 from shop_sm import Shop
 from shop_sm import commands as c
 from shop_sm import queries as q
@@ -21,7 +23,7 @@ from shop_sm.workload import ShopWorkload
 
 from .comparison import first_difference
 from .shop_under_test import ShopUnderTest, stocked_shop
-from .test_version_2 import HASH, Store, place
+from .test_version_2 import HASH, OLD, Store, place
 
 
 class OwnVersion4(Shop, version=4):
@@ -39,6 +41,17 @@ class Inheriting(Shop, min_version=2):
 class Adopting(Shop, version=5):
     def shop_version_at(self, version: int) -> int:
         return 4 if version >= 5 else min(version, 3)
+
+
+class Delegating(StateMachine, version=4):
+    def __init__(self, shop: Shop) -> None:
+        self.shop = shop
+
+    def apply(self, state: TimerState, command: Command) -> bytes:
+        return self.shop.apply(state, command)
+
+    def query(self, view: StateView, request: bytes) -> bytes:
+        return self.shop.query(view, request)
 
 
 def rows(shop: ShopUnderTest, prefix: bytes = b"") -> dict[bytes, bytes]:
@@ -179,3 +192,17 @@ def test_an_earlier_version_does_not_know_the_new_command(version: int) -> None:
     for wrapped in (command, c.Batch([place("o-1"), command]), c.Once("ann", "k", bytes(16), command)):
         assert r.explained(wrapped, shop.do(wrapped)) == r.NeedsUpgrade(4)
     assert rows(shop) == before
+
+
+@pytest.mark.parametrize("first", [c.RegisterCustomer("ann", "Ann"), replace(OLD, customer="")])
+def test_a_delegating_class_keeps_its_own_version_4_when_the_shop_is_upgraded(first: c.Command) -> None:
+    def outcome(upgraded: Shop) -> object:
+        shop = ShopUnderTest(machine := Delegating(OwnVersion4()), version=4)
+        shop.do(first)
+        machine.shop = upgraded
+        shop.do(c.Batch([c.PutProduct("tea", "Tea", 1, "USD"), c.AdjustStock("tea", 999, "d")]))
+        shop.do(c.Batch([place(f"o-{number}") for number in range(EXPIRED_PER_TIMER_MAX + 1)]))
+        shop.wait(5_000)
+        return shop.do(c.ForgetCustomer("ann")), rows(shop)
+
+    assert outcome(Shop()) == outcome(OwnVersion4())

@@ -7,13 +7,14 @@ order needs none, because no further refund can become due.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Annotated
 
 from cyclopts import Parameter
 
-from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, Timeout, WholeNumber, parse_whole
+from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, Timeout, WholeNumber, note, parse_whole
 from replog.errors import ConfigError, Refused
 from shop_sm.answers import NotFound, OrderAnswer
 from shop_sm.client import ShopClient
@@ -293,11 +294,11 @@ def return_order(
     back = parse_lines(lines)
     result = with_shop(endpoints, timeout, lambda shop: shop.return_lines(order, reference, back))
     is_refused = isinstance(result, Refusal)
-    sentence = (
-        f"{order}: return recorded as {reference}; card payments are refunded automatically, "
-        f"and you record other refunds with `shop order refund {order} --for {reference}`"
-    )
-    return present(result, sentence, is_refused=is_refused, as_json=json)
+    code = present(result, f"{order}: return recorded as {reference}", is_refused=is_refused, as_json=json)
+    if not (is_refused or json):
+        refund = shlex.join(["shop", "order", "refund", order, "--for", reference, "--amount", "AMOUNT"])
+        note(f"card payments are refunded automatically, and you record other refunds with `{refund}`")
+    return code
 
 
 def refund_order(

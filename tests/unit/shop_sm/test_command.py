@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 from pathlib import Path
 
 import pytest
@@ -11,13 +12,14 @@ import pytest
 from replog.cli_kit import ExitCode
 from replog.cli_kit.console import shown
 from shop_sm.cli.app import GROUPS, WORDS
-from shop_sm.commands import CancelLines, CheckOut, SetTerms, Wanted
+from shop_sm.commands import CancelLines, CheckOut, ImportedLine, ImportOrder, SetTerms, Wanted
 from shop_sm.model import keys, records
 from shop_sm.model.validation import normalize_name
 from shop_sm.queries import LoginQuery
 
 from .conftest import Shop
 from .memory_log import MemoryLog
+from .shop_under_test import ShopUnderTest
 
 
 def stock_shop(shop: Shop) -> None:
@@ -524,3 +526,11 @@ def test_the_daily_report_has_every_day_unless_it_is_limited(shop: Shop, log: Me
     for words, expected in (((), (1_095, False)), (("--limit", 7), (7, True))):
         fields = shop("totals", "--by-day", "--json", *words).fields
         assert (len(fields["days"]), fields["is_more"]) == expected
+
+
+@pytest.mark.slow
+def test_the_refund_that_a_return_advises_can_be_pasted(shop: Shop, log: MemoryLog) -> None:
+    log.shop = ShopUnderTest(version=2)
+    log.shop.do(ImportOrder("#1", "", [ImportedLine("tea", 2, 250)], "USD", 10**12))
+    advice = shop("order", "return", "#1", "tea=1", "--reference", "parcel").err.split("`")[1]
+    assert shop(*shlex.split(advice.replace("AMOUNT", "2.50"), comments=True)[1:]).code == 0

@@ -123,6 +123,7 @@ def forget_customer(
     code = present(result, sentence, is_refused=False, as_json=json)
     for remainder in what_remains(result):
         note(remainder)
+    note("The deleted data stays in the nodes' files until you run `replog compact --erase`.")
     return code
 
 

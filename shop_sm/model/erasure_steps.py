@@ -26,4 +26,6 @@ def what_remains(result: CustomerForgotten) -> list[str]:
         sentences.append(f"{orders} for shipping. Forget the customer again when nothing is left to ship.")
     if "@" in result.customer:
         sentences.append(f"The ID {result.customer} looks like an email address. It stays, because orders refer to it.")
+    else:
+        sentences.append(f"The ID {result.customer} stays. An ID from an import can contain the customer's name.")
     return sentences

@@ -13,6 +13,7 @@ import attrs
 from shop_sm.answers import OrderAnswer
 from shop_sm.client import ShopClient
 from shop_sm.commands import AdjustStock, DeliverOrder, ShipOrder, SingleCommand, WithdrawProduct
+from shop_sm.model.validation import WAS_FORGOTTEN
 from shop_sm.order_status import Status
 from shop_sm.results import AdjustmentDiffers, CustomerDiffers, RefundOwed, Refusal
 
@@ -154,9 +155,10 @@ class Loader:
 
         async def run(batch: list[SingleCommand]) -> None:
             for result in await self._sender.run(batch):
+                exists = isinstance(result, CustomerDiffers) or result == WAS_FORGOTTEN
                 if isinstance(result, AdjustmentDiffers):
                     booked.append(result)
-                elif isinstance(result, Refusal) and not (self._as_history and isinstance(result, CustomerDiffers)):
+                elif isinstance(result, Refusal) and not (self._as_history and exists):
                     self._report(what, result)
 
         await for_each(batches(commands), run)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from msgspec.structs import replace
 
@@ -132,6 +134,16 @@ def test_the_command_says_what_remains(shop: Shop, log: MemoryLog) -> None:
         True,
         False,
     )
+    assert ("ID bea stays" in done.err, "compact --erase" in done.err) == (True, True)
     assert shop("customer", "forget", "bea", "--json").fields["addresses_kept"] == 2
     assert "forgotten" in shop("customer", "show", "bea").out
     assert "email" in shop("customer", "forget", OLD.customer).err
+
+
+@pytest.mark.slow
+def test_a_grown_file_loads_after_a_customer_of_it_is_forgotten(shop: Shop, log: MemoryLog, tmp_path: Path) -> None:
+    log.shop, file = ShopUnderTest(version=4), tmp_path / "sales.txt"
+    for count in (1, 2):
+        file.write_text("00001 0001 19970101 1 11.77\n" * count)
+        assert shop("load", file).code == 0
+        assert shop("customer", "forget", min(rows(log.shop, keys.CUSTOMER))[1:].decode()).code == 0

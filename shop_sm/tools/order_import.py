@@ -20,7 +20,7 @@ from shop_sm.results import OrderInUse, Refusal
 
 from .concurrent_requests import Sender, batches, for_each
 from .csv_files.formula_escaping import customer_id
-from .csv_files.import_diagnostics import LineMessages
+from .csv_files.import_diagnostics import FileError, LineMessages
 from .csv_files.order_spool import FileOrder
 from .csv_files.orders import as_imported, date_text
 from .csv_files.reader import Watch
@@ -108,6 +108,12 @@ class OrderImport:
         if known is None:
             self.new += 1
             return ADD
+        if self._replaces and one.is_currency_assumed and one.order.currency != known.currency:
+            # The file's new orders are probably not in the default currency either, so the whole import stops.
+            raise FileError(
+                f"line {min(one.lines)}: order {known.order} is in {known.currency} in the shop, and the file does not "
+                f"name its currency; pass --currency {known.currency}, or --currency {one.order.currency} to change it"
+            )
         found = list(differences(one, known))
         self.changed += bool(found)
         self.unchanged += not found

@@ -25,6 +25,7 @@ class FileOrder(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     order: ImportOrder
     lines: list[int]
+    is_currency_assumed: bool = False
 
 
 _encode = msgspec.msgpack.Encoder().encode

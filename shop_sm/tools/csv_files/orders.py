@@ -305,7 +305,7 @@ def read_order(name: str, rows: Sequence[tuple[int, Row]], reader: Reader, *, is
     refusal = check_imported_order(order)
     if refusal is not None:
         raise ValueError(f"order {name[:80]}: {refusal}")
-    return FileOrder(order, [number for number, _ in merged.values()])
+    return FileOrder(order, [number for number, _ in merged.values()], reader.is_currency_assumed)
 
 
 def check_repeats(name: str, rows: Sequence[tuple[int, Row]], reader: Reader) -> None:

@@ -69,6 +69,7 @@ class Reader:
         self.line = 0
         self.units: Mapping[str, str] = {}  # the currency in each header and title that names one
         self.currency_hint = ""
+        self.is_currency_assumed = False  # whether the last call of ``currency`` fell back to the default
         self._fractions: defaultdict[str, set[str]] = defaultdict(set)  # by field; "" for a cell that is not like 501.0
         self._has_gap: set[str] = set()
         self._has_all_digits: set[str] = set()  # the fields in which a long number has more than 15 significant digits
@@ -104,6 +105,7 @@ class Reader:
             stored: The currency that the row's product has in the shop. It applies unless the file contradicts it.
                 The symbols in other rows do not count then, because a catalogue can have several currencies.
         """
+        self.is_currency_assumed = False
         cell, given = row.get("currency", ""), self.options.currency
         if cell and not currencies_of(cell):
             raise ValueError(f"currency {cell[:20]!r} is not an ISO 4217 code, like USD")
@@ -138,6 +140,7 @@ class Reader:
             raise ValueError("currency is empty; fill it in, or pass --currency")
         else:
             self.findings.note(f"the file names no currency, so it is read as {DEFAULT_CURRENCY}; see --currency")
+        self.is_currency_assumed = True
         return DEFAULT_CURRENCY
 
     def status(self, cell: str, choices: Mapping[str, Choice], own: str) -> Choice:

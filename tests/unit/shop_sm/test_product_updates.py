@@ -1,4 +1,4 @@
-"""``shop product import --update`` keeps a product's currency, and says when it replaces stock."""
+"""An import with ``--update`` changes no currency unasked, and says when it replaces stock."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from shop_sm import commands as c
 
 from .conftest import Shop
 from .memory_log import MemoryLog
+from .shop_under_test import ShopUnderTest
 from .test_import_commands import SHOPIFY_PRODUCTS, WOOCOMMERCE, Import, exported, log, run_import
 
 __all__ = ["log", "run_import"]
@@ -70,3 +71,19 @@ def test_the_advice_for_an_edited_export_keeps_sold_goods_sold(run_import: Impor
     assert exported(shop, "product", "price", "stock") == ["6.00 2"]
     assert "replaces the stock of 1 product" in run_import("product", edited, "--update").err
     assert exported(shop, "product", "stock") == ["10"]
+
+
+@pytest.mark.parametrize(("stored", "price"), [("JPY", "1200"), ("CAD", "$12")])
+def test_an_order_changes_to_usd_only_if_that_is_named(
+    run_import: Import, shop: Shop, log: MemoryLog, stored: str, price: str
+) -> None:
+    log.shop = ShopUnderTest(version=3)
+    content = f"order,date,sku,quantity,price\n1,2024-01-01,a,1,{price}\n"
+    run_import("order", content, "--currency", stored)
+    content += f"2,2024-01-01,a,1,{price}\n"
+    refused = run_import("order", content, "--update")
+    assert (refused.code, f"--currency {stored}" in refused.err) == (ExitCode.USAGE, True)
+    assert exported(shop, "order", "currency") == [stored]
+    assert run_import("order", content, "--update", "--currency", "USD").code == 0
+    assert run_import("order", content.replace(",a,", ",b,"), "--update").code == 0
+    assert exported(shop, "order", "sku", "currency") == ["b USD"] * 2

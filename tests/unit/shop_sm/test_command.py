@@ -532,5 +532,8 @@ def test_the_daily_report_has_every_day_unless_it_is_limited(shop: Shop, log: Me
 def test_the_refund_that_a_return_advises_can_be_pasted(shop: Shop, log: MemoryLog) -> None:
     log.shop = ShopUnderTest(version=2)
     log.shop.do(ImportOrder("#1", "", [ImportedLine("tea", 2, 250)], "USD", 10**12))
-    advice = shop("order", "return", "#1", "tea=1", "--reference", "parcel").err.split("`")[1]
+    advice = shop("order", "return", "#1", "tea=1", "--reference", "parcel", "--endpoints", "127.0.0.1:9").err.split(
+        "`"
+    )[1]
+    assert advice.endswith("--endpoints 127.0.0.1:9")
     assert shop(*shlex.split(advice.replace("AMOUNT", "2.50"), comments=True)[1:]).code == 0

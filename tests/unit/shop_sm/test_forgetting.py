@@ -148,3 +148,17 @@ def test_a_grown_file_loads_after_a_customer_of_it_is_forgotten(shop: Shop, log:
         file.write_text("00001 0001 19970101 1 11.77\n" * count)
         assert shop("load", file).code == 0
         assert shop("customer", "forget", min(rows(log.shop, keys.CUSTOMER))[1:].decode()).code == 0
+
+
+@pytest.mark.parametrize(
+    ("order", "status"), [("DELIVERED", Status.PAID), ("PAID", Status.SHIPPED), ("of-ann", Status.PAID)]
+)
+def test_a_correction_keeps_only_an_address_that_is_stored_and_still_needed(order: str, status: Status) -> None:
+    shop = shop_with_bea()
+    shop.do(c.Batch([replace(IMPORTED, order="of-ann", customer="ann"), c.ForgetCustomer("bea")]))
+    assert shop.do(c.ReplaceOrder(replace(IMPORTED, order=order, status=status))) == r.OrderImported(order)
+    assert shop.ask(q.OrderQuery(order)).ship_to == ""
+
+
+def test_a_missing_address_is_a_difference_while_the_customer_is_not_forgotten() -> None:
+    assert shop_with_bea().do(replace(CHECK_OUT, order="plain")) == r.OrderDiffers("plain")

@@ -171,6 +171,11 @@ def import_order(
                 job = OrderImport(sender, spool, bar.advance, replaces=update and not is_by_line)
                 await job.compare()
                 report.new, report.changed, report.unchanged = job.new, job.changed, job.unchanged
+                if job.defaulted:
+                    report.notes.append(
+                        f"--update changes the currency of {counted(job.defaulted, 'order')} to USD, because the file "
+                        "names none; if that is wrong, repeat the import with --currency"
+                    )
                 if job.changed > job.replaceable and not skip_changed:
                     ways_out = "--skip-changed" if update else "--update to replace them or --skip-changed to keep them"
                     report.advice = "correct the file" + ("" if is_by_line else f", or pass {ways_out}")

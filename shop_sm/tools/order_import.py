@@ -20,7 +20,7 @@ from shop_sm.results import OrderInUse, Refusal
 
 from .concurrent_requests import Sender, batches, for_each
 from .csv_files.formula_escaping import customer_id
-from .csv_files.import_diagnostics import FileError, LineMessages
+from .csv_files.import_diagnostics import LineMessages
 from .csv_files.order_spool import FileOrder
 from .csv_files.orders import as_imported, date_text
 from .csv_files.reader import Watch
@@ -80,6 +80,7 @@ class OrderImport:
     Attributes:
         new, unchanged, changed: The numbers of orders that ``compare`` found missing, equal and different.
         replaceable: The number of changed orders that ``write`` replaces, which it does only with ``replaces``.
+        defaulted: The number of those that change to the default currency, because the file names none.
         written: The number of orders that ``write`` has recorded.
         differences, refusals: The lines that differ from the shop, and those that the shop refused.
     """
@@ -88,7 +89,7 @@ class OrderImport:
         self._replaces = replaces
         self._sender, self._orders, self._watch = sender, orders, watch
         self._actions: dict[int, bytes] = {}  # by batch: KEEP, ADD or REPLACE for each order
-        self.new = self.unchanged = self.changed = self.replaceable = self.written = 0
+        self.new = self.unchanged = self.changed = self.replaceable = self.defaulted = self.written = 0
         self.differences, self.refusals = LineMessages(), LineMessages()
 
     def _batches(self) -> Iterator[tuple[int, list[FileOrder]]]:
@@ -108,12 +109,6 @@ class OrderImport:
         if known is None:
             self.new += 1
             return ADD
-        if self._replaces and one.is_currency_assumed and one.order.currency != known.currency:
-            # The file's new orders are probably not in the default currency either, so the whole import stops.
-            raise FileError(
-                f"line {min(one.lines)}: order {known.order} is in {known.currency} in the shop, and the file does not "
-                f"name its currency; pass --currency {known.currency}, or --currency {one.order.currency} to change it"
-            )
         found = list(differences(one, known))
         self.changed += bool(found)
         self.unchanged += not found
@@ -125,6 +120,7 @@ class OrderImport:
             self.differences.add(min(one.lines), str(OrderInUse(known.order, reason)))
             return KEEP
         self.replaceable += 1
+        self.defaulted += one.is_currency_assumed and one.order.currency != known.currency
         return REPLACE
 
     def _orders_with(self, action: int) -> Iterator[list[FileOrder]]:

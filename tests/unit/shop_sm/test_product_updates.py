@@ -1,4 +1,4 @@
-"""An import with ``--update`` changes no currency unasked, and says when it replaces stock."""
+"""An import with ``--update`` changes no currency silently, and says when it replaces stock."""
 
 from __future__ import annotations
 
@@ -74,16 +74,14 @@ def test_the_advice_for_an_edited_export_keeps_sold_goods_sold(run_import: Impor
 
 
 @pytest.mark.parametrize(("stored", "price"), [("JPY", "1200"), ("CAD", "$12")])
-def test_an_order_changes_to_usd_only_if_that_is_named(
+def test_an_order_that_changes_to_usd_gets_a_warning_whose_advice_works(
     run_import: Import, shop: Shop, log: MemoryLog, stored: str, price: str
 ) -> None:
     log.shop = ShopUnderTest(version=3)
     content = f"order,date,sku,quantity,price\n1,2024-01-01,a,1,{price}\n"
     run_import("order", content, "--currency", stored)
     content += f"2,2024-01-01,a,1,{price}\n"
-    refused = run_import("order", content, "--update")
-    assert (refused.code, f"--currency {stored}" in refused.err) == (ExitCode.USAGE, True)
-    assert exported(shop, "order", "currency") == [stored]
-    assert run_import("order", content, "--update", "--currency", "USD").code == 0
-    assert run_import("order", content.replace(",a,", ",b,"), "--update").code == 0
-    assert exported(shop, "order", "sku", "currency") == ["b USD"] * 2
+    warned = run_import("order", content, "--update")
+    assert (warned.code, "changes the currency of 1 order" in warned.err) == (0, True)
+    assert "changes the currency" not in run_import("order", content, "--update", "--currency", stored).err
+    assert exported(shop, "order", "currency") == [stored] * 2

@@ -96,8 +96,8 @@ class SubmissionQueue:
         replica = self._replica
         if self._is_founding():
             return replica.role is Role.FOLLOWING
-        if not replica.is_leading:
-            return True
+        if not replica.is_leading:  # a follower refuses submissions, but a candidate collects them for its first slot
+            return replica.role is Role.FOLLOWING or not replica.submissions_waiting
         if self._is_paused:
             return False
         if replica.is_refusing_for_space:

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+import pytest
+
 from replog.node.clients.submission_queue import SubmissionQueue
-from replog.wire.client_messages import Submit
+from replog.paxos.messages import Accept, Prepare
+from replog.paxos.replication.proposer import Role
+from replog.wire.client_messages import NotLeader, Replies, Submit
+from tests.unit.node.drivers import Drivers
 
 
 class Core:
@@ -49,3 +54,24 @@ def test_a_light_load_does_not_make_the_slots_of_a_later_overload_long():
         core.serve(3, 0.004)
         core.now_s += 0.1
     assert max(core.serve(300, 0.004)) == 16
+
+
+@pytest.mark.parametrize("wins", [True, False])
+def test_a_candidate_admits_one_round_and_answers_the_rest_after_the_election(wins):
+    cluster = Drivers()
+    leader = cluster.leader()
+    node = next(node for node in cluster.nodes if node is not leader)
+    node.session, node.drops = leader.session, lambda message: isinstance(message, Prepare)
+    cluster.until(lambda: leader.driver.replica.transfer_leadership(node.number) is None)
+    cluster.until(lambda: node.driver.replica.role is Role.PREPARING)
+    for _ in range(100):
+        node.submit(bytes(1000))
+    cluster.settle()
+    node.link.received.clear()
+    if wins:
+        node.drops = lambda _message: False
+        cluster.until(lambda: sum(len(one.replies) for one in node.received(Replies)) == 100)
+        assert max(len(message.value) for _, message in node.sent if isinstance(message, Accept)) < 20_000
+    else:
+        node.is_partitioned = True
+        cluster.until(lambda: node.received(NotLeader))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from pathlib import Path
 
 import attrs
@@ -13,8 +14,9 @@ from replog import Refused
 from replog.cli.app import command
 from replog.cli_kit.advice import named_endpoints, with_endpoints
 from replog.cli_kit.printing import note
-from replog.client.admin import status_poll
+from replog.client.admin import status_poll, upgrade
 from replog.client.admin.cluster_report import judge
+from replog.wire.status import NodeVersions
 
 from .clusters import down, up
 
@@ -47,6 +49,29 @@ def test_advice_names_the_flag_or_the_variable_but_not_the_default(advising, fla
     assert advice() == {"`replog member remove n2`"}
     monkeypatch.setenv("REPLOG_ENDPOINTS", "[::1]:9")  # it may have been set for this one command
     assert advice() == {ADVICE}
+
+
+@pytest.mark.parametrize("flags", [[], ["--json"]])
+def test_the_advice_of_upgrade_status_names_the_endpoints(replog, flags, monkeypatch):
+    async def ask(*_, **__):
+        node = attrs.evolve(up(1), versions=NodeVersions(machine_max=2, machine_version=1))
+        return upgrade.upgrade_status_of(judge([node], voter_count=1))
+
+    monkeypatch.setattr(upgrade, "ask_upgrade_status", ask)
+    printed = replog("upgrade", "status", "--endpoints", "127.0.0.1:9", *flags).out
+    assert "`replog upgrade activate 2 --endpoints 127.0.0.1:9`" in printed
+
+
+@pytest.mark.slow
+def test_the_advice_of_init_formats_no_node_until_the_user_names_one(replog, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    members = [f"--member=n{number}=127.0.0.1:{number}" for number in (1, 2, 3)]
+    first = replog("init", "third", "--node", "n3", *members)
+    (advice,) = re.findall("replog (init .*)", first.err)
+    assert replog(*shlex.split(advice)).code != 0
+    second = replog(*shlex.split(advice.replace("NODE", "n1")))
+    assert second.code == 0
+    assert advice in second.err  # the same members and cluster id
 
 
 @pytest.fixture

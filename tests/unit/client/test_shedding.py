@@ -13,6 +13,7 @@ import trio
 import replog
 import replog.blocking
 from replog.apply.idempotency_table import encode_keyed
+from replog.client.core.caller_patience import CallerPatience
 from replog.client.core.load_shedder import SHED_PAUSE_S, LoadShedder
 from replog.client.core.reads import Read, Reads
 from replog.client.core.shed_exemptions import is_from_lease_holder
@@ -168,3 +169,23 @@ def test_reads_that_were_sent_on_a_lost_connection_no_longer_count_as_queued() -
     with mock.patch.object(reads.shedder, "measure") as measure:
         reads.end_overdue(1.0, str)
     measure.assert_called_once_with(1.0, 50)
+
+
+@pytest.mark.parametrize(("ahead", "is_shed"), [(0, True), (-1, False)])
+def test_a_cancelled_call_counts_only_if_no_later_call_has_overtaken_it(ahead: int, is_shed: bool) -> None:
+    shedder = LoadShedder()
+    for tick in range(100):  # a queue of one second builds up, and stays
+        shedder.answered = 5 * bool(tick)
+        shedder.measure(tick / 10, min(10 + 10 * tick, 50))
+        for _ in range(5):
+            shedder.on_cancelled(ahead)
+    assert bool(shedder.refusal(10, 100, deadline_s=20)) == is_shed
+
+
+@pytest.mark.parametrize(("is_shedding", "patience_s"), [(True, 3), (False, math.inf)])
+def test_waves_of_cancellations_add_up_only_while_calls_are_shed(is_shedding: bool, patience_s: float) -> None:
+    callers = CallerPatience()
+    for now_s in range(10):
+        callers.waits_s += [3] * 10 * (now_s % 2)
+        callers.update(now_s, 10, is_shedding=is_shedding)
+    assert callers.patience_s == patience_s

@@ -1,6 +1,6 @@
-"""Mutants outside the core, each with the tests that must catch it.
+"""Mutants that the simulator need not find, each with the tests that must catch it.
 
-They concern connections, DNS, connection and memory limits, the log sink, input validation and output.
+They concern connections, DNS, connection and memory limits, apply lag, the log sink, input validation and output.
 """
 
 from __future__ import annotations
@@ -47,6 +47,9 @@ FOLLOWED = Target("client/log_subscription.py", ("tests/unit/client/test_follow.
 IDENTITY = Target("node/driver/wiped_disk_detector.py", ("tests/unit/node/driver/test_identity_check.py",))
 SURVEY = Target("client/admin/status_poll.py", ("tests/unit/cli/test_reformatted_majority.py",))
 JOINING = Target("joining/join.py", ("tests/unit/node/test_cluster_identity.py",))
+RANKING = Target("paxos/leader/election.py", ("tests/unit/paxos/leader/test_apply_lag.py",))
+ROUNDS = Target("node/clients/submission_queue.py", ("tests/unit/node/clients/test_submission_rounds.py",))
+SAMPLER = Target("node/monitoring/sampler.py", ("tests/unit/node/monitoring/test_readiness.py",))
 
 
 def _mutant(place: Target, name: str, old: str, new: str) -> Mutant:
@@ -305,4 +308,8 @@ MUTANTS = (
         "                note_genesis(directory, bytes.fromhex(status.genesis))\n",
         "                pass\n",
     ),
+    _mutant(RANKING, "a laggard does not wait for a current voter", "self._rank(best)[:3] > own[:3]", "False"),
+    _mutant(RANKING, "a laggard stalls for an unfit voter's progress", " > own and self.is_able(node)", " > own"),
+    _mutant(SAMPLER, "a laggard is ready before it has been current", "not self._replica.is_lagging", "True"),
+    _mutant(ROUNDS, "a candidate admits unlimited rounds", "or not replica.submissions_waiting", "or True"),
 )

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from replog.node.interface.events import LogFull
 from replog.paxos.messages import HeartbeatReply
 from replog.paxos.options import PaxosOptions
+from tests.unit.node import drivers
 from tests.unit.node.machines import Ledger
 
-from .test_priority import Prioritized
+from .test_priority import WAIT_S, Prioritized
 
 STALL_S = PaxosOptions().apply_stall_rounds * PaxosOptions().heartbeat_interval_s
 
@@ -143,3 +146,55 @@ def test_a_leader_in_a_long_slot_stalls_only_after_a_fit_voter_has_finished_it()
     cluster.wait(0.5 * STALL_S)  # equal nodes finish at slightly different times
     assert cluster.transfers == 0
     cluster.until(lambda: quick.is_leading)
+
+
+def test_a_leader_with_a_wrong_clock_hands_over_as_soon_as_a_successor_has_caught_up():
+    cluster, leader, first, second = started()
+    fall_behind(cluster, leader, first, second)
+    leader.turn = lambda: leader.driver.turn(cluster.clock.now_s, int(cluster.clock.now_s * 1000) + 60_000)
+    cluster.until(lambda: leader.driver.replica.status().is_clock_astray)
+    cluster.wait(0.2)
+    assert cluster.transfers == 0
+    release(first)
+    cluster.wait(0.5)
+    assert first.is_leading
+
+
+@pytest.mark.slow
+@each_ending
+def test_the_only_current_follower_among_five_voters_takes_over(how):
+    cluster, leader, current, *slow = started(0, 0, 0, 0, 0)
+    fall_behind(cluster, leader, *slow)
+    assert successor(cluster, leader, how) is current
+
+
+@pytest.mark.slow
+def test_a_leader_stalls_once_it_stops_advancing_within_its_slot():
+    cluster, leader, *_ = started()
+    fall_behind(cluster, leader, *cluster.nodes)
+    leader.driver.apply_queue.apply = lambda: False
+    cluster.until(lambda: cluster.transfers)
+
+
+@pytest.mark.slow
+def test_a_follower_that_keeps_up_does_not_lag_with_a_long_heartbeat_interval(monkeypatch):
+    monkeypatch.setattr(drivers, "PaxosOptions", partial(PaxosOptions, heartbeat_interval_s=0.6))
+    cluster, leader, _, node = started()
+    cluster.wait(2)
+    node.sent.clear()
+    for _ in range(10):  # the node always has a slot to apply, but never an old one
+        fall_behind(cluster, leader, node, seconds=0.3)
+        release(node)
+        node.turn()
+    assert set(reports(node)) == {False}
+
+
+@pytest.mark.slow
+def test_waiting_for_a_preferred_laggard_does_not_lengthen_the_next_wait():
+    cluster, leader, _, preferred = started(0, 0, 1)
+    leader.driver.replica._election.is_behind = lambda _node: True
+    cluster.wait(1.2 * WAIT_S)
+    assert cluster.transfers == 0
+    del leader.driver.replica._election.is_behind
+    cluster.wait(1.2 * WAIT_S)
+    assert preferred.is_leading

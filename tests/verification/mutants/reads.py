@@ -183,7 +183,7 @@ MUTANTS = (
     Mutant(
         "leadership moves to a preferred node that is behind",
         0,
-        (Change(PRIORITY, " and reply.applied_through >= position", ""),),
+        (Change(PRIORITY, "reply.applied_through >= position and ", ""),),
         tests=PRIORITY_TESTS,
     ),
     Mutant(

@@ -72,8 +72,11 @@ def test_a_preferred_node_with_a_full_disk_never_gets_leadership() -> None:
     assert cluster.transfers == 0
 
 
-def test_a_preferred_node_that_does_not_keep_up_never_gets_leadership() -> None:
+@pytest.mark.parametrize("reports_lag", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_a_preferred_node_that_does_not_keep_up_never_gets_leadership(reports_lag: bool) -> None:
     cluster = Prioritized(0, 0, 1)
+    if not reports_lag:  # as an older release
+        vars(cluster.last.driver.replica._health).update(is_lagging=False, watch_lag=lambda *_, **__: None)
     cluster.last.driver.apply_queue.stop()
     cluster.last.driver.replica._health.end_round = lambda: None  # type: ignore[method-assign]
     cluster.wait(2 * WAIT_S)

@@ -18,7 +18,7 @@ from .membership_change import wait_until_healthy
 LOAD_SHARE = 0.6
 """The rate of calls, as a share of the measured capacity."""
 _SIGNALS = {"kill -9": signal.SIGKILL, "SIGTERM": signal.SIGTERM, "SIGSTOP": signal.SIGSTOP}
-TRIALS = (*_SIGNALS, "rolling restart", "rolling deploy")
+RESTART_TRIALS = (*_SIGNALS, "rolling restart", "rolling deploy")
 _COMMAND = encode_add(0, bytes(100))
 _BURST = 250
 _WAIT_S_MAX = 120.0
@@ -57,7 +57,7 @@ class _Load:
 
 
 async def measure_restart(trial: str, down_s: float, folder: Path) -> dict[str, Any]:
-    """Run one of ``TRIALS`` on a new cluster, in which a node that restarts stays down for ``down_s``.
+    """Run one of ``RESTART_TRIALS`` on a new cluster, in which a node that restarts stays down for ``down_s``.
 
     Raises:
         ChildFailed: A command was lost or applied twice.

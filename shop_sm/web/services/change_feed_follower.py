@@ -53,7 +53,7 @@ _SCANNED = (Status.REFUND_DUE, Status.PAID, Status.SHIPPED, *_NEVER_PAID, Status
 
 
 class _Gap(NamedTuple):
-    """Skipped events, for which a scan of all orders stands in."""
+    """Skipped events, which a scan of all orders replaces."""
 
     first_event: int
     retained_since_ms: int

@@ -71,7 +71,8 @@ async def test_an_operator_ends_the_wait_for_a_member_that_does_not_return(folde
             await operator.start([leader], machine)
         shown = await command("status", "--json", *endpoints)
         assert shown.returncode == 3
-        assert f"replog upgrade proceed --without {leader}`" in " ".join(json.loads(shown.stdout)["next_steps"])
+        advice = " ".join(json.loads(shown.stdout)["next_steps"])
+        assert f"replog upgrade proceed --without {leader} --endpoints 127." in advice
         refused = await command("submit", "x", *endpoints[:2], "--timeout", "5")
         assert b"halted after a deploy" in b" ".join(refused.stderr.split())
         wrong = await command("upgrade", "proceed", "--without", followers[0], *endpoints)

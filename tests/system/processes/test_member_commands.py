@@ -159,7 +159,7 @@ async def test_repeating_join_resumes_it(tmp_path: Path, replog: Replog) -> None
         done = await operator(*words, "--replace", "n3", "--timeout", "5")
         assert (done.code, f"does not answer at {address} (connection refused)" in done.err) == (3, True), done.err
         assert f'n4 = "{address}"' in done.err
-        assert "n4 stays a learner; to undo that, run `replog member remove n4`" in done.err
+        assert "n4 stays a learner; to undo that, run `replog member remove n4 --endpoints 127." in done.err
         config = (tmp_path / "n1.toml").read_text().replace(str(cluster.data_dir("n1")), str(tmp_path / "new"))
         (tmp_path / "new.toml").write_text(f'{config}n4 = "{address}"\n')
         async with trio.open_nursery() as nursery:
@@ -228,7 +228,7 @@ async def test_rejoin_with_a_witness_keeps_the_old_voter_until_replaced(tmp_path
         listed = await operator.fields("member", "list")
         assert (listed["voters"], listed["learners"]) == (["n1", "n2", "n3"], ["n4"])
         await cluster.start("n2")
-        assert "next:  replog member replace n2 n4" in (await operator(*words, "--learner")).err
+        assert "next:  `replog member replace n2 n4 --endpoints 127." in (await operator(*words, "--learner")).err
         voting = await operator.fields(*words)
         assert (voting["node"], voting["is_voter"], voting["gone"]) == ("n4", True, [])
         assert (await operator.fields("member", "list"))["voters"] == ["n1", "n3", "n4"]

@@ -234,6 +234,7 @@ def test_a_slow_snapshot_extends_the_wait_for_equal_replicas(is_third_healed: bo
 @pytest.mark.parametrize(("chunk_s", "final_rate"), [(0.0, 0.05), (SLOW_CHUNK_S, 0.0)], ids=["in time", "extended"])
 def test_bit_flips_end_only_when_a_snapshot_extends_the_wait(monkeypatch, chunk_s, final_rate):
     monkeypatch.setattr("replog.sim.faults.injector.SLOW_CHUNK_S", chunk_s)
+    monkeypatch.setattr(Simulation, "_check_takeover", lambda _: None)  # that later phase ends all network faults
     network = run_with_a_slow_snapshot(is_third_healed=True, flip_rate=0.05).network
     assert network.count["value_flipped"] > 0
     assert network.faults.flip_rate == final_rate

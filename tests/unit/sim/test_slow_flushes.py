@@ -46,6 +46,8 @@ class SlowDisks(WideArea):
 @pytest.mark.slow
 @pytest.mark.parametrize(("full_s", "power"), [(4.0, 1.0), (8.0, 0.0)])
 def test_writers_never_stop_and_the_disk_stays_busy(monkeypatch, full_s, power):
+    # The pacer waits between slots. The buffer here is tiny, so the slots must shrink with it.
+    monkeypatch.setattr("replog.node.clients.submission_queue._ROUND_COST_MIN", 256)
     cluster = SlowDisks(monkeypatch, power=power, voters=1)
     cluster.full_s[1] = full_s
     cluster.start_load(100)

@@ -29,7 +29,7 @@ async def test_an_upgrade_from_the_command_line(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
         shown = (await run("upgrade", "status")).out
         assert "in force: cluster version 9, state machine version 1" in shown
-        assert "run `replog upgrade finalize`" in " ".join(shown.split())
+        assert "run `replog upgrade finalize --endpoints 127." in " ".join(shown.split())
         refused = await run("upgrade", "activate", 2)
         assert (refused.code, "replog upgrade finalize" in " ".join(refused.err.split())) == (4, True)
         assert (await run("upgrade", "finalize")).out == f"cluster version {NEWEST_CLUSTER_VERSION} is now in force\n"

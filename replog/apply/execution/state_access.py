@@ -295,11 +295,13 @@ class Reader:
     def _end_scans(self, kept: frozenset[ref[Rows]] = frozenset()) -> None:
         for reference in self._scans - kept:
             rows: Any = reference()
-            try:
-                if rows is not None:
-                    rows.close()
-            except ValueError:  # a thread started by the state machine is still reading the scan
+            if rows is None:
+                continue
+            # A thread of the state machine may still read the scan. Closing it then can crash CPython 3.11.
+            if rows.gi_running:
                 self.misuse = self.misuse or "a scan was read in another thread, after its command or query"
+            else:
+                rows.close()
         self._scans &= kept
 
     def _window(self, read: _Window, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> Window:

@@ -240,6 +240,13 @@ def test_a_scan_read_by_another_thread_is_recorded_as_misuse() -> None:
     assert "another thread" in run.applier.misuse
 
 
+@pytest.mark.slow
+def test_a_scan_in_another_thread_never_crashes_the_interpreter() -> None:
+    """CPython 3.11 crashes only now and then when a running generator is closed."""
+    for _ in range(1500):
+        test_a_scan_read_by_another_thread_is_recorded_as_misuse()
+
+
 def test_a_failed_read_stops_the_node_even_if_the_state_machine_catches_it() -> None:
     """The reply would depend on one replica's disk, so the node stops and nothing of that slot becomes durable."""
 

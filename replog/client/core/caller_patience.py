@@ -2,7 +2,8 @@
 
 The cluster runs a sent call even if its caller has cancelled it, for example with ``asyncio.timeout``. If such callers
 retry, they keep the queue longer than they are willing to wait, and none of them succeeds again (a metastable failure).
-So load shedding treats their *patience*, the time after which they cancel, as a limit on every timeout.
+So load shedding treats their *patience*, the time after which they cancel, as their timeout. It recognises them by the
+timeout that they do pass, which is usually the default. A call with a clearly longer one comes from another caller.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ _WASTE: Final = 0.5
 """A window is *wasteful* if it has more than this many cancellations for each reply."""
 _WINDOWS_MIN: Final = 4
 """The first estimate needs this many wasteful windows in a row, so that one cancelled batch has no effect."""
+_TIMEOUT_MARGIN: Final = 1.25
+"""The timeout of a cancelled call is derived from its wait, which is not exact."""
 _KEPT_S, _DOUBLING_S, _FORGOTTEN_S = 20.0, 5.0, 40.0
 """After the last wasteful window, the estimate is kept, then grows, and is finally forgotten.
 
@@ -30,9 +33,20 @@ class CallerPatience:
         self.patience_s = self._measured_s = inf
         """The estimate, which is infinite while few callers cancel, and its value in the last wasteful window."""
         self.waits_s: list[float] = []
-        """How long each call that was cancelled in this window had waited. The shedder appends to it."""
+        """How long each call that was cancelled in this window had waited."""
+        self._timeout_s_max = 0.0
+        """The longest timeout of a cancelled call."""
         self._began_s = self._measured_at_s = -inf
         self._replies = self._wasteful_windows = 0
+
+    def on_cancelled(self, waited_s: float, timeout_s: float) -> None:
+        """Record how long a cancelled call has waited, and the timeout that it had."""
+        self.waits_s.append(waited_s)
+        self._timeout_s_max = max(self._timeout_s_max, timeout_s)
+
+    def allowed_s(self, timeout_s: float) -> float:
+        """Return how long the caller of a new call with this timeout will probably wait."""
+        return timeout_s if timeout_s > _TIMEOUT_MARGIN * self._timeout_s_max else min(timeout_s, self.patience_s)
 
     def update(self, now_s: float, replies: int, *, is_shedding: bool) -> None:
         """Count the replies since the last update, and revise the estimate at the end of a window."""

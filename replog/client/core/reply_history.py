@@ -28,14 +28,14 @@ class ReplyHistory:
         self._arrived = 0
         self._arrivals = deque[tuple[float, int]]()
         """The time and the value of ``_arrived`` at each update whose new calls are not all answered yet."""
-        self._queued, self._updated_s = 0, -inf
+        self._queued, self.updated_s = 0, -inf
         self._rate_per_s = self._wait_s = 0.0
         """The long-term rate of replies, and the wait of the oldest call among the latest replies."""
         self._round_trip_s = inf
 
     def update(self, now_s: float, queued: int, answered: int) -> None:
         """Record the length of the queue, and the number of replies since the last update."""
-        elapsed_s, arrivals = now_s - self._updated_s, self._arrivals
+        elapsed_s, arrivals = now_s - self.updated_s, self._arrivals
         self._rate_per_s = self._rate_per_s * exp(-elapsed_s / _SLOWDOWN_S) + answered / _SLOWDOWN_S
         self._round_trip_s += _DRIFT * elapsed_s
         if (new := queued + answered - self._queued) > 0:  # it is negative if calls left without a reply
@@ -46,7 +46,7 @@ class ReplyHistory:
             self._round_trip_s = min(self._round_trip_s, self._wait_s)
         while arrivals and arrivals[0][1] <= self._arrived - queued:
             arrivals.popleft()
-        self._queued, self._updated_s = queued, now_s
+        self._queued, self.updated_s = queued, now_s
 
     @property
     def has_wait_grown(self) -> bool:
@@ -56,7 +56,7 @@ class ReplyHistory:
     def waited_s(self, ahead: int) -> float:
         """Return how long the call behind ``ahead`` others had waited at the last update, or 0 if it came later."""
         index = bisect_right(self._arrivals, self._arrived - self._queued + ahead, key=lambda arrival: arrival[1])
-        return self._updated_s - self._arrivals[index][0] if index < len(self._arrivals) else 0.0
+        return self.updated_s - self._arrivals[index][0] if index < len(self._arrivals) else 0.0
 
     def confirms_overload(self, queued: int, timeout_s: float) -> bool:
         """Return whether calls already wait for half of ``timeout_s``, or neither harmless case explains the queue."""

@@ -178,7 +178,7 @@ def test_a_cancelled_call_counts_only_if_no_later_call_has_overtaken_it(ahead: i
         shedder.answered = 5 * bool(tick)
         shedder.measure(tick / 10, min(10 + 10 * tick, 50))
         for _ in range(5):
-            shedder.on_cancelled(ahead)
+            shedder.on_cancelled(ahead, deadline_s=tick / 10 + 9)
     assert bool(shedder.refusal(10, 100, deadline_s=20)) == is_shed
 
 

@@ -37,9 +37,7 @@ MUTANTS = (
     _shedding_mutant(
         "shedding lets any timeout end a probe", "load_shedder", " and timeout_s > 0.9 * self._missed_timeout_s", ""
     ),
-    _shedding_mutant(
-        "shedding ignores cancellations", "load_shedder", "self._callers.waits_s.append(waited_s)", "pass"
-    ),
+    _shedding_mutant("shedding ignores cancellations", "caller_patience", "self.waits_s.append(waited_s)", "pass"),
     _shedding_mutant(
         "shedding follows one cancelled batch", "caller_patience", "_WINDOWS_MIN: Final = 4", "_WINDOWS_MIN: Final = 1"
     ),

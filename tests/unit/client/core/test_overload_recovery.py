@@ -171,3 +171,25 @@ def test_a_call_without_a_deadline_is_admitted_although_others_cancel(load):
     counts = load.run(0, 15)
     assert counts["impatient"]["shed"]
     assert set(counts["endless"]) == {"success"}
+
+
+def test_a_call_with_a_longer_timeout_than_the_cancelled_ones_is_admitted(load):
+    load.add("impatient", 2, 0, 40, cancel_s=3)
+    load.add("patient", 0.1, 0, 40, timeout_s=20)
+    counts = load.run(30, 40)
+    assert set(counts["patient"]) == {"success"}
+    assert counts["impatient"]["success"] >= 0.7 * 10 * CAPACITY_PER_S
+
+
+def test_cancelled_calls_without_a_deadline_shed_nobody(load):
+    """Such calls are never shed themselves, so shedding the others would not end the overload."""
+    load.add("endless", 1.2, 0, 20, timeout_s=float("inf"), cancel_s=1)
+    load.add("patient", 0.1, 0, 20, timeout_s=20)
+    assert set(load.run(0, 20)["patient"]) == {"success"}
+
+
+def test_callers_that_cancel_recover_although_their_timeouts_differ(load):
+    for timeout_s in 5, 10, 20:
+        for period in (0.2, 0, 45), (0.47, 5, 13):
+            load.add("web", *period, timeout_s=timeout_s, cancel_s=3, attempts=3)
+    assert load.run(33, 45)["web"]["success"] >= 0.9 * 0.6 * 12 * CAPACITY_PER_S

@@ -11,6 +11,7 @@ from shop_sm.answers import decode_answer
 from shop_sm.commands import decode_command
 from shop_sm.order_status import Status
 from shop_sm.results import BatchDone, Malformed, decode_result
+from shop_sm.shop import NEWEST_VERSION
 from shop_sm.workload import ShopWorkload
 
 from .shop_under_test import ShopUnderTest
@@ -19,7 +20,7 @@ from .shop_under_test import ShopUnderTest
 @pytest.mark.slow
 def test_the_workload_covers_every_status_and_most_refusals() -> None:
     """The workload produces a wide range of statuses and results, and no malformed or duplicate command."""
-    workload, rng, shop = ShopWorkload(), random.Random(3), ShopUnderTest(version=4)
+    workload, rng, shop = ShopWorkload(), random.Random(3), ShopUnderTest(version=NEWEST_VERSION)
     results: Counter[str] = Counter()
     seen: set[bytes] = set()
     for number in range(1, 300):

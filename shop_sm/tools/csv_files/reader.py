@@ -103,7 +103,8 @@ class Reader:
 
         Args:
             stored: The currency that the row's product has in the shop. It applies unless the file contradicts it.
-                The symbols in other rows do not count then, because a catalogue can have several currencies.
+                A catalogue can have several currencies, so other rows count only if this row has an ambiguous symbol
+                that cannot mean the stored currency.
         """
         self.is_currency_assumed = False
         cell, given = row.get("currency", ""), self.options.currency
@@ -114,7 +115,9 @@ class Reader:
         if not (given or self.units or "currency" in row):
             units = self.notation.units
             if stored:
-                units = currency_units(row["price"]) | currency_units(row.get("sale_price", ""))
+                own = currency_units(row["price"]) | currency_units(row.get("sale_price", ""))
+                if all(stored in codes or len(codes) == 1 for codes in map(currencies_of_amount, own)):
+                    units = own
             claims += [(f"an amount is in {unit}", unit) for unit in sorted(units)]
         source, possible = "", list[str]()
         for claim, unit in claims:

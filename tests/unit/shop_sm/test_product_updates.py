@@ -85,3 +85,14 @@ def test_an_order_that_changes_to_usd_gets_a_warning_whose_advice_works(
     assert (warned.code, "changes the currency of 1 order" in warned.err) == (0, True)
     assert "changes the currency" not in run_import("order", content, "--update", "--currency", stored).err
     assert exported(shop, "order", "currency") == [stored] * 2
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"), [("JPY 500", "¥600", "JPY"), ("5 NOK", "6 kr", "NOK"), ("CA$5", "$6", "CAD")]
+)
+def test_other_rows_explain_a_symbol_that_rules_out_the_stored_currency(
+    run_import: Import, log: MemoryLog, shop: Shop, first: str, second: str, expected: str
+) -> None:
+    log.shop.do(c.PutProduct("b", "B", 1, "EUR"))
+    done = run_import("product", f"{PRICES}a,A,{first}\nb,B,{second}", "--update")
+    assert (done.code, exported(shop, "product", "currency")) == (0, [expected] * 2), done.err

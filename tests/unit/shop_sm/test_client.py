@@ -123,6 +123,18 @@ async def test_debts_lists_each_order_with_a_refund_due_once(monkeypatch: pytest
     assert len(found) == len(owed)
 
 
+async def test_debts_finds_an_order_that_is_shipped_during_the_listing() -> None:
+    shop = await opened_shop()
+    for day, order in enumerate(("o-1", "o-2"), 100):
+        await shop.place_order(order, "ann", [("tea", 2)], booked_day=day)
+        await shop.pay_order(order, 500, "USD", order)
+        await shop.cancel_lines(order, "part", [("tea", 1)])
+    debts = shop.debts()
+    assert (await anext(debts)).order == "o-1"
+    await shop.ship_order("o-2")
+    assert [order.order async for order in debts] == ["o-2"]
+
+
 async def test_a_batch_has_a_result_for_each_command_or_one_refusal() -> None:
     """``run_batch`` returns one result per command, or a single refusal if the batch is too large."""
     shop = await opened_shop()

@@ -479,7 +479,10 @@ def version_needed(command: Command) -> int:
     if isinstance(command, Batch):
         return max(map(version_needed, command.commands), default=1)
     single = command.command if isinstance(command, Once) else command
-    return _VERSION_ADDED.get(type(single), 1)
+    for kind in type(single).__mro__:  # a client may send its own subclass of a command
+        if kind in _VERSION_ADDED:
+            return _VERSION_ADDED[kind]
+    return 1
 
 
 def encode_command(command: Command) -> bytes:

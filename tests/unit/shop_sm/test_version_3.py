@@ -17,6 +17,13 @@ DAY_MS = 86_400_000
 NEW = replace(OLD, customer="", lines=[c.ImportedLine("JUG", 1, 500)])
 
 
+def test_a_subclass_of_a_command_needs_the_same_version() -> None:
+    class Correction(c.ReplaceOrder, frozen=True):
+        pass
+
+    assert Store(2).do(Correction(NEW)) == r.NeedsUpgrade(3)
+
+
 @pytest.mark.parametrize("version", [1, 2])
 def test_an_earlier_version_does_not_know_the_command(version: int) -> None:
     store = Store(version)

@@ -199,9 +199,11 @@ def filtered_products_page(
     last = query.after
     scanned_max = SCANNED_PER_QUERY_MAX if isinstance(query, LowStockQuery) else SEARCHED_PER_QUERY_MAX
     for scanned, (sku, product) in enumerate(products_from(view, keys.PRODUCT, query.after)):
-        if len(products) == query.limit or scanned == scanned_max:
+        is_match = matches(sku, product)
+        # A full page of a search reads on to the next match, so that its cursor does not lead to an empty page.
+        if scanned == scanned_max or (len(products) == query.limit and (is_match or isinstance(query, LowStockQuery))):
             return ProductsPage(products, last)
-        if matches(sku, product):
+        if is_match:
             products.append(product_answer(sku, product))
         last = sku
     return ProductsPage(products, "")

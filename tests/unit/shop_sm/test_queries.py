@@ -24,6 +24,7 @@ from shop_sm.queries import (
     LowStockQuery,
     OrderQuery,
     ProductQuery,
+    ProductSearchQuery,
     ProductsQuery,
     Query,
     StatusOrdersQuery,
@@ -223,3 +224,9 @@ def test_an_order_query_returns_timestamps_payment_and_totals() -> None:
     assert (order.booked_day, order.placed_ms, order.due_ms) == (9_999, placed_ms, placed_ms + 5_000)
     assert (order.status, order.payment, order.paid_ms) == (Status.PAID, "payment-1", placed_ms + 1_000)
     assert order.lines[0].total_minor == order.total_minor == 500
+
+
+@pytest.mark.parametrize(("text", "next_after"), [("pot", ""), ("t", "pot")])
+def test_a_full_page_of_a_search_has_a_cursor_only_if_another_product_matches(text: str, next_after: str) -> None:
+    shop = stocked_shop()
+    assert shop.ask(ProductSearchQuery(text, limit=1)) == ProductsPage([shop.product("pot")], next_after)

@@ -12,7 +12,7 @@ from replog.apply.first_release.submissions import decode_logged_submission
 from replog.apply.outcomes import Replies
 from replog.apply.submission_format import NULL_KEY, CloseSession, Commands, MalformedSubmission
 from replog.errors import StorageError
-from replog.paxos.ballot import Slot
+from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.values import Batch, encode_value
 from replog.state_machine import KEY_BYTES_MAX
 from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING
@@ -84,6 +84,14 @@ def test_the_switch_to_the_current_digest_can_be_interrupted_between_rows() -> N
         interruptions += 1
     assert interruptions > 50
     assert interrupted.digest == whole.digest != b""
+
+
+def test_replicas_have_no_digest_to_compare_until_the_switch() -> None:
+    run, _ = replayed(lambda _state: b"")
+    applier = run.applier
+    assert applier.checkpoint() == (BEFORE_LOG, b"")
+    run.slot(applier.settings_to_propose())
+    assert applier.checkpoint() == (applier.applied_through, applier.digest)
 
 
 def test_a_reader_of_the_log_decodes_old_submissions_and_refuses_unknown_ones() -> None:

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from replog import Service
 from replog.apply.applier import Applier
 from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, Versions
 from replog.apply.metadata import begin_new_timeline, read_meta
@@ -267,6 +268,16 @@ def test_a_state_too_old_for_the_code_is_marked_outdated() -> None:
     replica = Replica(AccountsOnlyV2(), FoundCluster(NEW, 1), code="new")
     assert replica.applier.refutation is not None
     assert replica.applier.refutation.is_outdated
+
+
+def test_the_preparation_of_an_unknown_version_ends_its_slot_at_once() -> None:
+    class Earlier(Service):
+        pass
+
+    replica = Replica(Earlier(), FoundCluster(NEW, 1), code="old")
+    assert replica.slot(ACTIVATE, replica.commands(b"a")) == []
+    assert replica.applier.refutation.is_outdated
+    assert (replica.applier.applied_through, replica.applier.commands_applied) == (2, 0)
 
 
 # --- migration ---

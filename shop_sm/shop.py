@@ -18,7 +18,7 @@ from typing import Any, assert_never, cast
 import msgspec
 
 from replog.state_machine import Command as LogCommand
-from replog.state_machine import Migration, State, StateMachine, StateView, TimerState
+from replog.state_machine import Migration, State, StateMachine, StateView, TimerState, version_range
 
 from .answers import encode_answer
 from .commands import (
@@ -98,7 +98,9 @@ class Shop(StateMachine, version=NEWEST_VERSION, min_version=1):
 
     def __init_subclass__(cls, **arguments: Any) -> None:
         super().__init_subclass__(**arguments)
-        if arguments.get("version") is not None:
+        mixins = [base for base in cls.__mro__[: cls.__mro__.index(Shop)] if not issubclass(base, Shop)]
+        is_inherited = any(issubclass(base, StateMachine) and version_range(base)[1] > 1 for base in mixins)
+        if arguments.get("version") is not None or is_inherited:
             cls.__has_own_versions = True
 
     def shop_version_at(self, version: int) -> int:

@@ -38,6 +38,18 @@ class Inheriting(Shop, min_version=2):
     pass
 
 
+class Versioned(StateMachine, version=4):
+    pass
+
+
+class VersionOfMixin(Versioned, Shop):
+    pass
+
+
+class VersionOfShop(type("Unversioned", (StateMachine,), {}), Shop, Versioned):
+    pass
+
+
 class Adopting(Shop, version=5):
     def shop_version_at(self, version: int) -> int:
         return 4 if version >= 5 else min(version, 3)
@@ -169,7 +181,15 @@ def test_the_old_commands_match_the_model() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "version", "rules"),
-    [(OwnVersion4, 4, 3), (ChildOfOwnVersion4, 4, 3), (Adopting, 4, 3), (Adopting, 5, 4), (Inheriting, 4, 4)],
+    [
+        (OwnVersion4, 4, 3),
+        (ChildOfOwnVersion4, 4, 3),
+        (Adopting, 4, 3),
+        (Adopting, 5, 4),
+        (Inheriting, 4, 4),
+        (VersionOfMixin, 4, 3),
+        (VersionOfShop, 4, 4),
+    ],
 )
 def test_a_subclass_gets_the_rules_that_its_version_stands_for(machine: type[Shop], version: int, rules: int) -> None:
     def outcome(machine: Shop, version: int) -> object:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import attrs
 
+from replog.errors import Unavailable
 from shop_sm.answers import ProductAnswer
 from shop_sm.commands import ImportProduct, PutProduct
 from shop_sm.limits import PICTURE_URL_BYTES_MAX, PRICE_MINOR_MAX
@@ -150,7 +151,15 @@ def read_products(path: Path, options: Options, load_catalogue: Callable[[], Cat
         rows = list(from_woocommerce(rows, reader))
     else:
         reader.note_columns(table)
-    catalogue = load_catalogue()
+    try:
+        catalogue = load_catalogue()
+    except Unavailable:
+        read_rows(rows, reader, {})  # a user can find the invalid lines without a cluster
+        raise
+    return ProductFile(table.format.name, read_rows(rows, reader, catalogue), reader.findings.notes())
+
+
+def read_rows(rows: Rows, reader: Reader, catalogue: Catalogue) -> list[FileProduct]:
     products: dict[str, FileProduct] = {}
     for line, row in rows:
         with reader.reading(line):
@@ -159,7 +168,7 @@ def read_products(path: Path, options: Options, load_catalogue: Callable[[], Cat
             if first is not one:
                 raise ValueError(f"sku {one.product.sku!r} is also on line {first.line}; SKUs must be unique")
     reader.findings.check()
-    return ProductFile(table.format.name, list(products.values()), reader.findings.notes())
+    return list(products.values())
 
 
 def read_product(row: Row, reader: Reader, catalogue: Catalogue) -> FileProduct:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock
+
 import pytest
 
+from replog import Unavailable
 from replog.cli_kit import ExitCode
 from shop_sm import commands as c
 
@@ -96,3 +99,9 @@ def test_other_rows_explain_a_symbol_that_rules_out_the_stored_currency(
     log.shop.do(c.PutProduct("b", "B", 1, "EUR"))
     done = run_import("product", f"{PRICES}a,A,{first}\nb,B,{second}", "--update")
     assert (done.code, exported(shop, "product", "currency")) == (0, [expected] * 2), done.err
+
+
+@pytest.mark.parametrize(("price", "code"), [("free", ExitCode.USAGE), ("2.50", ExitCode.UNREACHABLE)])
+def test_an_invalid_line_is_reported_without_a_cluster(run_import, log, monkeypatch, price, code):
+    monkeypatch.setattr(type(log), "query", AsyncMock(side_effect=Unavailable("no node answers")))
+    assert run_import("product", f"{PRICES}a,A,{price}", "--dry-run").code == code

@@ -149,6 +149,7 @@ class FaultInjector:
                 host.faults = DiskFaultParameters(is_full=node != self._absent)
             host.install_crash_rate = host.start_cut_rate = 0.0
             host.options.rollback_rate = 0.0
+            host.options.query_cut_rate /= 100  # or a query of thousands of rows would exceed the time limit
             host.disk.replace()
             host.resume()
             self._targets.restart(host)

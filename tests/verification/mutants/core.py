@@ -795,6 +795,11 @@ MUTANTS = (
         (Change(REPLICA, "is_fetching = self._catch_up.is_fetching", "is_fetching = False"),),
     ),
     Mutant(
+        "a snapshot transfer never times out on a node that has caught up",
+        0,
+        (Change(REPLICA, " or self._catch_up.is_fetching", ""),),
+    ),
+    Mutant(
         "no node may lead when every disk is full",
         0,
         (

@@ -97,6 +97,7 @@ class Shop(StateMachine, version=NEWEST_VERSION, min_version=1):
     __has_own_versions = False
 
     def __init_subclass__(cls, **arguments: Any) -> None:
+        """Record whether the subclass declares its own ``version``, or inherits one from a base before ``Shop``."""
         super().__init_subclass__(**arguments)
         mixins = [base for base in cls.__mro__[: cls.__mro__.index(Shop)] if not issubclass(base, Shop)]
         is_inherited = any(issubclass(base, StateMachine) and version_range(base)[1] > 1 for base in mixins)

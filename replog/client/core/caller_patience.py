@@ -18,7 +18,10 @@ _WASTE: Final = 0.5
 _WINDOWS_MIN: Final = 4
 """The first estimate needs this many wasteful windows in a row, so that one cancelled batch has no effect."""
 _TIMEOUT_MARGIN: Final = 1.25
-"""The timeout of a cancelled call is derived from its wait, which is not exact."""
+"""The patience applies to timeouts of up to this many times the longest one of a cancelled call.
+
+The margin is needed because the shedder knows only roughly when that call began.
+"""
 _KEPT_S, _DOUBLING_S, _FORGOTTEN_S = 20.0, 5.0, 40.0
 """After the last wasteful window, the estimate is kept, then grows, and is finally forgotten.
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-STEP_MAX = 32
-"""The most units of work between two checks of the clock."""
+STEP_MAX = 8
+"""The most units of work between two checks of the clock. That many commands of 0.02 s must cause no election."""
 
 
 def never() -> bool:

@@ -214,3 +214,24 @@ def test_the_clock_is_checked_more_often_after_slow_commands() -> None:
     assert steps[:3] == [1, 1, 1]
     assert steps[3:6] == [2, 4, 8]
     assert max(steps) <= 32
+
+
+def test_at_most_eight_commands_run_between_two_clock_checks() -> None:
+    """Slow commands may follow any number of quick ones, and eight of 0.02 s stay below the election timeout."""
+    machine = Counter()
+    applier = Applier(machine, new_store("memory", Path()))
+    applier.apply(Slot(1), encoded([OpenSession(KEY)]))
+    applier.begin(Slot(2), encoded([Commands(1 << OFFSET_BITS, 1, 1, [b"a"] * 200, KEY)]))
+    looked_at = [0]
+    applier.run(lambda: bool(looked_at.append(len(machine.kept))))
+    assert max(second - first for first, second in itertools.pairwise([*looked_at, 200])) == 8
+
+
+def test_the_counters_show_progress_within_a_slot_and_never_go_down() -> None:
+    applier = Applier(Counter(), new_store("memory", Path()))
+    begin_slot(applier)
+    seen = [applier.counts()]
+    run_in_steps(applier, lambda: True, lambda: seen.append(applier.counts()))
+    for before, after in itertools.pairwise([*seen, applier.counts()]):
+        assert before != after
+        assert all(before[name] <= after[name] for name in before)

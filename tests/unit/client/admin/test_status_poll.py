@@ -296,6 +296,19 @@ async def test_a_lagging_node_is_stuck_only_if_two_polls_show_no_progress() -> N
     assert "n2 is 113 slots behind and not catching up" in report.summary
 
 
+async def test_a_leader_that_advances_within_one_slot_is_working(monkeypatch: pytest.MonkeyPatch) -> None:
+    """All nodes stay in one slot for both polls. Only those whose time slices stand still too are stuck."""
+    monkeypatch.setattr(status_poll, "SECOND_LOOK_AFTER_S", 0)
+    with fake_cluster(3) as nodes:
+        for node in nodes:
+            node.status = {"applied_through": 119, "counters": {"apply_yields": 5}}
+        counters = nodes[0].status["counters"]
+        nodes[0].on_asked = lambda: counters.update(apply_yields=counters["apply_yields"] + 1)
+        report = await survey([nodes[0].address], timeout_s=5.0)
+    assert [member.is_stuck for member in report.members] == [False, True, True]
+    assert "writes OK" in report.summary
+
+
 async def test_the_verdict_includes_each_nodes_view_of_its_peer_links() -> None:
     """The survey includes each node's view of its peer links in the verdict."""
     with fake_cluster(3) as nodes:

@@ -71,6 +71,7 @@ RELEASES = (
     Release("8ebad238", "0.5.0.dev0", 13),
     Release("865040a0", "0.6.0.dev0", 14),
     Release("3504eb19", "0.7.0.dev0", 14),
+    Release("4ff6cca6", "0.8.0.dev0", 14),
 )
 """Oldest first. To add a release, add a row."""
 

@@ -1,7 +1,7 @@
 """A released version of the shop keeps its replies and its writes, because replicas would diverge otherwise.
 
 ``fixed_history.xz`` holds 1,800 encoded commands of the simulator's workload, as one MessagePack list. They are stored,
-so that the workload may change. Commit 3504eb19 computed the digests of versions 1 to 3.
+so that the workload may change. Commit 3504eb19 computed the digests of versions 1 to 3, and 4ff6cca6 that of 4.
 """
 
 from __future__ import annotations

@@ -154,9 +154,10 @@ class LongQueries:
         return answer
 
     def cancel(self, number: int) -> None:
-        """End a query without an answer."""
+        """End a query without an answer, unless a storage error has ended it already."""
         with fixed_stack.limits_lock:  # the query's ``finally`` blocks run
-            self._end(number)
+            if number in self._queries:
+                self._end(number)
 
     def cancel_all(self) -> None:
         """End all queries, which would otherwise keep their threads."""

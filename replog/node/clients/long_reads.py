@@ -142,8 +142,8 @@ class LongReads:
             return True
         read = next((read for read in self._running if self._has_space(read.caller.link)), None)
         if read is not None:
+            answered = resume_query(applier, read.number)  # after a storage error, ``stop`` refuses this read too
             self._running.remove(read)
-            answered = resume_query(applier, read.number)
             if answered is None:
                 self._running.append(read)
             else:

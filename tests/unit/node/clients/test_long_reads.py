@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from replog.apply.outcomes import Replies
+from replog.errors import Damaged
 from replog.node.clients.long_reads import RUNNING_MAX, RUNNING_PER_CLIENT_MAX
 from replog.node.clients.reads import ANSWERS_BYTES_MAX
 from replog.node.interface.events import ClientClosed, ClientMessages, StopApplying
@@ -181,3 +182,16 @@ def test_a_long_answer_waits_for_the_certificate_of_its_slot(is_certified: bool)
         node.drops = lambda _message: False
     cluster.until(lambda: answers(link) or is_refused(link))
     assert answers(link) == ([(1, 2 * ROWS)] if is_certified else [])
+
+
+def test_a_corrupt_row_in_a_long_query_stops_the_node_with_its_own_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise Damaged("a row fails its checksum")
+
+    cluster, node = filled()
+    link = suspended_query(node)
+    monkeypatch.setattr(node.store, "window", fail)
+    with pytest.raises(Damaged):
+        resume(cluster, node, link)
+    node.driver.clients.reads.long.stop()
+    assert (running(node), node.driver.clients.reads.long.count, answers(link)) == (0, 0, [])

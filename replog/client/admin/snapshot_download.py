@@ -6,6 +6,7 @@ snapshot open.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import AsyncGenerator
 
@@ -15,7 +16,7 @@ from replog.errors import NotAllowed, Refused, Unavailable
 from replog.net.dial import dial, in_words
 from replog.net.link import Link, LinkClosed
 from replog.net.tls.credentials import TlsChoice, credentials_of
-from replog.wire.client_messages import NOT_ALLOWED, FetchState, RequestRefused, StatePiece
+from replog.wire.client_messages import NOT_ALLOWED, FetchState, Ping, Pong, RequestRefused, StatePiece
 from replog.wire.codec import ONE_SHOT_CLIENT_NAME, FrameError, Kind, decode_payload, encode_frame
 from replog.wire.connection_byte_counters import HANGS
 from replog.wire.flow_control import FlowControl
@@ -23,8 +24,11 @@ from replog.wire.flow_control import FlowControl
 _ASK_AGAIN_S = 1.0
 """A chunk request is repeated after this long, because a node that is short of resources drops it."""
 _PAUSE_S = 0.2
-NEWER_S = 60.0
-"""How long to wait for a node to flush its applied state to disk. That normally takes about a second."""
+NEWER_S = 300.0
+"""How long to wait for a live node to flush its applied state to disk. That normally takes about a second.
+
+The thread that flushes and scrubs also reads the chunks, so each chunk may take this long too.
+"""
 _AHEAD_MIN = 2
 """With this many requests in flight, the node prepares one chunk while the other is transferred."""
 _LINK_ERRORS = (OSError, TimeoutError, LinkClosed, FrameError)
@@ -36,7 +40,7 @@ class StateReader:
     Args:
         address: The node's ``host:port``.
         at_least: The slot that the snapshot must include. A node flushes its state at least every few seconds.
-        timeout_s: Give up after this long without receiving any snapshot data.
+        timeout_s: Give up after this long without snapshot data or an answer to a ping.
         tls: TLS credentials, as for ``connect``.
     """
 
@@ -53,7 +57,7 @@ class StateReader:
         self._asked: dict[int, tuple[int, float]] = {}
         """For the position of each requested chunk: how many requests were in flight with it, and when it was sent."""
         self._unread: deque[object] = deque()
-        self._began_s = self._received_at_s = 0.0
+        self._began_s = self._received_at_s = self._pong_at_s = -math.inf
 
     async def pieces(self) -> AsyncGenerator[StatePiece, None]:
         """Yield the snapshot's chunks in order. A chunk at position 0 starts a new snapshot; discard all earlier
@@ -61,7 +65,8 @@ class StateReader:
 
         Raises:
             Refused: The node does not allow this client to read its state.
-            Unavailable: No data arrived for ``timeout_s``, or the snapshot did not reach ``at_least`` within a minute.
+            Unavailable: The node was silent for ``timeout_s``. Or it took more than ``NEWER_S`` to send a chunk, or to
+                reach ``at_least``.
         """
         self._began_s = self._received_at_s = anyio.current_time()
         while True:
@@ -85,7 +90,10 @@ class StateReader:
             await anyio.sleep(_PAUSE_S)
 
     def _raise_if_timed_out(self, problem: str) -> None:
-        if anyio.current_time() > self._received_at_s + self._timeout_s:
+        now_s = anyio.current_time()
+        if is_alive := now_s <= self._pong_at_s + self._timeout_s:
+            problem = f"the node answers, but has sent no data for {NEWER_S:.0f} s; its disk may be slow or full"
+        if now_s > self._received_at_s + (NEWER_S if is_alive else self._timeout_s):
             raise Unavailable(f"the snapshot download from {self._address} has stalled: {problem}.")
 
     def _request_next(self, link: Link) -> None:
@@ -113,6 +121,8 @@ class StateReader:
                 if isinstance(message := self._unread.popleft(), RequestRefused):
                     error = NotAllowed if message.code == NOT_ALLOWED else Refused
                     raise error(f"{self._address} refused the snapshot download: {message.reason}")
+                if isinstance(message, Pong):
+                    self._pong_at_s = anyio.current_time()
                 if not isinstance(message, StatePiece):
                     continue
                 if message.applied_through < self._at_least:
@@ -129,6 +139,7 @@ class StateReader:
                 self._received_at_s = anyio.current_time()
                 continue
             self._raise_if_timed_out(HANGS)
+            link.write(encode_frame(Kind.CLIENT, [Ping(0)]))
             self._request_next(link)
 
     async def _request_newer(self, link: Link, piece: StatePiece) -> None:

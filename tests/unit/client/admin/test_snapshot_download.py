@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+from contextlib import nullcontext
 from functools import partial
 
 import pytest
@@ -9,8 +11,9 @@ import trio
 
 from replog.client.admin import snapshot_download
 from replog.client.admin.snapshot_download import StateReader
+from replog.errors import Unavailable
 from replog.paxos.ballot import NodeId, Slot
-from replog.wire.client_messages import FetchState, StatePiece
+from replog.wire.client_messages import FetchState, Ping, Pong, StatePiece
 from replog.wire.codec import FrameSplitter, Kind, Welcome, decode_payload, encode_frame
 from tests.loop_clock import pass_time
 from tests.unit.client.scripted_nodes import ScriptedConnection, scripted_nodes
@@ -70,3 +73,27 @@ async def test_a_distant_client_requests_each_chunk_once_and_as_many_as_the_node
         assert b"".join([piece.data async for piece in StateReader(node.address).pieces()]) == bytes(range(24))
     positions = [position for one in rounds for position in one]
     assert (positions, max(map(len, rounds))) == (list(range(len(positions))), asks_max)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("busy_s", "alive_s", "failure"),
+    [(7, math.inf, ""), (20, math.inf, "sent no data"), (7, 0, "does not answer"), (12, 4, "does not answer")],
+    ids=["a slow flush", "a flush that hangs", "a silent node", "a node that falls silent"],
+)
+async def test_a_download_waits_for_a_live_nodes_flush(monkeypatch, busy_s, alive_s, failure) -> None:
+    monkeypatch.setattr(snapshot_download, "NEWER_S", 13.0)
+
+    async def flushing(connection: ScriptedConnection) -> None:
+        connection.welcome()
+        began_s = trio.current_time()
+        while (spent_s := trio.current_time() - began_s) < busy_s:
+            if Ping(0) in await connection.receive() and spent_s < alive_s:
+                connection.send(Pong(0))
+            await pass_time(1.0)
+        connection.send(PIECE)
+        await trio.sleep_forever()
+
+    async with scripted_nodes(flushing) as (node,):
+        with pytest.raises(Unavailable, match=failure) if failure else nullcontext():
+            assert [piece async for piece in StateReader(node.address, timeout_s=4).pieces()] == [PIECE]

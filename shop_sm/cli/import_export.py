@@ -11,13 +11,16 @@ from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Annotated
 
+import anyio
 import attrs
 from cyclopts import Parameter
 
 from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, note
 from replog.errors import CommandFailed, ConfigError, Refused
-from shop_sm.client import ShopClient
+from shop_sm.answers import OrdersPage
+from shop_sm.client import ShopClient, page
 from shop_sm.model.currencies import DECIMALS
+from shop_sm.queries import OrdersQuery
 from shop_sm.results import NeedsUpgrade
 from shop_sm.tools import cdnow_dataset
 from shop_sm.tools.concurrent_requests import Sender
@@ -54,6 +57,8 @@ KeepIds = Annotated[
 
 KEEP_STOCK = "add `--column stock=` to leave the stock as it is"
 EXPORTED_PER_PAGE = 500
+SEND_S = 0.001
+"""The time in which the client sends a request, before the export keeps the event loop busy."""
 EXPORT_BUFFER_CHARS = 65_536
 
 
@@ -282,14 +287,24 @@ def export_order(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.
 
     Example: `shop order export > orders.csv`
     """
+    pages: list[OrdersPage] = []
 
-    async def rows(shop: ShopClient) -> AsyncIterator[Sequence[str]]:
+    async def fetch(shop: ShopClient, cursor: bytes) -> None:
         try:
-            async for order in shop.orders(page_size=EXPORTED_PER_PAGE):
-                for row in orders.order_rows(order):
-                    yield row
+            pages.append(page(await shop.ask(OrdersQuery(None, "", cursor, EXPORTED_PER_PAGE)), OrdersPage))
         except CommandFailed as error:
             raise Refused(f"the leader cannot list orders; start every replica with this release ({error})") from None
+
+    async def rows(shop: ShopClient) -> AsyncIterator[Sequence[str]]:
+        await fetch(shop, b"")
+        while pages:
+            async with anyio.create_task_group() as tasks:  # the leader reads the next page meanwhile
+                if (one := pages.pop()).next_cursor:
+                    tasks.start_soon(fetch, shop, one.next_cursor)
+                    await anyio.sleep(SEND_S)
+                converted = [row for order in one.orders for row in orders.order_rows(order)]
+            for row in converted:  # a slow reader of stdout blocks this, so no request is in flight now
+                yield row
 
     with_shop(endpoints, timeout, lambda shop: write_csv(orders.EXPORTED, rows(shop)))
     return 0

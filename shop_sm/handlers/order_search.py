@@ -30,7 +30,7 @@ def search_orders(view: StateView, query: OrdersQuery) -> tuple[list[OrderAnswer
         if len(orders) == query.limit or searched == SEARCHED_PER_QUERY_MAX:
             return orders, before
         order = order_answer(view, order_id.decode(), records.decode_order(view.get(keys.ORDER + order_id, b"")))
-        if any(map(pattern.search, texts_of(order))):
+        if not query.search or any(map(pattern.search, texts_of(order))):
             orders.append(order)
         before = position
     return orders, b""

@@ -19,6 +19,9 @@ Item = TypeVar("Item")
 
 RETRY_TIMEOUT_S = 60.0
 BATCHES_IN_FLIGHT = 4
+SMALL_BATCHES_IN_FLIGHT_MAX = 20
+SMALL_BATCH_S = 0.004
+"""About the time that a node takes to apply 64 imported orders."""
 _random = Random()
 
 
@@ -38,6 +41,15 @@ class Sender:
 
     async def orders(self, names: Sequence[str]) -> dict[str, OrderAnswer]:
         return await self.retried(lambda: self.shop.orders_by_id(names))
+
+    async def small_batches_in_flight(self) -> int:
+        """Measure the round trip to a quorum, and return how many small batches keep the cluster busy during it."""
+        trips_s = []
+        for _ in range(2):  # one of them may wait for other work
+            began_s = anyio.current_time()
+            await self.orders(["-"])
+            trips_s.append(anyio.current_time() - began_s)
+        return min(BATCHES_IN_FLIGHT + int(min(trips_s) / SMALL_BATCH_S), SMALL_BATCHES_IN_FLIGHT_MAX)
 
     async def retried(self, call: Callable[[], Awaitable[Item]]) -> Item:
         """Await ``call()``, and retry it on temporary cluster errors for up to ``RETRY_TIMEOUT_S`` seconds.

@@ -27,6 +27,8 @@ from .csv_files.reader import Watch
 from .lost_zeros import FileId
 
 LINES_PER_WEIGHT = 8
+WRITE_WEIGHT = 4
+"""A batch of writes is this many times smaller than one of reads, because other writes wait for all those in flight."""
 KEEP, ADD, REPLACE = range(3)
 
 
@@ -93,7 +95,7 @@ class OrderImport:
         self.differences, self.refusals = LineMessages(), LineMessages()
 
     def _batches(self) -> Iterator[tuple[int, list[FileOrder]]]:
-        return enumerate(batches(self._orders, lambda one: 1 + len(one.lines) // LINES_PER_WEIGHT))
+        return enumerate(batches(self._orders, weight_of))
 
     async def compare(self) -> None:
         async def compare_batch(item: tuple[int, list[FileOrder]]) -> None:
@@ -148,9 +150,11 @@ class OrderImport:
                     self.written += 1
             self._watch("writing", len(batch))
 
-        await for_each(self.new_orders(), partial(write_batch, ADD))
-        if self.replaceable:
-            await for_each(self._orders_with(REPLACE), partial(write_batch, REPLACE))
+        in_flight = await self._sender.small_batches_in_flight()
+        for action in (ADD, REPLACE) if self.replaceable else (ADD,):
+            orders = (one for batch in self._orders_with(action) for one in batch)
+            small_batches = batches(orders, lambda one: WRITE_WEIGHT * weight_of(one))
+            await for_each(small_batches, partial(write_batch, action), in_flight)
 
     async def read_back(self) -> Tally:
         """Read the orders with the file's IDs back from the shop, and return their totals."""
@@ -163,6 +167,10 @@ class OrderImport:
 
         await for_each(self._batches(), read_batch)
         return tally
+
+
+def weight_of(one: FileOrder) -> int:
+    return 1 + len(one.lines) // LINES_PER_WEIGHT
 
 
 def ids_of(orders: Iterable[FileOrder]) -> Iterator[FileId]:

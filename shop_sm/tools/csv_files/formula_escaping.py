@@ -28,6 +28,7 @@ NEEDS_ESCAPE = re.compile(
     rf"{FORMULA}|{ESCAPED.pattern}|({FLOAT_ID.pattern}|{ROUNDED_ID.pattern}|{ERROR_VALUE.pattern})$"
 )
 CACHED_KEYWORDS_MAX = 256
+CACHED_TEXTS_MAX = 4_096
 NO_VALUE = ("", "null", "nan", "n/a", "#n/a", "none")
 
 
@@ -36,6 +37,7 @@ def clean(text: str) -> str:
     return " ".join((text if text.isascii() and text.isprintable() else CONTROL.sub(" ", normalize_text(text))).split())
 
 
+@functools.lru_cache(CACHED_TEXTS_MAX)
 def escaped(text: str) -> str:
     """Return the cell for an export that ``read_text`` and ``read_id`` convert back to ``text``."""
     text = "\n".join(map(clean, text.splitlines())).strip()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import functools
 import itertools
 import re
 import shlex
@@ -33,7 +34,7 @@ from .formula_escaping import (
     unescaped,
 )
 from .import_diagnostics import FileError
-from .number_and_date_parsing import DAY_MS, is_zero, number_key
+from .number_and_date_parsing import CACHED_CELLS_MAX, DAY_MS, is_zero, number_key
 from .order_spool import FileOrder, OrderSpool
 from .reader import Options, Reader, Watch, note_leading_zeros
 from .table import Format, Row, Table, bare_key_of, key_of, open_table
@@ -102,6 +103,7 @@ SHOPIFY_ORDERS = Format(
     required=("order", "date", "quantity", "price", "payment"),
 )
 WATCHED_EVERY = 1_024
+amount_cell = functools.lru_cache(CACHED_CELLS_MAX)(format_amount)
 EXPORTED = [field for field in ORDER_TABLE.columns if field not in ("email", "total", "line_total", "order_total")]
 LINE_AMOUNTS = ("price", "total", "line_total")
 OF_LINE = ("sku", "quantity", *LINE_AMOUNTS, "product_name", "email")
@@ -473,10 +475,10 @@ def order_rows(answer: OrderAnswer) -> Iterator[list[str]]:
     """Yield an order's rows for an export, whose header is ``EXPORTED``. Only the first row has the charges."""
     order = as_imported(answer)
     charges = (order.shipping_minor, order.tax_minor, order.discount_minor, order.refunded_minor)
-    once = [*(format_amount(minor, order.currency) for minor in charges), escaped(order.ship_to)]
+    once = [*(amount_cell(minor, order.currency) for minor in charges), escaped(order.ship_to)]
     start = [escaped(order.order), date_text(order), escaped(order.customer)]
     for line in order.lines:
-        price = format_amount(line.price_minor, order.currency)
+        price = amount_cell(line.price_minor, order.currency)
         status = order.status.name.lower()
         yield [*start, escaped(line.sku), str(line.quantity), price, order.currency, status, escaped(line.name), *once]
         once = [""] * len(once)

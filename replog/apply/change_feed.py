@@ -11,7 +11,7 @@ another history never matches, for example one from before a restore or from a r
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from itertools import chain, starmap
 from typing import Final
@@ -23,6 +23,7 @@ from replog.storage.state.interface import StateStore
 
 from .digest import RunningDigest
 from .execution.state_access import scan_range
+from .execution.time_slice import never
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value, which is None if the key was deleted."""
@@ -38,6 +39,7 @@ HISTORY_READ_BYTES: Final = 2**20
 WRITE_OVERHEAD_BYTES: Final = 32
 """The size that a write or a row counts in addition to its key and value."""
 _SLOT_OVERHEAD_BYTES: Final = 256
+_BYTES_PER_CLOCK_CHECK: Final = 16 * 1024
 
 _encode_into = msgspec.msgpack.Encoder().encode_into
 _decode = msgspec.msgpack.Decoder(list[Write]).decode
@@ -71,10 +73,34 @@ class FeedPage(msgspec.Struct, array_like=True, frozen=True):
     is_last: bool
 
 
-class _OpenSnapshot(msgspec.Struct):
+class _Pager(msgspec.Struct):
+    """Cuts rows into pages. The clock decides how many calls a page takes, and never where it ends."""
+
     position: Position
-    snapshots: ExitStack
     rows: Iterator[tuple[bytes, bytes]]
+    taken: list[Write] = []
+    taken_bytes: int = 0
+
+    def next_page(self, page_bytes: int, is_late: Callable[[], bool]) -> FeedPage | None:
+        """Take rows up to and including the one that brings the page to ``page_bytes``. Return None if time ends."""
+        taken, size = self.taken, self.taken_bytes
+        check_at = size + _BYTES_PER_CLOCK_CHECK
+        for row in self.rows:
+            taken.append(row)
+            size += len(row[0]) + len(row[1]) + WRITE_OVERHEAD_BYTES
+            if size >= page_bytes:
+                break
+            if size >= check_at:
+                self.taken_bytes, check_at = size, size + _BYTES_PER_CLOCK_CHECK
+                if is_late():
+                    return None
+        self.taken, self.taken_bytes = [], 0
+        return FeedPage(self.position, taken, is_last=size < page_bytes)
+
+
+class _OpenSnapshot(msgspec.Struct):
+    snapshots: ExitStack
+    pager: _Pager
 
 
 class ChangeFeed:
@@ -82,10 +108,11 @@ class ChangeFeed:
 
     Args:
         digest: Collects each slot's writes.
+        time_limit: Begins a time slice, and returns the check for its end.
     """
 
-    def __init__(self, store: StateStore, digest: RunningDigest) -> None:
-        self._store = store
+    def __init__(self, store: StateStore, digest: RunningDigest, time_limit: Callable[[], Callable[[], bool]]) -> None:
+        self._store, self._time_limit = store, time_limit
         self._digest = digest
         self._bytes_max = 0
         self._slots: dict[int, tuple[bytes, bytes]] = {}
@@ -180,11 +207,17 @@ class ChangeFeed:
 
     # --- snapshots ---
 
-    def only_page(self, prefix: Prefixes, applied_through: Slot, page_bytes: int) -> FeedPage | None:
-        """Return all rows with ``prefix`` if they fit in one page, or else None. Call this between two slots."""
+    def only_page(
+        self, prefix: Prefixes, applied_through: Slot, page_bytes: int, is_timed: bool = False
+    ) -> FeedPage | None:
+        """Return all rows with ``prefix`` if they fit in one page, or else None. Call this between two slots.
+
+        With ``is_timed``, also return None if reading them takes more than one time slice.
+        """
         rows = chain.from_iterable(starmap(self._store.scan, _ranges(prefix)))
-        page = _page(self._position(applied_through), rows, page_bytes)
-        return page if page.is_last else None
+        is_late = self._time_limit() if is_timed else never
+        page = _Pager(self._position(applied_through), rows).next_page(page_bytes, is_late)
+        return page if page and page.is_last else None
 
     def open_snapshot(self, number: int, prefix: Prefixes, applied_through: Slot) -> bool:
         """Open a snapshot of the rows with ``prefix``, to be read under ``number``. Call this between two slots.
@@ -198,13 +231,13 @@ class ChangeFeed:
                     return False
                 snapshots.callback(snapshot.close)
                 rows.append(snapshot.rows())
-            self._snapshots[number] = _OpenSnapshot(self._position(applied_through), snapshots.pop_all(), chain(*rows))
+            pager = _Pager(self._position(applied_through), chain(*rows))
+            self._snapshots[number] = _OpenSnapshot(snapshots.pop_all(), pager)
         return True
 
-    def next_page(self, number: int, page_bytes: int) -> FeedPage:
-        """Return the next page of an open snapshot."""
-        opened = self._snapshots[number]
-        return _page(opened.position, opened.rows, page_bytes)
+    def next_page(self, number: int, page_bytes: int) -> FeedPage | None:
+        """Read an open snapshot for one time slice. Return its next page, or None if that needs another call."""
+        return self._snapshots[number].pager.next_page(page_bytes, self._time_limit())
 
     def close_snapshot(self, number: int) -> None:
         self._snapshots.pop(number).snapshots.close()
@@ -215,18 +248,6 @@ class ChangeFeed:
 
 def _ranges(prefix: Prefixes) -> list[tuple[bytes, bytes | None]]:
     return [scan_range(one, None, None) for one in ((prefix,) if isinstance(prefix, bytes) else prefix)]
-
-
-def _page(position: Position, rows: Iterator[tuple[bytes, bytes]], page_bytes: int) -> FeedPage:
-    """Take rows up to and including the one that brings the page to ``page_bytes``."""
-    taken: list[Write] = []
-    size = 0
-    for row in rows:
-        taken.append(row)
-        size += len(row[0]) + len(row[1]) + WRITE_OVERHEAD_BYTES
-        if size >= page_bytes:
-            return FeedPage(position, taken, is_last=False)
-    return FeedPage(position, taken, is_last=True)
 
 
 def _select(writes: list[Write], prefixes: Sequence[bytes]) -> dict[int, list[Write]]:

@@ -27,6 +27,8 @@ REQUEST_PREFIX: Final = b"\xc1replog?"
 PREFIX_BYTES: Final = len(REQUEST_PREFIX)
 ANSWER_PREFIX: Final = b"\xc1replog!"
 PAGE_ROWS_MAX: Final = 1000
+_PAGE_ROWS_MIN: Final = 7
+"""The clock ends no smaller page. The first batch of a scan has these rows, and one that shows whether more follow."""
 _PAGE_BYTES: Final = 2**20
 """A page of rows or timers ends with the one that brings it to this size."""
 TIMER_CURSOR_BYTES_MAX: Final = 8 + TIMER_NAME_BYTES_MAX
@@ -93,17 +95,27 @@ _decode: Final = msgspec.msgpack.Decoder(Question).decode
 
 
 class Inspected(NamedTuple):
-    """What these queries read. ``machine`` is the state machine's class, as ``module:Class``."""
+    """What these queries read. ``machine`` is the state machine's class, as ``module:Class``.
+
+    A page of rows or timers also ends when ``is_late`` returns true. The client then asks for the rest.
+    """
 
     store: StateStore
     timers: TimerTable
     hooks: MachineHooks
     machine: str
+    is_late: Callable[[], bool]
+
+    def ends_page(self, count: int, size_bytes: int) -> bool:
+        """Return whether a page must end after reading ``count`` rows or timers of this total size."""
+        return count >= PAGE_ROWS_MAX or size_bytes >= _PAGE_BYTES or (count >= _PAGE_ROWS_MIN and self.is_late())
 
 
 _NAMED_QUERIES: Final[Mapping[bytes, Callable[[bytes, Inspected], bytes]]] = {
     failed_timers.FAILED_TIMERS_QUERY: lambda request, node: failed_timers.answer_query(node.store),
-    schema_query.SCHEMA_QUERY: lambda request, node: schema_query.answer_query(node.store, node.machine, request),
+    schema_query.SCHEMA_QUERY: lambda request, node: schema_query.answer_query(
+        node.store, node.machine, request, node.ends_page
+    ),
 }
 """The queries that have a name after ``REQUEST_PREFIX``, by their first bytes. All others have a ``Question`` there."""
 
@@ -119,33 +131,34 @@ def answer(request: bytes, node: Inspected) -> bytes:
         case AskSummary():
             found = Summary(node.hooks.is_service, read_versions(node.store).cluster, node.timers.count)
         case AskRows():
-            found = _rows(question, node.store)
+            found = _rows(question, node)
         case AskTimers():
-            found = _timers(question, node.hooks, node.timers)
+            found = _timers(question, node)
         case _:
             assert_never(question)
     return ANSWER_PREFIX + msgspec.msgpack.encode(found)
 
 
-def _rows(question: AskRows, store: StateStore) -> StoredRows:
+def _rows(question: AskRows, node: Inspected) -> StoredRows:
     rows: list[tuple[bytes, bytes]] = []
     size = 0
-    for row in store.scan(*scan_range(question.prefix, question.start, question.stop), is_reverse=question.is_reverse):
-        if len(rows) == question.limit or size >= _PAGE_BYTES:
+    start, stop = scan_range(question.prefix, question.start, question.stop)
+    for row in node.store.scan(start, stop, is_reverse=question.is_reverse):
+        if len(rows) == question.limit or node.ends_page(len(rows), size):
             return StoredRows(rows, has_more=True)
         rows.append(row)
         size += len(row[0]) + len(row[1])
     return StoredRows(rows, has_more=False)
 
 
-def _timers(question: AskTimers, hooks: MachineHooks, timers: TimerTable) -> StoredTimers:
+def _timers(question: AskTimers, node: Inspected) -> StoredTimers:
     found: list[StoredTimer] = []
     size = 0
-    for count, timer in enumerate(timers.scan(question.start, PAGE_ROWS_MAX + 1)):
-        if len(found) == question.limit or count == PAGE_ROWS_MAX or size >= _PAGE_BYTES:
+    for count, timer in enumerate(node.timers.scan(question.start, PAGE_ROWS_MAX + 1)):
+        if len(found) == question.limit or node.ends_page(count, size):
             return StoredTimers(found, timer.position)
         size += len(timer.payload)
-        method = hooks.method_name(timer.payload)
+        method = node.hooks.method_name(timer.payload)
         if question.method in ("", method):
             payload = timer.payload[: failed_timers.PAYLOAD_BYTES_KEPT]
             found.append(StoredTimer(timer_etag(timer), timer.at_ms, timer.name, method, payload))

@@ -433,9 +433,11 @@ def _check_indexes(service: Service, view: StateView, *, is_complete: bool = Tru
         deploy_check.check_indexes(frame, service._replog_layout, is_complete=is_complete)
 
 
-def _scrub_indexes(service: Service, view: StateView, cursor: ScrubCursor) -> tuple[ScrubCursor | None, str]:
+def _scrub_indexes(
+    service: Service, is_late: Callable[[], bool], view: StateView, cursor: ScrubCursor
+) -> tuple[ScrubCursor | None, str]:
     with entered(_reading(service, view)) as frame:
-        return index_repair.scrub_step(frame, cursor)
+        return index_repair.scrub_step(frame, cursor, is_late)
 
 
 def _method_name(payload: bytes) -> str:

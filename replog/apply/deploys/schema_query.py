@@ -6,7 +6,7 @@ answers hold user data, so they need the same role as any query.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final, Literal
 
 import msgspec
@@ -21,7 +21,8 @@ from .versions import Versions, read_versions
 SCHEMA_QUERY: Final = b"\xc1replog?schema"
 """Precedes a ``SchemaRequest``. Neither UTF-8 nor MessagePack uses the first byte."""
 PAGE_ITEMS_MAX: Final = 1_000
-_SCHEMA_PAGE_BYTES: Final = 2**20
+_EndsPage = Callable[[int, int], bool]
+"""Returns whether a page ends after so many items and bytes."""
 
 
 class SchemaRequest(msgspec.Struct, array_like=True, frozen=True):
@@ -47,25 +48,25 @@ class SchemaAnswer(msgspec.Struct, array_like=True, frozen=True):
     items: list[tuple[bytes, bytes]] = []
 
 
-def answer_query(store: StateStore, machine: str, query: bytes) -> bytes:
+def answer_query(store: StateStore, machine: str, query: bytes, ends_page: _EndsPage) -> bytes:
     """Return the encoded ``SchemaAnswer``. Raise ``msgspec.DecodeError`` if the request is malformed."""
     request = msgspec.msgpack.decode(query[len(SCHEMA_QUERY) :], type=SchemaRequest)
     description, items = None, []
     if request.subject == "description":
         description = store.get_record(DESCRIPTION_KEY)
     elif request.subject == "rows":
-        items = _page(store.scan(*scan_range(request.prefix, request.start, None)), request.count)
+        items = _page(store.scan(*scan_range(request.prefix, request.start, None)), request.count, ends_page)
     else:
         timers = scan_timers(store, request.prefix, request.start)
-        items = _page(((timer.name, timer.payload) for timer in timers), request.count)
+        items = _page(((timer.name, timer.payload) for timer in timers), request.count, ends_page)
     return msgspec.msgpack.encode(SchemaAnswer(machine, read_versions(store), description, items))
 
 
-def _page(items: Iterable[tuple[bytes, bytes]], count: int) -> list[tuple[bytes, bytes]]:
+def _page(items: Iterable[tuple[bytes, bytes]], count: int, ends_page: _EndsPage) -> list[tuple[bytes, bytes]]:
     page, size = [], 0
     for key, value in items:
         page.append((key, value))
         size += len(key) + len(value)
-        if len(page) >= min(count, PAGE_ITEMS_MAX) or size >= _SCHEMA_PAGE_BYTES:
+        if len(page) >= min(count, PAGE_ITEMS_MAX) or ends_page(len(page), size):
             break
     return page

@@ -71,6 +71,14 @@ class ReadRunner:
             self.failure = self.failure or error
             raise
 
+    def time_limit(self, seconds: float = SHORT_QUERY_S) -> Callable[[], bool]:
+        """Return a function that tells whether ``seconds`` have passed since this call.
+
+        A row that is not in the page cache costs a thousand times more, so a count of rows does not limit a reader.
+        """
+        ends_s = self.clock() + seconds
+        return lambda: self.clock() >= ends_s
+
     def _interrupt_if_late(self) -> None:
         """Raise ``Interrupted`` if the time is up. It counts from the first checkpoint, which few queries reach."""
         now_s = self.clock()

@@ -50,8 +50,11 @@ _NO_TIMERS: Final = (
     "timers are not available until the upgrade is finalized, because a node of the previous release would not fire "
     "them: upgrade every node, then run `replog upgrade finalize`"
 )
-READS_PER_CHECKPOINT: Final = 32
-"""How many rows a query reads between two checks of its time."""
+READS_PER_CHECKPOINT: Final = 16
+"""How many rows a query reads between two checks of its time. Each of them may wait for the disk."""
+_DISK_PAGE_BYTES: Final = 4096
+"""A large row counts as one more read for each so many bytes."""
+_FIRST_COUNTED_ROWS: Final = 32
 _SMALL_WINDOW_ROWS: Final = 100
 """A scan reads its rows in batches, called windows, which grow slowly up to this size and then double.
 
@@ -160,7 +163,10 @@ class Reader:
         except StorageError as error:
             self._remember(error)
             raise
-        return default if value is None else value
+        if value is None:
+            return default
+        self._reads_left -= len(value) // _DISK_PAGE_BYTES
+        return value
 
     def scan(
         self, prefix: bytes = b"", *, start: bytes | None = None, stop: bytes | None = None, is_reverse: bool = False
@@ -172,14 +178,20 @@ class Reader:
     def get_all(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return what ``get`` returns for each of some valid keys. For library code only, and only if ``is_local``."""
         assert self.is_local
-        self._reads_left -= len(keys)
-        if self._reads_left <= 0:
-            self.checkpoint()
-        try:
-            return self._store.get_all(keys)
-        except StorageError as error:
-            self._remember(error)
-            raise
+        values: list[bytes | None] = []
+        row_reads = 4  # a guess, until a row shows its size
+        while (done := len(values)) < len(keys):
+            if self._reads_left < row_reads:
+                self.checkpoint()
+            count = self._reads_left // row_reads or 1
+            try:
+                values += self._store.get_all(keys[done : done + count])
+            except StorageError as error:
+                self._remember(error)
+                raise
+            row_reads = 1 + len(values[-1] or b"") // _DISK_PAGE_BYTES
+            self._reads_left -= row_reads * count
+        return values
 
     def first_rows(
         self, prefix: bytes, count: int, start: bytes | None = None, stop: bytes | None = None, is_reverse: bool = False
@@ -205,7 +217,7 @@ class Reader:
         """Return the number of rows that a scan has. It verifies their checksums. For library code only."""
         first, last = scan_range(prefix, start, stop)
         read = self._store.key_window if self.is_local else self._scan_source(first, last)
-        return sum(map(len, self._windows(read, first, last, False, READS_PER_CHECKPOINT)))
+        return sum(map(len, self._windows(read, first, last, False, _FIRST_COUNTED_ROWS)))
 
     def _windows(
         self, read: _Window, start: bytes, stop: bytes | None, is_reverse: bool, count: int

@@ -84,8 +84,8 @@ class TimerTable:
         return takewhile(lambda timer: timer.at_ms <= time_ms, self.scan(b"", count))
 
     def scan(self, start: bytes, count: int) -> Iterator[Timer]:
-        """Yield up to ``count`` timers in firing order, from the position ``start`` on."""
-        for key, _ in list(islice(self._store.scan_records(_BY_TIME, _BY_TIME + start), count)):
+        """Yield up to ``count`` timers in firing order, from the position ``start`` on. Change none meanwhile."""
+        for key, _ in islice(self._store.scan_records(_BY_TIME, _BY_TIME + start), count):
             timer = self.get(key[len(_BY_TIME) + _NUMBER_BYTES :])
             assert timer is not None, key
             yield timer

@@ -102,7 +102,8 @@ class _Watcher:
         position: The state whose changes have all been sent, or that the snapshot shows. While the watcher wants
             changes, its group has the current position.
         reported_slot: The slot of the last position that was sent to the client.
-        is_large: Whether the snapshot that the watcher waits for was found to have more than one page.
+        is_large: Whether the snapshot that the watcher waits for has more than one page, or is slow to read.
+        is_first_page: Whether the next page begins a snapshot.
         in_flight: For each unacknowledged batch: when it was sent, its bytes, and ``in_flight_bytes`` at that time.
     """
 
@@ -117,6 +118,7 @@ class _Watcher:
     phase: _Phase = _Phase.ANSWERED
     reported_slot: Slot = BEFORE_LOG
     is_large: bool = False
+    is_first_page: bool = False
     tail: bytes = b""
     tail_end: bytes = b""
     held: WatchChanges | None = None
@@ -526,49 +528,54 @@ class Watchers:
         wanting = list(self._in_phase[_Phase.PAGE_WANTED])
         if not (held or self._position.applier.is_inside_slot):  # no further page is read while some are held
             wanting += self._in_phase[_Phase.SNAPSHOT_WANTED]
-        is_spent = False
+        is_spent = is_more = False
         for watcher in wanting:
             if watcher.link.unsent_bytes:
                 continue
             if is_spent:
                 return True
-            is_first = watcher.phase is _Phase.SNAPSHOT_WANTED
-            page = self._first_page(watcher, now_s, may_open) if is_first else self._next_page(watcher)
+            is_first, was_large = watcher.phase is _Phase.SNAPSHOT_WANTED, watcher.is_large
+            page = self._begin_snapshot(watcher, now_s, may_open) if is_first else self._next_page(watcher)
             if page is not None:
                 if watcher.is_export and watcher in self._snapshot_deadlines:
                     self._snapshot_deadlines[watcher] = now_s + EXPORT_PAUSE_S_MAX
-                self._send_page(watcher, page, through, is_first=is_first)
-                is_spent = self._turn_bytes >= TURN_BYTES or is_over()
-        return False
+                self._send_page(watcher, page, through)
+            elif watcher.phase is _Phase.PAGE_WANTED:
+                is_more = True  # its page needs another time slice
+            elif was_large:
+                continue  # it still waits, and has read nothing
+            is_spent = self._turn_bytes >= TURN_BYTES or is_over()
+        return is_more
 
-    def _first_page(self, watcher: _Watcher, now_s: float, may_open: bool) -> FeedPage | None:
-        """Begin a watcher's snapshot, or return None if it must wait. A snapshot of one page needs no LMDB reader."""
+    def _begin_snapshot(self, watcher: _Watcher, now_s: float, may_open: bool) -> FeedPage | None:
+        """Return a snapshot of one page, which needs no LMDB reader. Open any other snapshot, unless it must wait."""
         applied_through, prefix = self._position.applied_through, watcher.parts or watcher.prefix
-        page = (
-            None if watcher.is_large else self._feed.only_page(prefix, applied_through, self._options.watch_page_bytes)
-        )
+        page_bytes, has_readers = self._options.watch_page_bytes, self._has_readers_for(watcher)
+        is_timed = may_open and has_readers  # otherwise the rows cannot be read in several turns
+        page = None if watcher.is_large else self._feed.only_page(prefix, applied_through, page_bytes, is_timed)
         if page is None:
             is_new, watcher.is_large = not watcher.is_large, True
-            if not self._has_readers_for(watcher):
+            if not has_readers:
                 if is_new:  # the wait is bounded by the others' deadlines, so the client must not time out
                     self._send(watcher.link, WatchProgress(watcher.watch, BEFORE_LOG, b""), 0)
                 return None
             if not (may_open and self._feed.open_snapshot(watcher.number, prefix, applied_through)):
                 return None
             self._snapshot_deadlines[watcher] = now_s + self._options.watch_snapshot_timeout_s
-            page = self._next_page(watcher)
+            self._move(watcher, _Phase.PAGE_WANTED)
         self.snapshots_begun += 1
-        watcher.is_large = False
+        watcher.is_large, watcher.is_first_page = False, True
         return page
 
     def _has_readers_for(self, watcher: _Watcher) -> bool:
         parts = (len(one.parts) for one in (watcher, *self._snapshot_deadlines))
         return len(self._snapshot_deadlines) < WATCH_SNAPSHOTS_MAX and sum(parts) <= SNAPSHOT_PARTS_MAX
 
-    def _next_page(self, watcher: _Watcher) -> FeedPage:
+    def _next_page(self, watcher: _Watcher) -> FeedPage | None:
         return self._feed.next_page(watcher.number, self._options.watch_page_bytes)
 
-    def _send_page(self, watcher: _Watcher, page: FeedPage, through: Slot, *, is_first: bool) -> None:
+    def _send_page(self, watcher: _Watcher, page: FeedPage, through: Slot) -> None:
+        is_first, watcher.is_first_page = watcher.is_first_page, False
         position = watcher.position = page.position
         if page.is_last:
             self._close_snapshot(watcher)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from replog.node.clients.position import NodePosition
@@ -15,18 +16,20 @@ HURRY_S: Final = 2.0
 """How long the steps run without a pause after an erasure has asked. It asks ten times a second."""
 KEYS_PER_HURRIED_STEP: Final = 64
 HURRIED_STEPS_MAX: Final = 16
+HURRIED_TURN_S_MAX: Final = 0.04
 """While an erasure waits, a turn adds a step for each so many keys that commands have written since the last turn.
 
-The limit keeps the turn far below the election timeout. The comparison therefore stays ahead of a writer that inserts
-up to about 2,000 rows a turn inside a table, and of any writer that appends.
+A step has fewer rows if they are slow, so a turn whose other work has used up its time adds all steps that fit. The
+limits keep the turn far below the election timeout. The comparison therefore stays ahead of a writer that inserts up to
+about 2,000 cached rows a turn inside a table, and of any writer that appends.
 """
 
 
 class IndexScrubber:
     """Runs a step now and then, in a turn that the driver takes anyway. Only an erasure makes it wake the node."""
 
-    def __init__(self, position: NodePosition, log: EventLog, now_s: float) -> None:
-        self._position, self._log = position, log
+    def __init__(self, position: NodePosition, log: EventLog, is_over: Callable[[], bool], now_s: float) -> None:
+        self._position, self._log, self._is_over = position, log, is_over
         self.due_s = now_s + IDLE_INTERVAL_S
         self.steps = 0
         """How many steps have found no problem."""
@@ -57,16 +60,20 @@ class IndexScrubber:
         applier = self._position.applier
         if applier.is_inside_slot:
             return False
+        is_busy, before_s = self._is_over(), applier.index_check_s
         found = applier.scrub_indexes()
         if now_s < self._hurries_until_s:
             before, self._counted_keys = self._counted_keys, applier.unflushed_keys
-            for _ in range(min((self._counted_keys - before) // KEYS_PER_HURRIED_STEP, HURRIED_STEPS_MAX)):
-                found = applier.scrub_indexes() if found == "" else found
+            steps_for_writes = (self._counted_keys - before) // KEYS_PER_HURRIED_STEP
+            for _ in range(HURRIED_STEPS_MAX if is_busy else min(steps_for_writes, HURRIED_STEPS_MAX)):
+                if found == "" and applier.index_check_s - before_s < HURRIED_TURN_S_MAX:
+                    found = applier.scrub_indexes()
         if found and found != self.problem:
             self._log.warning("index_mismatch", reason=found)
         self._problem, self._reindexes = found or "", applier.versions.reindexes
         self.steps += found == ""
         if found == "" and now_s < self._hurries_until_s:
             return True
-        self.due_s = now_s + (STEP_INTERVAL_S if found == "" else IDLE_INTERVAL_S)
+        ended_s = now_s + (applier.index_check_s - before_s)
+        self.due_s = ended_s + (STEP_INTERVAL_S if found == "" else IDLE_INTERVAL_S)
         return False

@@ -220,11 +220,8 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
     def changes(found: Changes | None) -> Changes | None:
         return found and replace(found, by_prefix={at: redactor.writes(own) for at, own in found.by_prefix.items()})
 
-    def page(found: FeedPage) -> FeedPage:
-        return replace(found, rows=redactor.writes(found.rows))
-
-    def only_page(found: FeedPage | None) -> FeedPage | None:
-        return found and page(found)
+    def page(found: FeedPage | None) -> FeedPage | None:
+        return found and replace(found, rows=redactor.writes(found.rows))
 
     def long_answer(found: bytes | None) -> bytes | None:
         return found and redactor.data(checked(found))
@@ -251,7 +248,7 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
         redaction(ChangeFeedPort.changes, changes),
         redaction(ChangeFeedPort.select, redactor.writes),
         redaction(ChangeFeedPort.appended, redactor.writes),
-        redaction(ChangeFeedPort.only_page, only_page),
+        redaction(ChangeFeedPort.only_page, page),
         redaction(ChangeFeedPort.next_page, page),
     ]
 

@@ -7,6 +7,7 @@ the background. ``replog upgrade reindex`` corrects the entries through the log,
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
@@ -21,10 +22,11 @@ from .preparation import row_name
 
 SCRUBBED_KEYS_MAX: Final = 128
 SCRUBBED_BYTES_MAX: Final = 2**20
-"""The most that one step reads. The node does nothing else meanwhile."""
+"""The most that one step reads, unless its time ends first. The node does nothing else meanwhile."""
+_BATCH_ROWS: Final = 4
 
 
-def scrub_step(frame: Frame, cursor: ScrubCursor) -> tuple[ScrubCursor | None, str]:
+def scrub_step(frame: Frame, cursor: ScrubCursor, is_late: Callable[[], bool]) -> tuple[ScrubCursor | None, str]:
     """Compare the next rows or entries. Return where to continue, or None at the end, and the first problem or ""."""
     passes = [(index, has_rows) for index in stored_indexes(frame) for has_rows in (True, False)]
     if cursor.number >= len(passes):
@@ -32,13 +34,21 @@ def scrub_step(frame: Frame, cursor: ScrubCursor) -> tuple[ScrubCursor | None, s
     (index, has_rows), size = passes[cursor.number], 0
     prefix = index.table.prefix if has_rows else index.prefix
     cursor = cursor._replace(stop=cursor.stop or KeyRange(prefix, None).end(frame.state))
-    for count, (key, value) in enumerate(frame.state.scan(prefix, start=cursor.key, stop=cursor.stop)):
-        if count == SCRUBBED_KEYS_MAX or size >= SCRUBBED_BYTES_MAX:
+    for count, (key, value) in enumerate(_rows_from(frame, prefix, cursor)):
+        if count == SCRUBBED_KEYS_MAX or size >= SCRUBBED_BYTES_MAX or (count and is_late()):
             return cursor._replace(key=key), ""
         if problem := (_row_problem if has_rows else _entry_problem)(frame, index, key, value):
             return cursor._replace(key=key), problem
         size += len(value if has_rows else frame.state.get(index.table.prefix + value, b""))
     return ScrubCursor(cursor.number + 1), ""
+
+
+def _rows_from(frame: Frame, prefix: bytes, cursor: ScrubCursor) -> Iterator[tuple[bytes, bytes]]:
+    """Scan in batches that do not grow, so that a step reads few rows from disk that it has no time to compare."""
+    start = cursor.key
+    while rows := frame.state.first_rows(prefix, _BATCH_ROWS, start, cursor.stop):
+        yield from rows
+        start = rows[-1][0] + b"\0"
 
 
 def _row_problem(frame: Frame, index: StoredIndex, stored_key: bytes, data: bytes) -> str:

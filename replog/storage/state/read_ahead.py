@@ -20,6 +20,8 @@ from .write_buffer import Row
 
 SCAN_ROWS: Final = 512
 """A run of adjoining range reads counts as a long scan from this many rows on."""
+_ROW_BYTES: Final = 500
+"""Large rows count as one for each so many bytes."""
 LARGE_VALUE_BYTES: Final = 32 * 1024
 """A value of this size has so many consecutive pages that reading ahead is faster than a fault for each."""
 
@@ -55,12 +57,14 @@ class ReadAhead:
 
         Args:
             origin: The bound at which the read began; None for the end of the tree.
-            rows: The rows that were read, in either direction. Fewer than ``asked_count`` means that they are large.
+            rows: The rows that were read, in either direction. Large or slow ones are fewer than ``asked_count``.
         """
         last = rows[-1][0]
         origin = origin or rows[0][0]
         start, stop = (origin, last + b"\0") if origin <= last else (last, origin)
-        count = asked_count if len(rows) == asked_count else SCAN_ROWS
+        count = asked_count
+        if len(rows) < asked_count < SCAN_ROWS:
+            count = max(len(rows), sum([len(key) + len(value) for key, value in rows]) // _ROW_BYTES)
         run_start, run_stop, run_count = self._run
         if start > run_stop or stop < run_start:
             self._run = start, stop, count

@@ -90,6 +90,7 @@ def test_an_erasures_comparison_ends_beside_a_bulk_writer(tenant, batch):
 
     cluster = Drivers(1, machine=lambda _clock: Events())
     node = cluster.leader()
+    node.driver.applier._reads.clock = cluster.clock
     append("z", -1, 1)
     append(tenant, -3000, 2999)
     cluster.settle()
@@ -110,3 +111,17 @@ def test_a_turn_beside_a_bulk_writer_has_a_limited_number_of_steps(monkeypatch):
     scrubber.hurry(0, 0.0)
     scrubber.step(0.0)
     assert len(steps) == 1 + HURRIED_STEPS_MAX
+
+
+@pytest.mark.parametrize(("is_busy", "count"), [(False, 1), (True, 7)])
+def test_an_erasures_comparison_gets_more_time_beside_slow_commands(monkeypatch, is_busy, count):
+    def slow_step(applier):
+        applier.index_check_s += 0.006
+        return ""
+
+    cluster, node = node_with_one_row(abs)
+    monkeypatch.setattr(type(node.driver.applier), "scrub_indexes", slow_step)
+    cluster.clock.now_s += is_busy
+    node.driver.index_scrubber.hurry(0, 0.0)
+    node.driver.index_scrubber.step(0.0)
+    assert node.driver.applier.index_check_s == pytest.approx(0.006 * count)

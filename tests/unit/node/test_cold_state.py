@@ -1,0 +1,270 @@
+"""No reader of an uncached state blocks the event loop for more than a few dozen disk reads, or changes its result.
+
+Add every new reader that works on the event loop outside a slot.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+import zlib
+from contextlib import closing
+
+import msgspec
+import pytest
+
+import replog
+from replog.apply import inspection
+from replog.apply.applier import Applier
+from replog.apply.deploys.schema_query import SCHEMA_QUERY, SchemaAnswer, SchemaRequest
+from replog.apply.timers.timer_table import Timer
+from replog.node.deploys.index_scrubber import STEP_INTERVAL_S
+from replog.service.calls.method_lookup import method_of
+from replog.service.tools.queries import data_queries
+from replog.storage.datadir.create import FOUNDING_VERSION
+from replog.storage.state import environment
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.wire.client_messages import Query, QueryAnswers
+from replog.wire.watch_messages import WatchCancel, WatchChanges, WatchNext, WatchStart
+from tests.unit.apply.harness import Run
+from tests.unit.apply.long_query_kit import request
+
+from . import drivers
+from .cold_disk import ColdDisk
+
+READS_MAX = 64
+"""One turn may have both a reader's first attempt and its first time slice."""
+TIMERS = 300
+encode = msgspec.msgpack.encode
+
+
+def row_of(number: int, size: int) -> str:
+    return f"{zlib.crc32(b'%d' % number):08x}".ljust(size)
+
+
+class Tickets(replog.Service):
+    rows = replog.Table[int, str]()
+    by_hash = rows.index(lambda row: row[:8])
+
+    @replog.command
+    def fill(self, count: int, size: int) -> None:
+        self.rows.update({number: row_of(number, size) for number in range(count)})
+
+    @replog.query
+    def read(self, way: str) -> list[int]:
+        return READERS[way](self)
+
+
+class Stripped(replog.Service, version=2, previous=Tickets):
+    rows = replog.Table[int, str]()
+    by_hash = rows.index(lambda row: row[:8])
+    rows.migrate(to=2, old=str, up=lambda row: row.strip())
+
+
+READERS = {
+    "lookups": lambda app: [key for key in range(500) if app.rows.get(key * 37 % 1200)],
+    "scan": lambda app: list(app.rows),
+    "reverse scan": lambda app: list(reversed(app.rows)),
+    "index scan": lambda app: list(dict(app.by_hash.scan())),
+    "page": lambda app: list(dict(app.rows.page(2000).rows)),
+    "index page": lambda app: list(dict(app.by_hash.page(500).rows)),
+    "filtered page": lambda app: list(dict(app.by_hash.page(500, where=bool).rows)),
+    "counts": lambda app: [len(app.rows), app.by_hash.count()],
+}
+QUERIES = {way: request(Tickets.read, way) for way in READERS} | {
+    "table list": encode((data_queries.METHOD, data_queries.AskTables("rows", 10_000))),
+    "table scan": encode((data_queries.METHOD, data_queries.AskPage("rows", data_queries.RowFilter(), None, 1000))),
+}
+
+
+class ColdNode:
+    """A leader whose state is flushed and not cached. ``reads`` has the disk reads between each two yields."""
+
+    def __init__(self, store: LmdbStateStore, patch: pytest.MonkeyPatch, count: int, size: int) -> None:
+        patch.setattr(drivers, "MemoryStateStore", lambda: store)
+        cluster = drivers.Drivers(1, lambda _clock: Tickets(), FOUNDING_VERSION)
+        self.store, self.count, self.size, self.clock, self.node = store, count, size, cluster.clock, cluster.leader()
+        self.node.submit(request(Tickets.fill, count, size))
+        cluster.settle()
+        self.applier = applier = self.node.driver.applier
+        timers = [Timer(2**50 + number, row_of(number, 0).encode(), bytes(1000)) for number in range(TIMERS)]
+        applier._timers.write({timer.name: timer for timer in timers})
+        assert applier.begin_flush()
+        applier.flush()
+        applier.end_flush()
+        self.rows = list(store.scan(b"rows/", b"rows0"))
+        assert len(self.rows) == count
+        applier._reads.clock = self.clock
+        self.disk, self.reads = ColdDisk(store, self.clock, patch), list[int]()
+
+    def counted(self, step, *arguments):
+        self.disk.take_reads()
+        result = step(*arguments)
+        self.reads.append(self.disk.take_reads())
+        assert len(self.reads) < 5000, "the reader does not end"
+        return result
+
+    def ask(self, message, kind):
+        self.node.link.received.clear()
+        self.node.request(message)
+        while not self.node.received(kind):
+            assert self.node.driver.is_due
+            self.counted(self.node.turn)
+        return self.node.received(kind)[0]
+
+    def query(self, query: bytes) -> bytes:
+        answers = self.ask(Query(1, True, [query]), QueryAnswers)
+        assert not answers.failed, answers
+        return answers.answers[0]
+
+    def inspect(self, question, kind):
+        answer = self.query(inspection.REQUEST_PREFIX + encode(question))
+        return msgspec.msgpack.decode(answer.removeprefix(inspection.ANSWER_PREFIX), type=kind)
+
+    def check(self, reads_max: int = READS_MAX) -> None:
+        assert max(self.reads) <= reads_max < sum(self.reads)
+
+
+SIZES = [
+    (400, 1500),
+    pytest.param((1200, 250), marks=pytest.mark.slow),
+    pytest.param((100, 12_000), marks=pytest.mark.slow),
+]
+
+
+@pytest.fixture(scope="module", params=SIZES, ids=lambda size: f"{size[1]} bytes")
+def shared_node(request, tmp_path_factory):
+    with pytest.MonkeyPatch.context() as patch, closing(LmdbStateStore.open(tmp_path_factory.mktemp("cold"))) as store:
+        yield ColdNode(store, patch, *request.param)
+
+
+@pytest.fixture
+def cold(shared_node):
+    shared_node.reads.clear()
+    shared_node.node.driver.index_scrubber.due_s = float("inf")
+    return shared_node
+
+
+@pytest.mark.parametrize("way", QUERIES)
+def test_a_query(cold, way):
+    assert cold.query(QUERIES[way]) == cold.applier.query(QUERIES[way])
+    cold.check()
+
+
+def test_an_index_page_has_the_right_rows(cold):
+    keys = method_of(Tickets.read).decode_reply(cold.query(QUERIES["index page"]))
+    assert keys == sorted(range(cold.count), key=lambda number: row_of(number, 0))[:500]
+
+
+def snapshot_pages(cold, start):
+    pages = [cold.ask(start, WatchChanges)]
+    while not pages[-1].is_complete:
+        pages.append(cold.ask(WatchNext(start.watch), WatchChanges))
+    cold.node.request(WatchCancel(start.watch))
+    return pages
+
+
+@pytest.mark.parametrize("is_export", [False, True])
+def test_the_snapshot_of_a_watch_has_the_same_pages_as_from_the_cache(cold, monkeypatch, is_export):
+    pages = snapshot_pages(cold, start := WatchStart(1, b"rows/", is_export=is_export))
+    cold.check()
+    assert [row for page in pages for row in page.changes] == cold.rows
+    assert [page.is_reset for page in pages] == [True] + [False] * (len(pages) - 1)
+    monkeypatch.setattr(cold.applier._reads, "clock", float)
+    assert pages == snapshot_pages(cold, start)
+
+
+@pytest.mark.parametrize("is_disk_full", [False, True])
+def test_a_slow_snapshot_of_one_page_stays_one_page_and_needs_no_disk_space(cold, monkeypatch, is_disk_full):
+    monkeypatch.setattr(cold.node.driver.watchers, "_is_state_full", lambda: is_disk_full)
+    monkeypatch.setattr(cold.applier._reads, "clock", itertools.count().__next__)
+    (page,) = snapshot_pages(cold, WatchStart(1, b"rows#"))
+    assert (page.is_reset, len(page.changes)) == (True, cold.count)
+
+
+def test_the_stored_rows(cold):
+    rows, has_more = [], True
+    while has_more:
+        start = rows[-1][0] + b"\0" if rows else None
+        page = cold.inspect(inspection.AskRows(b"rows/", start, None, False, 1000), inspection.StoredRows)
+        rows, has_more = rows + page.rows, page.has_more
+    assert rows == cold.rows
+    cold.check()
+
+
+@pytest.mark.parametrize("method", ["", "absent"])
+def test_the_list_of_timers(cold, method):
+    times, start = [], b""
+    while start is not None:
+        page = cold.inspect(inspection.AskTimers(start, method, 1000), inspection.StoredTimers)
+        times, start = times + [timer.at_ms - 2**50 for timer in page.timers], page.next
+    assert times == ([] if method else list(range(TIMERS)))
+    cold.check()
+
+
+@pytest.mark.parametrize(("subject", "prefix"), [("rows", b"rows/"), ("timers", b"")])
+def test_the_pages_of_a_schema_check(cold, subject, prefix):
+    def page(start):
+        answer = cold.query(SCHEMA_QUERY + encode(SchemaRequest(subject, prefix, start, 1000)))
+        return msgspec.msgpack.decode(answer, type=SchemaAnswer).items
+
+    items = page(b"")
+    while more := page(items[-1][0] + b"\0"):
+        items += more
+    assert len(items) == (cold.count if prefix else TIMERS)
+    cold.check()
+
+
+def test_the_index_check_and_its_pauses(cold):
+    cold.applier.restart_index_check()
+    scrubber = cold.node.driver.index_scrubber
+    while not cold.applier.are_indexes_checked:
+        cold.counted(scrubber.step, cold.clock.now_s)
+        assert (scrubber.problem, scrubber.due_s) == ("", pytest.approx(cold.clock.now_s + STEP_INTERVAL_S))
+    cold.check(READS_MAX if cold.size > 4096 else 16)
+
+
+def test_the_index_check_of_an_erasure_beside_a_bulk_writer(cold, monkeypatch):
+    written = itertools.count(step=10_000)
+    monkeypatch.setattr(Applier, "unflushed_keys", property(lambda _self: next(written)))
+    cold.applier.restart_index_check()
+    scrubber = cold.node.driver.index_scrubber
+    while not scrubber.hurry(0, cold.clock.now_s):
+        cold.counted(scrubber.step, cold.clock.now_s)
+    cold.clock.now_s += 10
+    cold.check()
+
+
+@pytest.mark.slow
+def test_a_start_with_new_code_and_the_trial_of_its_version(cold):
+    applier = cold.counted(Applier, Stripped(), cold.store)
+    assert cold.reads.pop() <= 3 * READS_MAX  # it serves nobody yet
+    applier._reads.clock = cold.clock
+    while not (report := cold.counted(applier.resume_trial, 1, 2)).is_done:
+        pass
+    assert (report.rows, report.problem) == (cold.count, "")
+    cold.check()
+
+
+def test_the_clock_changes_no_result_of_a_command(tmp_path, monkeypatch):
+    """Batches of rows end at random, while commands scan and write. The store in memory has no clock."""
+
+    def apply(state, command):
+        draw, seen = random.Random(command.payload), []
+        for _ in range(10):
+            state.put(b"k%d" % draw.randrange(100), draw.randbytes(draw.randrange(20)))
+        for row in state.scan(b"k", is_reverse=draw.random() < 0.5):
+            seen.append(row)
+            if draw.random() < 0.2:
+                state.delete(b"k%d" % draw.randrange(100))
+        return encode((seen, state.count(b"k"), state.first_rows(b"k", 20)))
+
+    monkeypatch.setattr(environment, "monotonic", random.Random(1).random)
+    monkeypatch.setattr(environment, "_BYTES_PER_CLOCK_CHECK", 1)
+    with closing(LmdbStateStore.open(tmp_path)) as store:
+        timed, plain = Run(apply, store), Run(apply)
+        for seed in range(30):
+            (reply,) = timed(b"%d" % seed)
+            assert (type(reply), [reply]) == (bytes, plain(b"%d" % seed))
+            if seed % 5 == 2:
+                timed.flush()

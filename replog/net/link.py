@@ -332,10 +332,11 @@ class Link:
             while not serving.ended.is_set():
                 await self._until_readable()
                 self._on_readable()
+            if serving.error is not None:
+                raise serving.error
         finally:
             self.pause()
-        if serving.error is not None:
-            raise serving.error
+            serving.error = None  # its traceback refers to this frame, and a node rarely collects cycles
 
     def pause(self) -> None:
         """Stop reading, and make ``serve`` return. ``on_frames`` calls this to apply backpressure."""

@@ -220,6 +220,8 @@ def _retry_while_busy(path: str, begin: Callable[[], _T], reader_check: Callable
             )
             if reader_check():  # entries of dead processes were freed
                 continue
+        except lmdb.BadRslotError as error:
+            raise lost_locks(path) from error
         except lmdb.Error as error:
             if exhaustion_errno(error) != errno.EAGAIN:
                 raise
@@ -230,6 +232,19 @@ def _retry_while_busy(path: str, begin: Callable[[], _T], reader_check: Callable
             )
         time.sleep(_FULL_PAUSE_S)
     raise Lacking(f"the LMDB file in {path} can't be read: {reason}, then start again.")
+
+
+def lost_locks(path: object) -> Lacking:
+    """Return the error for ``lmdb.BadRslotError``.
+
+    Closing any descriptor of a file releases all of the process's POSIX locks on it. The next process that opens the
+    environment then takes itself for the only user, and resets the reader table.
+    """
+    return Lacking(
+        f"the LMDB file in {path} can't be read: this process has lost its locks on {READERS_FILE}, as happens when it "
+        "opens that file itself, for example to zip or copy the data directory. The stored data is intact: start "
+        "again, and take copies with `replog backup create`."
+    )
 
 
 def has_open_readers(env: lmdb.Environment) -> bool:

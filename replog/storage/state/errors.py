@@ -5,9 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+import lmdb
+
 from replog.errors import Damaged, ReplogError, StorageError
 from replog.process.resource_limits import lacking
-from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.lmdb.environment import DATA_FILE, lost_locks
 
 from .row_checksums import TREE_NAMES
 
@@ -59,6 +61,8 @@ class StateFile:
                 f"{self.data_path} is gone: it was moved, removed or unmounted while the node ran. Bring it back and "
                 f"start the node again; if only {self.path} is lost, just start the node."
             )
+        if isinstance(error, lmdb.BadRslotError):
+            return lost_locks(self.path)
         lack = lacking(f"{self.data_path} can't be read", error)
         return lack or StorageError(f"{self.data_path} can't be read: {error}. {rebuild(self.path)}.")
 

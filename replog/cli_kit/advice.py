@@ -19,9 +19,23 @@ _CHANGING = (
     r"shop (customer|order|product|stock) (?!list|show|export)\w+",
 )
 _QUOTED = re.compile(rf"`(?![^`]*--endpoints)(({'|'.join(_CHANGING)})( [^`]*)?)`")
+_WITHOUT_ARGUMENTS = re.compile(
+    r"(replog ((re)?join|submit|(log|member|table|timer) [\w-]+|upgrade proceed$)|shop \w+ (?!expire)\w+)( --.*)?"
+)
+"""Matches a command that needs arguments, if the advice gives at most its flags."""
 
 
-def with_endpoints(advice: str) -> str:
-    """Add the user's endpoints to each command in ``advice`` that is in backticks and can change a cluster."""
-    named = ",".join(named_endpoints.get())
-    return _QUOTED.sub(lambda found: f"`{found[1]} --endpoints {shlex.quote(named)}`", advice) if named else advice
+def with_endpoints(advice: str, *, is_ambiguous: bool = False) -> str:
+    """Add the user's endpoints to each command in ``advice`` that is in backticks and can change a cluster.
+
+    A command with endpoints looks ready to paste, so ``...`` marks the arguments that it still lacks.
+
+    Args:
+        is_ambiguous: The endpoints lead to several clusters. The user must choose, so add a placeholder instead.
+    """
+    named = "ADDRESS" if is_ambiguous else ",".join(named_endpoints.get())
+
+    def complete(found: re.Match[str]) -> str:
+        return f"`{found[1]}{' ...' * bool(_WITHOUT_ARGUMENTS.fullmatch(found[1]))} --endpoints {shlex.quote(named)}`"
+
+    return _QUOTED.sub(complete, advice) if named else advice

@@ -150,9 +150,15 @@ def render_cluster(report: ClusterReport, *, width: int) -> Group:
     if (status := upgrade_status_of(report)) is not None and (line := describe_code(status)):
         lines.append(Text(shown(f"code: {line}")))
     lines += [Text(line) for line in saved_lines(report.saved)]
-    for step in report.next_steps:
-        lines.append(Text.assemble(("next: ", "bold"), with_endpoints(step)))
+    for step in advised_steps(report):
+        lines.append(Text.assemble(("next: ", "bold"), step))
     return Group(*lines)
+
+
+def advised_steps(report: ClusterReport) -> list[str]:
+    """Return the report's next steps, with endpoints in their commands."""
+    clusters = {(member.cluster_id, member.is_namesake) for member in report.members if member.cluster_id}
+    return [with_endpoints(step, is_ambiguous=len(clusters) > 1) for step in report.next_steps]
 
 
 def round_trips_line(report: ClusterReport) -> str:

@@ -90,8 +90,9 @@ _NO_ROOM = "its disk is full. Free some space, then run the command again."
 _HALF_RESTORED = "a restore into this directory was interrupted; run the same restore command again."
 _RESTORE_NEEDS_EMPTY = "A restore needs an empty directory; specify an empty or new one."
 _REPLACE = (
-    "keep the directory for inspection and replace the node with `replog join --replace` "
-    f'(see "replace a dead node" in {DOCS}/operate/membership.md)'
+    "keep the directory for inspection and replace the node with `replog join DIR --address HOST:PORT --replace NODE` "
+    f'(see "replace a dead node" in {DOCS}/operate/membership.md). '
+    "If it is the cluster's only node, restore a backup instead (`replog restore BACKUP DIR`)"
 )
 
 

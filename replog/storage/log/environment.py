@@ -55,8 +55,9 @@ _NEW_MAP_BYTES: Final = 16 * 2**20
 
 UNUSABLE_LOG_ADVICE: Final = (
     "the node can't start from it, and never starts with an empty log instead. Keep the directory for inspection "
-    "(`replog verify` gives details) and replace the node with `replog join --replace`; "
-    f'see "replace a dead node" in {DOCS}/operate/membership.md'
+    "(`replog verify` gives details) and replace the node with `replog join DIR --address HOST:PORT --replace NODE`; "
+    f'see "replace a dead node" in {DOCS}/operate/membership.md. '
+    "If it is the cluster's only node, restore a backup instead (`replog restore BACKUP DIR`)"
 )
 
 

@@ -98,3 +98,26 @@ def test_every_command_that_takes_endpoints_gets_them_or_only_reads(named):
         if with_endpoints(f"`{name} --json`").endswith(" --endpoints a:1,b:2`") != is_changing:
             wrong.append(name)
     assert wrong == []
+
+
+def test_a_command_that_lacks_required_arguments_shows_a_placeholder(named):
+    reference = (Path(__file__).parents[3] / "docs/reference/cli.md").read_text()
+    usages = re.findall(r"^((?:replog|shop)(?: [a-z][a-z-]*)+) (.*)\[OPTIONS\]$", reference, re.M)
+    assert len(usages) > 50
+    for name, arguments in usages:
+        if "--endpoints" in (advice := with_endpoints(f"`{name}`")) and not arguments.startswith("["):
+            assert ("..." in advice) == bool(arguments), advice
+    assert "--replace ... --endpoints" in with_endpoints("`replog join --replace`")
+    assert "..." not in with_endpoints("`replog upgrade proceed --without n3`, `replog compact --erase`")
+
+
+@pytest.mark.parametrize("flags", [[], ["--json"]])
+@pytest.mark.parametrize("other", [{}, {"cluster_id": "ab" * 16}], ids=["same name", "other name"])
+def test_advice_never_names_the_endpoints_of_two_clusters(replog, flags, other, monkeypatch):
+    async def survey(*_, **__):
+        members = [up(1), up(2), down(3), attrs.evolve(up(4), **other)]
+        return judge(members, voter_count=3, rival_leaders=[] if other else ["n1", "n4"])
+
+    monkeypatch.setattr(status_poll, "survey", survey)
+    printed = replog("status", "--endpoints", "127.0.0.1:8,127.0.0.1:9", *flags).out
+    assert set(re.findall(r"--endpoints\s+(\S+)`", printed)) == {"ADDRESS"}

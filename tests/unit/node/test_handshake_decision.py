@@ -35,7 +35,7 @@ FAULTS: tuple[tuple[str, Any, str], ...] = (
     ("profile", FUTURE, "upgrade n1"),
     ("terms", compatibility_parameters(SessionOptions(sessions_max=7)), "sessions_max"),
     ("lineage", Lineage(b"other"), "two clusters"),
-    ("incarnation", b"reformatted", "replog join --replace"),
+    ("incarnation", b"reformatted", "--replace NODE"),
 )
 """In the order of the checks: a field of ``Hello``, a value that is refused, and words of the refusal."""
 

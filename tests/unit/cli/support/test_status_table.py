@@ -21,8 +21,8 @@ NODE  ROLE      ADDRESS        STATE            BALLOT     CHOSEN    APPLIED  LA
 n1    leader    10.0.0.1:7101  ok               17.n1   1,204,311  1,204,311    0  412 MB    1.9 ms  +3 ms  0.1.0
 n2    follower  10.0.0.2:7101  ok               17.n1   1,204,311  1,204,309    2  412 MB    1.9 ms  +3 ms  0.1.0
 n3    -         10.0.0.3:7101  down: timed out  -               -          -    -       -         -      -  -
-next: check n3 (timed out). If a disk is lost, run `replog join --replace`, never `replog init`; see "replace a
-dead node" in docs/operate/membership.md."""
+next: check n3 (timed out). If a disk is lost, run `replog join DIR --address HOST:PORT --replace NODE`, never
+`replog init`; see "replace a dead node" in docs/operate/membership.md."""
 
 NARROW = """\
 NODE  ROLE      ADDRESS        STATE     CHOSEN    APPLIED  LAG  SYNC p99

@@ -34,7 +34,7 @@ def test_one_voter_down_is_degraded_but_writable() -> None:
     assert (report.verdict, report.can_write) == ("degraded", True)
     assert report.summary == "2 of 3 voters up, n1 leads, writes OK, one more failure stops writes"
     assert "n3 (refused)" in report.next_steps[0]
-    assert "run `replog join --replace`, never `replog init`" in report.next_steps[0]
+    assert "run `replog join DIR --address HOST:PORT --replace NODE`, never `replog init`" in report.next_steps[0]
 
 
 def test_the_advice_for_a_hung_node_is_to_check_its_disk() -> None:

@@ -140,6 +140,7 @@ def test_a_log_without_an_identity_file_is_refused(directory: Path) -> None:
     (directory / IDENTITY_FILE).unlink()
     text = refusal(directory, Refused)
     assert f"{directory / IDENTITY_FILE} is missing" in text
+    assert "only node, restore a backup" in text
     assert "replace a dead node" in text
 
 
@@ -291,6 +292,7 @@ def test_a_missing_log_is_refused_instead_of_recreated(directory: Path) -> None:
     text = refusal(directory, StorageError)
     assert str(directory / LOG_FOLDER / DATA_FILE) in text
     assert "never starts with an empty log" in text
+    assert "only node, restore a backup" in text
 
 
 @pytest.mark.parametrize("size", [0, 100, 4096, 3 * 4096, 6 * 4096])

@@ -394,15 +394,14 @@ class Term:
         timeout_s = None if timeout is None else timeout_checked(timeout)
 
         async def wait_for_end() -> None:
-            async with asyncio.timeout(timeout_s):
-                await self._term.wait()
+            with suppress(TimeoutError):  # here, because a signal handler may raise one in the caller's thread
+                async with asyncio.timeout(timeout_s):
+                    await self._term.wait()
 
         try:
             self._runner.call(wait_for_end())
         except Unavailable:  # The replica is closing.
             return True
-        except TimeoutError:
-            pass
         return not self.is_active
 
 

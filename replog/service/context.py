@@ -12,6 +12,7 @@ import msgspec
 
 from replog.apply.deploys.versions import ID_FLOORS, POSTPONED_TIMERS
 from replog.errors import error_text
+from replog.process.signal_handlers import raise_if_from_signal_handler
 
 if TYPE_CHECKING:
     from replog.apply.execution.state_access import Reader, StagedState
@@ -139,6 +140,12 @@ def _in_steps(items: Iterator[Any], view: Reader) -> Iterator[Any]:
     while some := list(islice(items, ITEMS_PER_CHECKPOINT)):
         view.checkpoint()
         yield from some
+
+
+def raise_if_interrupted(error: BaseException) -> None:
+    """Raise a caught exception again if a signal handler has raised it. Inside a command or query, do nothing."""
+    if running.get(None) is None:
+        raise_if_from_signal_handler(error)
 
 
 def current_frame(what: str) -> Frame:

@@ -21,7 +21,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeVar, overload
 import msgspec
 
 from replog.errors import Rejected
-from replog.service.context import running
+from replog.service.context import raise_if_interrupted, running
 from replog.service.values import constraints
 from replog.service.values.annotations import Resolver, packed_default
 from replog.service.values.batch_decoding import REPLY_BYTES_MIN, reply_decoder
@@ -55,6 +55,7 @@ from .parameter_defaults import with_usable_defaults
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _SEQUENCES: Final = (list, tuple)
+_CALL_OPTIONS: Final = ("timeout", "consistency", "min_slot", "idempotency_key")
 _RESULT: Final = 0
 _REJECTION: Final = 1
 NO_RESULT: Final = pack((_RESULT, None))
@@ -364,7 +365,13 @@ class Method:
         try:
             return self.signature.bind_partial(*args, **kwargs).arguments
         except TypeError as error:
-            raise TypeError(f"{self._title}: {error}") from None
+            raise self._binding_error(error, kwargs) from None
+
+    def _binding_error(self, error: TypeError, kwargs: Mapping[str, Any]) -> TypeError:
+        """Return the error for arguments that do not fit. A command can store its text, so there it must not change."""
+        options = ", ".join(f"{name}=..." for name in _CALL_OPTIONS if name in kwargs and name not in self.parameters)
+        advice = f"; use client.with_options({options}).call(...)" if options and running.get(None) is None else ""
+        return TypeError(f"{self._title}: {error}{advice}")
 
     def _bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
         given = dict(zip(self._positional, args))  # noqa: B905 - the keyword would double the cost
@@ -377,7 +384,7 @@ class Method:
         try:
             return self.signature.bind(*args, **kwargs).arguments
         except TypeError as error:
-            raise TypeError(f"{self._title}: {error}") from None
+            raise self._binding_error(error, kwargs) from None
 
     def unstructure(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Convert a call's arguments, given by parameter name, to the built-in types that MessagePack can encode.
@@ -442,8 +449,8 @@ class Method:
         if len(reply) >= REPLY_BYTES_MIN and self._reply_decoder is not None:
             try:
                 return self._reply_decoder(reply)
-            except Exception:  # a rejection, or a result that only the shape can decode or refuse
-                pass
+            except Exception as error:  # a rejection, or a result that only the shape can decode or refuse
+                raise_if_interrupted(error)
         try:
             status, plain = unpack(reply)
             if status == _RESULT:
@@ -451,6 +458,7 @@ class Method:
             scope, versions = self._resolver.names_seen_by(self.function), [version for version, _ in self.declared_in]
             rejection = rejections.structure(plain, scope, versions, is_trusted=is_trusted)
         except (msgspec.DecodeError, TypeError, ValueError, ArithmeticError) as error:
+            raise_if_interrupted(error)
             problem = error.of("the result") if isinstance(error, Mismatch) else error
             raise TypeError(
                 f"{self._title} ran, but its reply does not fit this program's types ({problem}); check that the "

@@ -521,7 +521,14 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     def _bound(self, bound: object) -> bytes:
         is_partial = isinstance(bound, tuple) and any(issubclass(cls, tuple) for cls in self._codec.key.classes)
-        return self._prefix + keys.encode(bound) if is_partial else self._stored_key(bound)
+        try:
+            return self._prefix + keys.encode(bound) if is_partial else self._stored_key(bound)
+        except TypeError as error:
+            is_local = (frame := running.get(None)) is None or frame.state.is_local  # in the log, no text may change
+            if is_local and not is_partial and any(issubclass(cls, tuple) for cls in self._codec.key.classes):
+                items = tuple(bound) if isinstance(bound, list) else (bound,)
+                raise TypeError(f"{error}; to select keys by their first items, pass {items!r:.100}") from None
+            raise
 
     # --- watching ---
 

@@ -21,6 +21,8 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from replog.service.context import raise_if_interrupted
+
 from .record_codecs import Record
 from .value_codecs import NONE, SCALARS, Constraint, Fixed, Invalid, Items, Nullable, Pairs, Shape, Union
 
@@ -155,6 +157,7 @@ def pydantic_test(cls: type, metadata: Sequence[Any]) -> Callable[[Any], None]:
         try:
             adapter().validate_python(value)
         except Exception as error:
+            raise_if_interrupted(error)
             raise Invalid(f"is invalid: {error!s:.300}") from None
 
     return test

@@ -14,6 +14,8 @@ from functools import cache, partial
 from importlib import import_module
 from typing import Any, Final, NoReturn, cast
 
+from replog.service.context import raise_if_interrupted
+
 from .lazy_annotations import signature_of
 
 Schema = dict[str, Any]
@@ -126,7 +128,8 @@ def _with_stand_in(schema: Schema, *, is_copy: bool) -> Schema:
         if post_init and is_model:
             try:
                 record.model_post_init(None)
-            except Exception:
+            except Exception as error:
+                raise_if_interrupted(error)
                 if not (is_copy and _uses_context(record.model_post_init)):
                     raise
                 _skips.get().add("context")
@@ -201,6 +204,7 @@ def _run_or_skip(kind: str, function: Validate, value: Any, *further: Any) -> An
     try:
         return function(given, handle, *infos) if is_wrap else function(given, *infos)
     except Exception as error:
+        raise_if_interrupted(error)
         if any(info.is_context_read for info in infos):
             _skips.get().add("context")
         elif is_parsing and isinstance(error, (*_WRONG_TYPE, _NotInInput)):

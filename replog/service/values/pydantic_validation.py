@@ -25,6 +25,8 @@ from typing import Annotated, Any, Final, NamedTuple, NotRequired, Required, get
 
 from typing_extensions import TypedDict
 
+from replog.service.context import raise_if_interrupted
+
 from . import constraints
 from .codec_rules import NEEDS_VERSION_12, Mode, in_mode, mode
 from .ordered_sets import OrderedSet
@@ -194,7 +196,8 @@ def _is_changed_by_constructor(shape: Shape, plain: Any) -> bool:
     sent = pack(plain)
     try:
         return pack(shape.unstructure(in_mode(Mode.VERSION_11, shape.structure, unpack(sent)))) != sent
-    except Exception:  # a validator may raise anything
+    except Exception as error:  # a validator may raise anything
+        raise_if_interrupted(error)
         return True
 
 
@@ -329,7 +332,8 @@ class RecordValidator:
         self._check_nested(given)
         try:
             return self.build(given)
-        except Exception:  # a ``TypeAdapter`` may have built the instance with a context
+        except Exception as error:  # a ``TypeAdapter`` may have built the instance with a context
+            raise_if_interrupted(error)
             with recording_skips() as skips:
                 rebuilt = _ask(self._validate_copy, self.as_input(given), self._record)
             if skips != {"context"}:
@@ -412,6 +416,7 @@ def refusing_on_error(validate: Callable[[Any], Any], value: Any) -> Any:
     except Mismatch:
         raise
     except Exception as error:
+        raise_if_interrupted(error)
         frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
         own = (one for one in frames if not one.f_globals.get("__name__", "").startswith(_LIBRARIES))
         raiser = next((f"the validator {one.f_code.co_name}" for one in own), "pydantic")

@@ -16,7 +16,7 @@ from types import FunctionType
 from typing import Any, Final, NamedTuple, Self
 
 from replog.apply.deploys.versions import OWN_DEFAULTS
-from replog.service.context import has_cluster_version, running
+from replog.service.context import has_cluster_version, raise_if_interrupted, running
 
 from .codec_rules import Mode, has_current_rules, mode
 from .record_kinds import (
@@ -278,6 +278,7 @@ class Record(Shape):
         Otherwise, a deploy with a stricter validator would make old rows unreadable. A timer's argument counts as
         stored too. For any other argument, this raises ``error``.
         """
+        raise_if_interrupted(error)
         if self._allowed is not None and not ((frame := running.get(None)) and frame.is_timer):
             raise error
         if isinstance(error, LOCAL_ERRORS) or mode.get() in (Mode.NO_RESTORING, Mode.INPUT) or not has_current_rules():

@@ -9,12 +9,13 @@ import dataclasses
 import inspect
 import types
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
 from functools import cache
 from typing import Annotated, Any, Final, NamedTuple
 
 import attrs
 import msgspec
+
+from replog.service.context import raise_if_interrupted
 
 from .lazy_annotations import signature_of
 from .value_codecs import SCALARS
@@ -285,8 +286,10 @@ def restored(cls: Any, arguments: Mapping[str, Any]) -> Any:
         msgspec.structs.force_setattr(record, "__class__", cls)
         return record
     record = object.__new__(cls)
-    with suppress(Exception):
+    try:
         record.__init__(**arguments)
+    except Exception as error:
+        raise_if_interrupted(error)
     for name, value in values.items():
         object.__setattr__(record, name, value)
     return record

@@ -22,7 +22,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from replog.service.context import running
+from replog.service.context import raise_if_interrupted, running
 
 from .value_codecs import INT, STR, Fixed, Invalid, Items, Mismatch, Shape
 
@@ -214,6 +214,7 @@ def with_rules(zone: object) -> TimeZone:
     try:
         return from_tzif(zone.key, read_tzif(zone.key))
     except (OSError, ImportError, ValueError, IndexError, struct.error) as error:
+        raise_if_interrupted(error)
         raise Invalid(f"is {zone.key}, whose rules cannot be read on this host ({error})") from None
 
 

@@ -19,6 +19,7 @@ from typing import Any, Final
 from replog.errors import CommandFailed, IdempotencyConflict, Rejected
 from replog.service.calls.methods import NO_RESULT, OUTDATED_REPLY, Method, decode_request, is_rejection
 from replog.service.class_members import Layout, has_migrated_values
+from replog.service.context import raise_if_interrupted
 from replog.service.tables.down_check import reads_back
 from replog.service.values.value_codecs import Shape, pack, unpack
 
@@ -125,6 +126,7 @@ class ConvertingCaller:
             try:
                 arguments[name] = _down(arguments[name], method.parameters[name], form.converting.parameters[name])
             except Exception as error:
+                raise_if_interrupted(error)
                 raise ValueError(
                     f"version {version} cannot store the argument {name} of {method.name} ({error!r:.200})"
                 ) from error
@@ -137,6 +139,7 @@ class ConvertingCaller:
         except (Rejected, TypeError):
             raise
         except Exception as error:
+            raise_if_interrupted(error)
             if codec is self._method:
                 raise
             raise TypeError(f"{codec.name} ran, but up= cannot convert its result ({error!r:.200})") from error

@@ -63,6 +63,7 @@ class LimitedProtocol(HttpToolsProtocol):
         """Close the connection that has been idle longest, to free a slot for an active client."""
         oldest = next(iter(_idle_connections))
         del _idle_connections[oldest]
+        self.connections.discard(oldest)  # otherwise uvicorn counts it, and answers 503, until connection_lost runs
         oldest.transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:

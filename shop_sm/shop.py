@@ -96,23 +96,6 @@ class Shop(StateMachine, version=NEWEST_VERSION, min_version=1):
     long_queries = True
     __has_own_versions = False
 
-    def __init_subclass__(cls, **arguments: Any) -> None:
-        """Record whether the subclass declares its own ``version``, or inherits one from a base before ``Shop``."""
-        super().__init_subclass__(**arguments)
-        mixins = [base for base in cls.__mro__[: cls.__mro__.index(Shop)] if not issubclass(base, Shop)]
-        is_inherited = any(issubclass(base, StateMachine) and version_range(base)[1] > 1 for base in mixins)
-        if arguments.get("version") is not None or is_inherited:
-            cls.__has_own_versions = True
-
-    def shop_version_at(self, version: int) -> int:
-        """Return the version of the shop's rules that applies while ``version`` of this class is in force.
-
-        A subclass that declares its own ``version`` stays at the shop's version 3, because its log may already have a
-        version 4 with another meaning. To adopt the shop's version 4 in its version 5, it overrides this method to
-        return ``4 if version >= 5 else min(version, 3)``.
-        """
-        return min(version, 3) if self.__has_own_versions else version
-
     def apply(self, state: TimerState, command: LogCommand) -> bytes:
         if command.is_from_first_release:
             apply_old_command(state, command.payload, command.time_ms)
@@ -121,13 +104,10 @@ class Shop(StateMachine, version=NEWEST_VERSION, min_version=1):
             wanted = decode_command(command.payload)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return MALFORMED
-        version = self.shop_version_at(command.version)
-        context = load_context(state, command.time_ms, version)
-        if version >= 4 and not context.unpaid_index:
-            if unpaid_index.is_new_shop(state):  # a new cluster runs no migration
-                context.unpaid_index = INDEX_COMPLETE
-            else:  # until the shop's own migration begins, the version may be that of a class that delegates to it
-                version = context.version = 3
+        context = load_context(state, command.time_ms, self.shop_version_at(command.version))
+        if context.version >= 4 and not context.unpaid_index:
+            settle_version_4(state, context)
+        version = context.version
         if version < NEWEST_VERSION and version_needed(wanted) > version:
             return MALFORMED
         if version == 1:
@@ -165,6 +145,31 @@ class Shop(StateMachine, version=NEWEST_VERSION, min_version=1):
 
     def violations(self, view: StateView) -> Iterable[str]:
         return find_violations(view)
+
+    def shop_version_at(self, version: int) -> int:
+        """Return the version of the shop's rules that applies while ``version`` of this class is in force.
+
+        A subclass that declares its own ``version`` stays at the shop's version 3, because its log may already have a
+        version 4 with another meaning. To adopt the shop's version 4 in its version 5, it overrides this method to
+        return ``4 if version >= 5 else min(version, 3)``.
+        """
+        return min(version, 3) if self.__has_own_versions else version
+
+    def __init_subclass__(cls, **arguments: Any) -> None:
+        """Record whether the subclass declares its own ``version``, or inherits one from a base before ``Shop``."""
+        super().__init_subclass__(**arguments)
+        mixins = [base for base in cls.__mro__[: cls.__mro__.index(Shop)] if not issubclass(base, Shop)]
+        is_inherited = any(issubclass(base, StateMachine) and version_range(base)[1] > 1 for base in mixins)
+        if arguments.get("version") is not None or is_inherited:
+            cls.__has_own_versions = True
+
+
+def settle_version_4(state: State, context: CommandContext) -> None:
+    """Decide whether version 4 applies to a shop whose migration to it has not begun, and update ``context``."""
+    if unpaid_index.is_new_shop(state):  # a new cluster runs no migration
+        context.unpaid_index = INDEX_COMPLETE
+    else:  # the version may be that of a class that delegates to the shop
+        context.version = 3
 
 
 def run(state: State, command: Command, context: CommandContext) -> Result:

@@ -89,7 +89,6 @@ class KnownTotals:
 
 
 SAMPLE_TOTALS = KnownTotals(orders=6_919, customers=2_357, units=16_479, revenue_minor=24_409_194)
-MASTER_TOTALS = KnownTotals(orders=69_659, customers=23_570, units=167_881, revenue_minor=250_031_563)
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Regression tests for the eleven mistakes of the system that this project replaces, numbered by mistake.
+"""Common mistakes in a shop on Paxos, such as overwriting a chosen order or placing a retried one twice.
 
 The consensus tests run shop orders through the real Paxos core. The shop tests use the real state machine.
 """
@@ -70,7 +70,7 @@ def submit(trio: ThreeReplicas, order: bytes) -> None:
     trio.run(0.5)
 
 
-def test_1_a_later_order_does_not_overwrite_a_chosen_one() -> None:
+def test_a_later_order_does_not_overwrite_a_chosen_one() -> None:
     """Each order gets its own slot, the same on every replica, and later orders do not change it."""
     trio = ThreeReplicas()
     trio.run(1.0)
@@ -84,7 +84,7 @@ def test_1_a_later_order_does_not_overwrite_a_chosen_one() -> None:
     assert orders_released(trio, N2) == orders_released(trio, N3) == after
 
 
-def test_2_an_accepted_order_found_in_phase_1_is_adopted() -> None:
+def test_an_accepted_order_found_in_phase_1_is_adopted() -> None:
     """A candidate that learns of an accepted order in phase 1 proposes that order before any value of its own."""
     order = encode_value(SlotBatch(1, [FIRST]))
     role, turn = proposer()
@@ -96,7 +96,7 @@ def test_2_an_accepted_order_found_in_phase_1_is_adopted() -> None:
     assert proposed(turn)[0].value == order
 
 
-def test_3_a_restarted_server_remembers_what_it_promised_and_accepted() -> None:
+def test_a_restarted_server_remembers_what_it_promised_and_accepted() -> None:
     """An acceptor replies only after its write. After a restart, it rejects lower ballots and reports its vote."""
     turn = Outbox(N1)
     role = acceptor(turn)
@@ -118,7 +118,7 @@ def test_3_a_restarted_server_remembers_what_it_promised_and_accepted() -> None:
     assert [record.value for record in answer.accepted] == [b"v"]
 
 
-def test_4_an_acceptor_that_missed_the_prepare_accepts() -> None:
+def test_an_acceptor_that_missed_the_prepare_accepts() -> None:
     """An acceptor accepts any ballot at or above its promise, not only the ballot that it promised."""
     turn = Outbox(N1)
     role = acceptor(turn, recovered(promise=ballot(2, 3)))
@@ -128,7 +128,7 @@ def test_4_an_acceptor_that_missed_the_prepare_accepts() -> None:
     assert role.promise == ballot(7, 2)
 
 
-def test_5_two_coordinators_never_share_a_ballot_not_even_after_a_restart() -> None:
+def test_two_coordinators_never_share_a_ballot_not_even_after_a_restart() -> None:
     """A ballot contains its node's id, and a restarted node uses only ballots above its stored promise."""
     assert ballot(3, 1) != ballot(3, 2)
     assert ballot(3, 1) < ballot(3, 2) < ballot(4, 1)
@@ -157,7 +157,7 @@ def test_5_two_coordinators_never_share_a_ballot_not_even_after_a_restart() -> N
     )
 
 
-def test_6_a_retried_request_is_not_a_second_order() -> None:
+def test_a_retried_request_is_not_a_second_order() -> None:
     """A command resent in the same or a new session reserves no more stock, and keeps its original result."""
     shop = stocked_shop()
     first = shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 2)]))
@@ -168,7 +168,7 @@ def test_6_a_retried_request_is_not_a_second_order() -> None:
     assert shop.stock("tea") == (8, 2, 0)
 
 
-def test_6_ids_and_dates_are_the_same_on_every_server() -> None:
+def test_ids_and_dates_are_the_same_on_every_server() -> None:
     """Two replicas that apply the same log store identical bytes: dates come from the log, and ids from the client."""
     one, other = stocked_shop(), stocked_shop()
     for shop in (one, other):
@@ -177,7 +177,7 @@ def test_6_ids_and_dates_are_the_same_on_every_server() -> None:
     assert one.applier.digest == other.applier.digest
 
 
-def test_6_a_server_that_was_down_learns_what_it_missed() -> None:
+def test_a_server_that_was_down_learns_what_it_missed() -> None:
     """A node that was down when an order was chosen learns it on its return, in the same slot."""
     trio = ThreeReplicas()
     trio.run(1.0)
@@ -191,7 +191,7 @@ def test_6_a_server_that_was_down_learns_what_it_missed() -> None:
     assert [order for _, order in orders_released(trio, away)] == [FIRST]
 
 
-def test_7_a_minority_of_the_members_chooses_nothing() -> None:
+def test_a_minority_of_the_members_chooses_nothing() -> None:
     """A quorum counts all members, reachable or not, so an isolated leader chooses nothing and steps down."""
     trio = ThreeReplicas()
     trio.run(1.0)
@@ -205,7 +205,7 @@ def test_7_a_minority_of_the_members_chooses_nothing() -> None:
     assert not trio.replicas[alone].is_leading
 
 
-def test_8_an_order_is_checked_before_anything_is_stored() -> None:
+def test_an_order_is_checked_before_anything_is_stored() -> None:
     """An order with an unknown product or customer, an invalid line or too little stock changes no record."""
     shop = stocked_shop()
     before = dict(shop.store.scan(b"", None))
@@ -221,7 +221,7 @@ def test_8_an_order_is_checked_before_anything_is_stored() -> None:
     assert dict(shop.store.scan(b"", None)) == before
 
 
-def test_8_shipping_needs_exact_payment_and_totals_are_integers() -> None:
+def test_shipping_needs_exact_payment_and_totals_are_integers() -> None:
     """An unpaid order cannot be shipped, only the exact amount pays it, and its total is an integer."""
     shop = stocked_shop()
     placed = shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 3)]))
@@ -233,7 +233,7 @@ def test_8_shipping_needs_exact_payment_and_totals_are_integers() -> None:
     assert not isinstance(shop.do(ShipOrder("o-1")), Refusal)
 
 
-def test_9_a_value_accepted_by_one_acceptor_is_not_chosen() -> None:
+def test_a_value_accepted_by_one_acceptor_is_not_chosen() -> None:
     """A value is chosen only with a quorum's votes, not because a single acceptor holds it."""
     lone = AcceptedSlot(Slot(1), ballot(1, 1), 1, encode_value(SlotBatch(1, [FIRST])))
     role, _ = leading()
@@ -247,7 +247,7 @@ def test_9_a_value_accepted_by_one_acceptor_is_not_chosen() -> None:
 
 
 @pytest.mark.slow
-def test_10_an_order_needs_no_prepare_and_a_read_changes_no_state() -> None:
+def test_an_order_needs_no_prepare_and_a_read_changes_no_state() -> None:
     """Under a stable leader no order is preceded by a Prepare, and a read changes no state."""
     trio = ThreeReplicas()
     trio.run(1.0)
@@ -266,7 +266,7 @@ def test_10_an_order_needs_no_prepare_and_a_read_changes_no_state() -> None:
     assert shop.applier.digest == digest
 
 
-def test_10_a_new_leader_accepts_orders_after_the_leader_dies() -> None:
+def test_a_new_leader_accepts_orders_after_the_leader_dies() -> None:
     """The cluster has no single point of failure: after the leader dies, a new leader accepts orders."""
     trio = ThreeReplicas()
     trio.run(1.0)
@@ -287,7 +287,7 @@ FOREIGN = {"change_feed_follower.py", "payments.py"}
 
 
 @pytest.mark.slow
-def test_11_no_error_is_swallowed_in_the_shop() -> None:
+def test_no_error_is_swallowed_in_the_shop() -> None:
     """The shop has no bare ``except``, no handler that only passes, and no broad handler outside ``FOREIGN``."""
     root = Path(shop_sm.__file__).parent
     for path in sorted(root.rglob("*.py")):
@@ -300,7 +300,7 @@ def test_11_no_error_is_swallowed_in_the_shop() -> None:
                 assert not all(isinstance(one, ast.Pass) for one in node.body), f"{path.name}:{node.lineno}: pass"
 
 
-def test_11_passwords_are_hashed_and_a_non_members_prepare_is_ignored() -> None:
+def test_passwords_are_hashed_and_a_non_members_prepare_is_ignored() -> None:
     """Commands carry a password only as a hash, and a Prepare from a non-member does not disturb the leader."""
     fields = {
         field.lower()
@@ -321,7 +321,7 @@ def test_11_passwords_are_hashed_and_a_non_members_prepare_is_ignored() -> None:
     assert [kind for _, kind in trio.notices].count(NoticeKind.BECAME_LEADER) == 1
 
 
-def test_6_a_command_in_an_expired_session_is_refused_and_not_run_twice() -> None:
+def test_a_command_in_an_expired_session_is_refused_and_not_run_twice() -> None:
     """A command in an expired session gets ``SessionGone``. In a new session, the order id deduplicates a retry."""
     shop = stocked_shop()
     first = shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 2)]))

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
+from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber, note
 from replog.errors import ConfigError
 from shop_sm.answers import NotFound, ProductAnswer
 from shop_sm.client import ShopClient
 from shop_sm.commands import ChangeProduct, PutProduct
+from shop_sm.limits import PAGE_MAX
+from shop_sm.model.currencies import DEFAULT_CURRENCY
 from shop_sm.model.money import format_money, parse_money
 from shop_sm.model.validation import normalize_name
 from shop_sm.results import ProductStored, Refusal, SingleResult
 
 from .connection import collect, with_shop
 from .output import present, present_fields, present_list, products_table
-
-NEW_CURRENCY = "USD"
 
 
 def put_product(
@@ -46,7 +46,12 @@ def put_product(
 
     async def put(shop: ShopClient) -> SingleResult:
         known = await shop.product(sku)
-        return await shop.run(change_of(sku, known, name, price, currency, picture_url, is_sold=sell))
+        change = change_of(sku, known, name, price, currency, picture_url, is_sold=sell)
+        if currency is None and isinstance(known, NotFound):
+            products, _ = await collect(shop.products(), PAGE_MAX)  # if these all have the default, it is no surprise
+            if others := ", ".join(sorted({one.currency for one in products} - {DEFAULT_CURRENCY})):
+                note(f"the price is read as {DEFAULT_CURRENCY}, but the shop has products in {others}; see --currency")
+        return await shop.run(change)
 
     result = with_shop(endpoints, timeout, put)
     sentence = f"{sku} is at revision {result.revision}" if isinstance(result, ProductStored) else ""
@@ -70,7 +75,7 @@ def change_of(
     if isinstance(known, NotFound):
         if name is None or price is None:
             raise ConfigError(f"there is no product {sku!r} yet, and a new one needs both --name and --price")
-        currency = NEW_CURRENCY if currency is None else currency
+        currency = DEFAULT_CURRENCY if currency is None else currency
         return ChangeProduct(PutProduct(sku, name, price_of(price, currency), currency, picture_url or ""), 0)
     currency = known.currency if currency is None else currency
     if price is None and currency != known.currency:

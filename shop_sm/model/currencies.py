@@ -16,3 +16,6 @@ _DECIMALS_OF = {
 }
 DECIMALS = {currency: decimals for decimals, names in _DECIMALS_OF.items() for currency in names.split()}
 """The number of decimal places of each ISO 4217 currency that has a minor unit."""
+
+DEFAULT_CURRENCY = "USD"
+"""The currency that the commands and the back office assume if nothing names one."""

@@ -6,9 +6,11 @@ own columns, and then read like those.
 
 from __future__ import annotations
 
+import copy
 import html
 import time
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import attrs
@@ -17,11 +19,12 @@ from replog.errors import Unavailable
 from shop_sm.answers import ProductAnswer
 from shop_sm.commands import ImportProduct, PutProduct
 from shop_sm.limits import PICTURE_URL_BYTES_MAX, PRICE_MINOR_MAX
+from shop_sm.model.currencies import DEFAULT_CURRENCY
 from shop_sm.model.money import format_amount
 from shop_sm.model.validation import check_imported_product
 
 from .formula_escaping import NO_VALUE, derived_id, escaped, keyword, read_text, with_digest, without_zero_fraction
-from .import_diagnostics import FileError
+from .import_diagnostics import FileError, Findings
 from .number_and_date_parsing import DAY_MS
 from .reader import Options, Reader
 from .table import Format, Row, Table, key_of, open_table
@@ -99,6 +102,7 @@ IS_WITHDRAWN = {
     **dict.fromkeys(("-1", "2"), True),  # WooCommerce: draft, pending review
 }
 PRODUCT_STATUSES = ("on sale", "withdrawn")
+CORRECT_CURRENCY = "import again with --currency and --update"
 ALLOWS_BACKORDERS = ("continue", "true", "yes", "1", "notify")
 ALWAYS_FOR_SALE_NAMED_MAX = 200
 """Each of these products needs a stock figure, so their note names more lines than other notes do."""
@@ -161,9 +165,13 @@ def read_products(path: Path, options: Options, load_catalogue: Callable[[], Cat
 
 def read_rows(rows: Rows, reader: Reader, catalogue: Catalogue) -> list[FileProduct]:
     products: dict[str, FileProduct] = {}
+    shared = shared_currency(rows, reader, catalogue)
+    others = ", ".join(sorted({one.currency for one in catalogue.values()} - {DEFAULT_CURRENCY}))
     for line, row in rows:
         with reader.reading(line):
-            one = read_product(row, reader, catalogue)
+            one = read_product(row, reader, catalogue, shared)
+            if others and reader.is_currency_assumed:
+                reader.note(f"the shop has products in {others}; if {DEFAULT_CURRENCY} is wrong, {CORRECT_CURRENCY}")
             first = products.setdefault(one.product.sku, one)
             if first is not one:
                 raise ValueError(f"sku {one.product.sku!r} is also on line {first.line}; SKUs must be unique")
@@ -171,9 +179,19 @@ def read_rows(rows: Rows, reader: Reader, catalogue: Catalogue) -> list[FileProd
     return list(products.values())
 
 
-def read_product(row: Row, reader: Reader, catalogue: Catalogue) -> FileProduct:
+def shared_currency(rows: Rows, reader: Reader, catalogue: Catalogue) -> str:
+    """Return the currency that all of the file's existing products have in the shop, or an empty string."""
+    found, quiet = set(), copy.copy(reader)
+    quiet.findings = Findings()  # the notes on the SKUs must appear only once
+    for _, row in rows:
+        with suppress(ValueError, KeyError):  # an invalid SKU, which is reported later, or a new one
+            found.add(catalogue[quiet.sku(row["sku"])].currency)
+    return found.pop() if len(found) == 1 else ""
+
+
+def read_product(row: Row, reader: Reader, catalogue: Catalogue, shared: str) -> FileProduct:
     sku, name = reader.sku(row["sku"]), reader.name(row["name"])
-    currency = reader.currency(row, catalogue[sku].currency if sku in catalogue else "")
+    currency = reader.currency(row, catalogue[sku].currency if sku in catalogue else "", shared)
     if not (sku and name):
         raise ValueError(
             f"{'name' if sku else 'sku'} is empty; fill in this cell, or delete the row if it is not a product"

@@ -12,6 +12,7 @@ from decimal import Decimal
 import attrs
 
 from shop_sm.limits import IDENTIFIER_CHARS_MAX, NAME_BYTES_MAX
+from shop_sm.model.currencies import DEFAULT_CURRENCY
 
 from .currency_names import currencies_of, currencies_of_amount
 from .formula_escaping import (
@@ -29,7 +30,6 @@ from .import_diagnostics import FileError, Findings
 from .number_and_date_parsing import Notation, currency_units
 from .table import Row, Table
 
-DEFAULT_CURRENCY = "USD"
 ID_FIELDS = ("order", "customer", "sku")
 COUNT_FIELDS = ("quantity", "stock")
 WHOLE_FLOAT = re.compile(r"(?:0|-?[1-9][0-9]*)([.,]0)")
@@ -96,7 +96,7 @@ class Reader:
         if table.ignored:
             self.findings.note(f"ignoring the columns {', '.join(map(repr, table.ignored))}")
 
-    def currency(self, row: Row, stored: str = "") -> str:
+    def currency(self, row: Row, stored: str = "", shared: str = "") -> str:
         """Return the one currency on which a row, the headers, the titles and ``--currency`` agree.
 
         If the file has none of these, the symbols of its amounts decide.
@@ -105,6 +105,7 @@ class Reader:
             stored: The currency that the row's product has in the shop. It applies unless the file contradicts it.
                 A catalogue can have several currencies, so other rows count only if this row has an ambiguous symbol
                 that cannot mean the stored currency.
+            shared: The currency that all of the file's existing products have. It takes the place of the default.
         """
         self.is_currency_assumed = False
         cell, given = row.get("currency", ""), self.options.currency
@@ -135,6 +136,9 @@ class Reader:
             raise FileError(
                 f"the column {self.currency_hint!r} may not be in {stored or DEFAULT_CURRENCY}; pass --currency"
             )
+        if shared and (shared in possible or not (possible or self.units or "currency" in row)):
+            self.note(f"the price is read as {shared}, like those of the file's existing products; see --currency")
+            return shared
         if DEFAULT_CURRENCY in possible:
             self.findings.note(f"{source}, which is read as {DEFAULT_CURRENCY}; see --currency")
         elif possible or self.units:

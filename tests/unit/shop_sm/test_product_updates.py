@@ -27,8 +27,11 @@ PRICES = "sku,name,price\n"
     [
         ("JPY", PRICES + 'a,A,"1,200"', (), ["1200 JPY"]),
         ("KWD", PRICES + "a,A,1.255", (), ["1.255 KWD"]),
-        ("EUR", PRICES + "a,A,9.50\nb,B,2", (), ["9.50 EUR", "2.00 USD"]),
-        ("CAD", PRICES + "a,A,$9.50\nb,B,$2", (), ["9.50 CAD", "2.00 USD"]),
+        ("EUR", PRICES + "a,A,9.50\nb,B,2", (), ["9.50 EUR", "2.00 EUR"]),
+        ("JPY", PRICES + "b,B,900\na,A,1200", (), ["1200 JPY", "900 JPY"]),
+        ("JPY", PRICES + "b,B,¥900\na,A,¥1200", (), ["1200 JPY", "900 JPY"]),
+        ("JPY", PRICES + "a,A,1200\nb,B,$2", (), ["1200 JPY", "2.00 USD"]),
+        ("CAD", PRICES + "a,A,$9.50\nb,B,$2", (), ["9.50 CAD", "2.00 CAD"]),
         ("JMD", "sku,name,price ($)\na,A,9.50", (), ["9.50 JMD"]),
         ("NOK", PRICES + "a,A,95 kr", (), ["95.00 NOK"]),
         ("JPY", PRICES + "a,A,1200\nb,B,€2", (), ["1200 JPY", "2.00 EUR"]),
@@ -105,3 +108,18 @@ def test_other_rows_explain_a_symbol_that_rules_out_the_stored_currency(
 def test_an_invalid_line_is_reported_without_a_cluster(run_import, log, monkeypatch, price, code):
     monkeypatch.setattr(type(log), "query", AsyncMock(side_effect=Unavailable("no node answers")))
     assert run_import("product", f"{PRICES}a,A,{price}", "--dry-run").code == code
+
+
+@pytest.mark.parametrize("existing", ["", "a,A,1\nb,B,0.01\n"])
+def test_a_new_product_that_defaults_to_usd_gets_a_warning(
+    run_import: Import, log: MemoryLog, shop: Shop, existing: str
+) -> None:
+    log.shop.do(c.Batch([c.PutProduct("a", "A", 1, "JPY"), c.PutProduct("b", "B", 1, "EUR")]))
+    assert "products in EUR, JPY" in run_import("product", f"{PRICES}{existing}c,C,9").err
+    assert "products in EUR, JPY" in shop("product", "put", "d", "--name", "D", "--price", "9").err
+    assert shop("product", "put", "e", "--name", "E", "--price", "9", "--currency", "USD").err == ""
+    assert exported(shop, "product", "currency") == ["JPY", "EUR", "USD", "USD", "USD"]
+
+
+def test_a_note_on_a_sku_names_its_line_once(run_import: Import) -> None:
+    assert "line 2: the sku looks like a date" in run_import("product", f"{PRICES}03-Mar,A,9").err

@@ -16,6 +16,7 @@ from shop_sm.model.erasure_steps import what_remains
 from shop_sm.model.validation import normalize_name, normalize_text
 from shop_sm.queries import LoginQuery
 from shop_sm.results import CustomerDiffers, Refusal, SingleResult, UnknownCustomer
+from shop_sm.tools.customer_lookup import find_namesakes, same_person_warning
 
 from .connection import with_shop
 from .output import counted, present, time_text
@@ -95,6 +96,8 @@ def password_customer(
     """
     command = ChangeLogin(customer, hasher().hash(read_password(password_file)))
     result = with_shop(endpoints, timeout, lambda shop: shop.run(command))
+    if isinstance(result, UnknownCustomer) and suggest_ids(customer, endpoints, timeout):
+        return present(result if json else NotFound("login with the ID", customer), "", is_refused=True, as_json=json)
     sentence = f"{customer} has a new password, and is logged out everywhere"
     code = present(result, sentence, is_refused=isinstance(result, Refusal), as_json=json)
     if isinstance(result, UnknownCustomer):
@@ -115,6 +118,9 @@ def forget_customer(
     Args:
         customer: The customer ID, which `shop customer show --name` finds. It cannot be used again.
     """
+    # Warn first: a repeat after a failure no longer has the name by which the other records are found.
+    for other in with_shop(endpoints, timeout, lambda shop: find_namesakes(shop.ask, customer)):
+        note(same_person_warning(other))
     result = with_shop(endpoints, timeout, lambda shop: shop.forget_customer(customer))
     if isinstance(result, Refusal):
         refusal = NotFound("customer with the ID", customer) if isinstance(result, UnknownCustomer) else result
@@ -125,6 +131,14 @@ def forget_customer(
         note(remainder)
     note("The deleted data stays in the nodes' files until you run `replog compact --erase`.")
     return code
+
+
+def suggest_ids(text: str, endpoints: Endpoints, timeout_s: float) -> bool:
+    """Print the IDs of the other customers that ``text`` can mean. Return whether there are any."""
+    others = with_shop(endpoints, timeout_s, lambda shop: find_namesakes(shop.ask, text))
+    for other in others:
+        note(f"{text} may mean the customer with the ID {other.customer}")
+    return bool(others)
 
 
 def hasher() -> PasswordHasher:
@@ -182,7 +196,9 @@ def show_customer(
 
     answer = with_shop(endpoints, timeout, find)
     sentence = ""
-    if not isinstance(answer, NotFound):
+    if isinstance(answer, NotFound):
+        suggest_ids(customer or name, endpoints, timeout)
+    else:
         details = f"{answer.name}  registered {time_text(answer.registered_ms)}" if answer.name else "forgotten"
         sentence = f"{answer.customer}  {details}"
     return present(answer, sentence, is_refused=isinstance(answer, NotFound), as_json=json)

@@ -162,3 +162,22 @@ def test_a_correction_keeps_only_an_address_that_is_stored_and_still_needed(orde
 
 def test_a_missing_address_is_a_difference_while_the_customer_is_not_forgotten() -> None:
     assert shop_with_bea().do(replace(CHECK_OUT, order="plain")) == r.OrderDiffers("plain")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("spelling", ["Bo.Smith@Example.com", "Bo Smith", "bo.o'neil@example.com"])
+def test_the_commands_name_the_other_record_of_a_person(
+    shop: Shop, log: MemoryLog, tmp_path: Path, spelling: str
+) -> None:
+    log.shop, file = ShopUnderTest(version=4), tmp_path / "orders.csv"
+    file.write_text(f"order,date,customer,sku,quantity,price,ship_to\nA,2024-01-15,{spelling},mug,1,9,{ADDRESS}\n")
+    shop("order", "import", file)
+    imported = log.shop.ask(q.OrderQuery("A")).customer
+    assert imported in shop("customer", "show", "--name", spelling).err
+    log.shop.do(c.SignUp("c-7", spelling, HASH))
+    for words in (["forget"], ["password", "--password-file", file]):
+        done = shop("customer", *words, spelling)
+        assert (done.code, imported in done.err, "c-7" in done.err, "register" in done.err) == (4, True, True, False)
+    assert imported in shop("customer", "forget", "c-7").err
+    assert log.shop.ask(q.OrderQuery("A")).ship_to == ADDRESS
+    assert "same person" not in shop("customer", "forget", imported).err

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
+import sys
+from contextlib import suppress
 
 import uvicorn
 
@@ -13,14 +16,56 @@ from replog.gateway import LimitedProtocol as BaseProtocol
 from .api.dispatch import encode
 from .app import Shopfront, WebOptions
 from .problems import Problem
+from .services.authentication import HAS_LEFT
 
 KEEP_ALIVE_S = 30
 CONNECTIONS_MAX = 2_000
 _CODES = {400: "NoRequest", 408: "TooSlow", 431: "HeadersTooLarge"}
 
 
+class _EarlyFirstByte:
+    """A transport that sends the first byte of a response, the H of ``HTTP/1.1``, before the response exists."""
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        transport.write(b"H")
+        self._transport, self._bytes_ahead = transport, 1
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._transport, name)
+
+    def write(self, data: bytes) -> None:
+        self._transport.write(data[self._bytes_ahead :])
+        self._bytes_ahead = 0
+
+
 class LimitedProtocol(BaseProtocol):
-    """An HTTP protocol that rejects oversized headers and slow requests with the shop's problem documents."""
+    """An HTTP protocol that rejects oversized headers and slow requests with the shop's problem documents.
+
+    It also lets the application ask whether a request's client has disconnected.
+    """
+
+    _has_eof = False
+
+    def on_message_begin(self) -> None:
+        super().on_message_begin()
+        self.scope[HAS_LEFT] = self._has_left  # type: ignore[literal-required]
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        self._has_eof = True
+        return super().eof_received()
+
+    def _has_left(self) -> bool:
+        """Return whether the client is known to have disconnected. Call this only before the response begins.
+
+        A client that has closed its socket looks like one that has only finished sending (half-close) and still waits.
+        Sending a byte tells them apart: a closed socket answers with a reset, which this call or a later one sees.
+        """
+        if self._has_eof and not (self.pipeline or self.transport.is_closing()):
+            if not isinstance(self.cycle.transport, _EarlyFirstByte):
+                self.cycle.transport = _EarlyFirstByte(self.cycle.transport)  # type: ignore[assignment]
+            if self.transport.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                self.transport.abort()
+        return self.transport.is_closing()
 
     def _problem_body(self, status: int, detail: str) -> bytes:
         return encode(Problem(status, _CODES[status], detail).document())
@@ -48,9 +93,20 @@ def listening(host: str, port: int, *, is_shared: bool = False) -> socket.socket
     return found
 
 
+def raise_open_files_limit(wanted: int) -> None:
+    """Raise the soft limit of open files. At the usual 1,024, idle browsers would take them all before any eviction."""
+    if sys.platform != "win32":
+        import resource
+
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        with suppress(OSError, ValueError):  # a sandbox may refuse
+            resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(wanted, hard)), hard))
+
+
 def serve_forever(options: WebOptions, listener: socket.socket) -> None:
     """Serve until a signal arrives, then finish the requests in flight."""
     write_no_core_dumps()
+    raise_open_files_limit(2 * CONNECTIONS_MAX)
     config = uvicorn.Config(
         Shopfront(options),
         http=LimitedProtocol,

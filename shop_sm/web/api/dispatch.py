@@ -73,7 +73,7 @@ class Call:
     """An API request that has passed authorisation.
 
     Attributes:
-        client: The client's network address.
+        scope: The request's ASGI scope.
         is_once: Whether the operation is safe to retry only with an Idempotency-Key.
         key: The request's Idempotency-Key in the form that the shop stores, or an empty string.
         request: A digest of the request's path and body.
@@ -85,7 +85,7 @@ class Call:
     headers: dict[bytes, bytes]
     parameters: dict[str, str]
     visitor: User | None
-    client: tuple[str, int] | None
+    scope: Scope
     is_once: bool
     key: str
     request: bytes
@@ -218,7 +218,7 @@ class Endpoint:
             headers,
             scope.get("path_params", {}),
             visitor,
-            scope.get("client"),
+            scope,
             operation.is_once,
             key,
             hashlib.blake2b(scope["raw_path"] + b"\0" + raw, digest_size=16).digest() if key else b"",

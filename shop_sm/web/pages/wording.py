@@ -71,6 +71,10 @@ def called(product: ProductAnswer) -> str:
     return product.name if normalize_name(product.name) else product.sku
 
 
+def shortage(name: str, on_hand: int) -> str:
+    return f"{name} has only {on_hand} left in stock." if on_hand else f"{name} is sold out."
+
+
 def status_of(order: OrderAnswer) -> str:
     """Return an order's status for display. The shop stores a complete return and a credit note as shipped orders."""
     if order.total_minor < 0:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import uvicorn
 from starlette.types import Receive, Scope, Send
 from uvicorn.server import ServerState
 
-from shop_sm.web.server import LimitedProtocol, listening
+from shop_sm.web.server import LimitedProtocol, listening, raise_open_files_limit
 
 HALVES = [
     (b"", b""),
@@ -77,6 +78,30 @@ def test_the_oldest_idle_connection_is_closed_at_the_connection_limit() -> None:
             return answers
 
     assert asyncio.run(visit()) == [b"HTTP/1.1 204 No Content\r\n"] * 20
+
+
+def test_an_evicted_connection_stops_counting_before_it_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replog.gateway.limited_protocol._idle_connections", {})
+    app, state = AsyncMock(), ServerState()
+    config = uvicorn.Config(lambda: app, factory=True, interface="asgi3", limit_concurrency=3, log_config=None)
+
+    async def visit() -> None:
+        for _ in range(5):
+            protocol = LimitedProtocol(config, state, {})
+            protocol.connection_made(Mock(get_extra_info=lambda *_: None))
+        protocol.data_received(b"GET / HTTP/1.1\r\n\r\n")
+        await asyncio.gather(*state.tasks)
+
+    asyncio.run(visit())
+    app.assert_awaited_once()
+
+
+@pytest.mark.parametrize(("soft", "hard", "raised"), [(1_024, 9_000, 4_000), (1_024, 3_000, 3_000), (8_000,) * 3])
+def test_the_limit_of_open_files_is_raised(monkeypatch: pytest.MonkeyPatch, soft: int, hard: int, raised: int) -> None:
+    monkeypatch.setattr("resource.getrlimit", lambda _: (soft, hard))
+    monkeypatch.setattr("resource.setrlimit", setter := Mock())
+    raise_open_files_limit(4_000)
+    assert setter.call_args.args[1] == (raised, hard)
 
 
 def test_accepted_sockets_have_tcp_nodelay() -> None:

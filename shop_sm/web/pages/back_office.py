@@ -19,7 +19,7 @@ from shop_sm.commands import (
     WithdrawProduct,
 )
 from shop_sm.limits import PAGE_MAX
-from shop_sm.model.currencies import DECIMALS
+from shop_sm.model.currencies import DECIMALS, DEFAULT_CURRENCY
 from shop_sm.model.refunds_due import find_debts
 from shop_sm.order_status import Status
 from shop_sm.results import ProductChanged, Refusal, TermsDiffer
@@ -36,7 +36,7 @@ from shop_sm.web.urls import segment
 
 from .charts import bars
 from .request_handling import View, problem_for
-from .search import WHOLE_SEARCH_S, collect, find_products
+from .search import WHOLE_SEARCH_S, collect, find_products, search_products
 from .wording import explain
 
 LOW = 5
@@ -56,7 +56,7 @@ async def desk(view: View, status: int = 200, trouble: str = "") -> Response:
     totals = await view.ask(queries.TotalsQuery(), answers.Totals)
     currency = currency_in(view.form) or view.query("currency")
     if currency not in DECIMALS:
-        currency = main_currency(totals)
+        currency = await main_currency(view, totals, [])
     return await view.page(
         "desk.html",
         status,
@@ -76,14 +76,18 @@ async def desk(view: View, status: int = 200, trouble: str = "") -> Response:
     )
 
 
-def main_currency(totals: answers.Totals) -> str:
-    """Return the dashboard's default currency: the one with the most orders.
+async def main_currency(view: View, totals: answers.Totals, shown: list[answers.ProductAnswer]) -> str:
+    """Return the currency to propose: one that the products ``shown`` have, or else the first products on sale.
 
-    Currencies with tax and shipping settings are preferred, because the others may occur only in imported orders.
+    Among several, prefer one with tax and shipping settings, then the one with more orders, then with more products.
     """
-    orders = {one.currency: one.orders for one in totals.currencies}
-    candidates = [one.currency for one in totals.terms] or orders
-    return max(candidates, key=lambda currency: orders.get(currency, 0), default="EUR")
+    on_sale = [one for one in shown if not one.is_withdrawn]
+    on_sale = on_sale or (await search_products(view, "", "", ROWS_A_PAGE, is_public=True))[0]
+    drafts = [] if on_sale else (await view.ask(queries.ProductsQuery(), answers.ProductsPage)).products
+    used = [one.currency for one in on_sale or drafts]
+    orders, terms = {one.currency: one.orders for one in totals.currencies}, [one.currency for one in totals.terms]
+    candidates = used or terms or orders or [DEFAULT_CURRENCY]
+    return max(candidates, key=lambda currency: (currency in terms, orders.get(currency, 0), used.count(currency)))
 
 
 def currency_in(form: dict[str, str]) -> str:
@@ -129,7 +133,7 @@ async def list_products(view: View, status: int = 200, trouble: str = "") -> Res
         status,
         products=products,
         more=view.next_page("after", after),
-        currency=main_currency(await view.ask(queries.TotalsQuery(), answers.Totals)),
+        currency=await main_currency(view, await view.ask(queries.TotalsQuery(), answers.Totals), products),
         trouble=trouble,
     )
 

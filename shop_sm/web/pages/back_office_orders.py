@@ -20,6 +20,7 @@ from shop_sm.commands import (
     SingleCommand,
     Wanted,
 )
+from shop_sm.limits import NAME_BYTES_MAX
 from shop_sm.model.pricing import price_of, with_tax
 from shop_sm.model.records import Line
 from shop_sm.order_status import Status
@@ -28,10 +29,11 @@ from shop_sm.web.api.schemas import STATUS_NAMES
 from shop_sm.web.forms import parse_hidden, parse_quantity, parse_seen
 from shop_sm.web.services.idempotent_transitions import refusal_of
 from shop_sm.web.services.payments import SHIPPING_REFERENCE
-from shop_sm.web.services.retrying_client import WITHIN_S
+from shop_sm.web.services.retrying_client import WITHIN_S, after_change
 from shop_sm.web.urls import segment
 
 from .back_office import desk
+from .back_office_customers import namesakes
 from .request_handling import View
 from .search import collect
 from .storefront import confirm, next_path, order_path, own_order, refund_words, show_order
@@ -40,6 +42,8 @@ from .wording import counted, explain, money
 DESK_ORDERS_A_PAGE = 50
 NEWEST = b"\xff" * 3
 """The cursor before the newest order. As a prefix, it marks a cursor into the orders of the customer searched for."""
+NEW_ADDRESS = "The address has changed, so the order was not marked as shipped. Check the label against the new one."
+SHIPPED_WITH_NEW_ADDRESS = "The order is marked as shipped, but its address changed just before. Check the label."
 NO_RETURN = "Enter how many items were returned. Nothing was saved."
 TOO_MANY = "More items were returned than were shipped. Nothing was saved."
 
@@ -82,20 +86,27 @@ async def list_orders(view: View) -> Response:
 
 
 async def find_customer(view: View, text: str) -> answers.CustomerAnswer | None:
-    """Return the customer whose name, login or ID is ``text``."""
+    """Return the customer whose name, login, ID or spelling in an imported file is ``text``."""
     for query in (queries.CustomerQuery(name=text), queries.CustomerQuery(text)) if text else ():
         if isinstance(found := await view.service.shop.ask(query, within_s=WITHIN_S), answers.CustomerAnswer):
             return found
-    return None
+    return next(iter(await namesakes(view, text)), None) if 0 < len(text) <= NAME_BYTES_MAX else None
 
 
 async def advance(view: View) -> Response:
-    """Mark an order as shipped or delivered, idempotently. Refuse to ship if its item count changed during packing."""
+    """Mark an order as shipped or delivered, idempotently. Refuse to ship if its item count or address has changed.
+
+    ``ShipOrder`` does not compare the address, so this reads it before the command, and again afterwards.
+    """
     order, back = view.parameter("order"), view.form.get("next")
     is_shipping = "ship" in view.form
     step = ShipOrder(order, parse_hidden(view.form.get("units", ""))) if is_shipping else DeliverOrder(order)
+    if is_shipping and await has_new_address(view, Status.PAID):
+        return await show_order(view, 409, NEW_ADDRESS)
     refusal = refusal_of(step, await view.run(step))
     if refusal is None:
+        if is_shipping and await after_change(has_new_address(view, Status.SHIPPED, Status.DELIVERED)):
+            return await after_change(show_order(view, 200, SHIPPED_WITH_NEW_ADDRESS))
         return view.go(
             next_path(back or "/desk"), f"Order {order} marked as {'shipped' if is_shipping else 'delivered'}."
         )
@@ -103,6 +114,14 @@ async def advance(view: View) -> Response:
     if isinstance(refusal, TransitionRefused) and refusal.status in (Status.REFUND_DUE, Status.REFUNDED):
         trouble = f"Order {order} was cancelled: do not ship it."
     return await (show_order if back else desk)(view, 409, trouble)
+
+
+async def has_new_address(view: View, *statuses: Status) -> bool:
+    """Return whether the order has one of ``statuses``, and an address that the submitted page did not show."""
+    if "seen_address" not in view.form:
+        return False
+    order = await own_order(view)
+    return order.status in statuses and segment(order.ship_to) not in ("", view.form["seen_address"])
 
 
 def returned_units(form: Mapping[str, str]) -> dict[str, int]:

@@ -46,11 +46,17 @@ async def collect(
 
 
 async def find_products(view: View, limit: int, *, is_public: bool) -> tuple[list[ProductAnswer], str]:
-    """Return the products after ``?after=`` whose name or SKU has every word of ``?q=``, and the next cursor.
+    """Return the products that ``?q=`` and ``?after=`` select, and the next cursor."""
+    return await search_products(view, view.query("q").strip(), view.query("after"), limit, is_public=is_public)
+
+
+async def search_products(
+    view: View, text: str, begin: str, limit: int, *, is_public: bool
+) -> tuple[list[ProductAnswer], str]:
+    """Return the products after the SKU ``begin`` whose name or SKU has every word of ``text``, and the next cursor.
 
     The public gets only products that are on sale, with stale reads from the nearest replica.
     """
-    begin, text = view.query("after"), view.query("q").strip()
     consistency: Consistency = "stale" if is_public else "linearizable"
     matches = matcher(ProductSearchQuery(text, is_public))
 

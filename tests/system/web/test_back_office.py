@@ -19,10 +19,13 @@ from shop_sm.commands import (
     PayOrder,
     PlaceOrder,
     PutProduct,
+    SetAddress,
+    SetTerms,
     Wanted,
 )
 from shop_sm.order_status import Status
 from shop_sm.web.services.authentication import ATTEMPTS_MAX
+from tests.unit.shop_sm.shop_under_test import ShopUnderTest
 
 from .asgi_clients import PASSWORD, FakeBrowser, ShopSite, open_site
 from .test_parts import CARD, Bank, paid_order, settle
@@ -39,7 +42,7 @@ async def listed(merchant: FakeBrowser, **query: str) -> list[str]:
 @pytest.mark.parametrize("version", [1, 2])
 async def test_the_merchant_finds_any_order(tmp_path: Path, version: int) -> None:
     site = await open_site(tmp_path, version=version)
-    ann, bob, merchant = await site.customer("Ann Smith"), await site.customer("Bob"), await site.merchant()
+    ann, bob, merchant = await site.customer("Ann Smith"), await site.customer("Bob Jo"), await site.merchant()
     first = (await paid_order(ann)).rpartition("/")[2]
     second = (await bob.send("POST", "/api/orders", json=NO_ADDRESS)).json["order"]
     for step in ("shipment", "delivery"):
@@ -49,7 +52,7 @@ async def test_the_merchant_finds_any_order(tmp_path: Path, version: int) -> Non
         assert await listed(merchant, **query) == [first], query
     assert await listed(merchant, q="smith", status="placed") == []
     assert await listed(merchant, customer=(await ann.get(f"/api/orders/{first}")).json["customer"]) == [first]
-    assert [one["order"] for one in (await merchant.get("/api/orders?q=bob")).json["orders"]] == [second]
+    assert [one["order"] for one in (await merchant.get("/api/orders?q=bob+jo")).json["orders"]] == [second]
     for url in ("/desk/orders", f"/desk/orders/{first}", f"/desk/orders/{first}/refund", "/api/orders?q="):
         assert (await ann.get(url)).status == 403
     for url in (f"/desk/orders/{second}", f"/orders/{second}"):
@@ -234,3 +237,64 @@ async def test_the_merchant_forgets_a_customer(tmp_path: Path, version: int) -> 
     assert not re.search("Totnes|Smith", (await merchant.get(f"/desk/orders/{order}")).words)
     assert (await merchant.post("/desk/customers/nobody/forget")).status == 404
     assert (await (await site.customer("Ann Smith")).get("/api/orders")).json["orders"] == []
+
+
+async def test_the_pages_name_the_other_record_of_a_person(tmp_path: Path) -> None:
+    site = await open_site(tmp_path, version=4)
+    site.log.shop.do(ImportOrder("old", "bo@example.org", [ImportedLine("x", 1, 5)], "EUR", MARCH_MS))
+    merchant = await site.merchant()
+    assert "/bo@example.org/forget" in (await merchant.get("/desk/orders?q=Bo@Example.org")).text
+    own = (await merchant.send("POST", "/api/customers", json={"name": "Bo@Example.org", "password": PASSWORD})).json
+    assert own["customer"] in (await merchant.get("/desk/customers/bo@example.org/forget")).words
+    done = await merchant.post(f"/desk/customers/{own['customer']}/forget")
+    assert "bo@example.org may be" in (await merchant.get(done.location)).words
+    assert "Already forgotten" not in (await merchant.get("/desk/customers/bo@example.org/forget")).words
+
+
+@pytest.mark.parametrize("is_dashboard", [True, False])
+@pytest.mark.parametrize("is_during_the_click", [True, False])
+async def test_the_packer_learns_of_a_new_address(
+    site: ShopSite, monkeypatch: pytest.MonkeyPatch, is_dashboard: bool, is_during_the_click: bool
+) -> None:
+    merchant, url = await site.merchant(), await paid_order(await site.customer())
+    action, change = url.replace("/api", "/desk"), SetAddress(url.rpartition("/")[2], 'Zoë "Z"\n9 New Street')
+    form, submit = (await merchant.get("/desk" if is_dashboard else action)).fields(action), site.log.submit
+    if is_during_the_click:
+        monkeypatch.setattr(site.log, "submit", lambda sent, **how: site.log.shop.do(change) and submit(sent, **how))
+    else:
+        site.log.shop.do(change)
+    for _ in range(2):
+        page = await merchant.post(action, ship="yes", **form)
+        assert ("Check the label" in page.words, "9 New Street" in page.words) == (True, True)
+        assert (await merchant.get(url)).json["status"] == ("shipped" if is_during_the_click else "paid")
+    assert (await merchant.post(action, ship="yes", **page.fields(action))).status == 303
+
+
+async def test_the_proposed_currency_is_one_of_the_catalogue(site: ShopSite) -> None:
+    site.log.shop = ShopUnderTest(version=2)
+    merchant = await site.merchant()
+    for command, expected in [
+        (OpenFeed(), "USD"),
+        (ImportProduct(PutProduct("a", "Draft", 1, "CHF"), is_withdrawn=True), "CHF"),
+        (PutProduct("b", "B", 1, "JPY"), "JPY"),
+        (ImportOrder("old", "", [ImportedLine("x", 1, 5)], "GBP", MARCH_MS), "JPY"),
+        (SetTerms("EUR", 1, 0, 0), "JPY"),
+        (PutProduct("c", "C", 1, "EUR"), "EUR"),
+    ]:
+        site.log.shop.do(command)
+        for page, action in (("/desk", "/desk/terms"), ("/desk/products", "/desk/products")):
+            assert (await merchant.get(page)).fields(action)["currency"] == expected
+
+
+async def test_the_cart_links_the_unpaid_order_and_names_what_is_sold_out(site: ShopSite) -> None:
+    site.log.shop.do(ImportProduct(PutProduct("jug", "Jug", 900, "EUR"), stock=1))
+    ann, bob, guest = await site.customer(), await site.customer("Bob"), site.visit()
+    for one in (ann, bob, guest):
+        await one.post("/cart", **{"quantity:jug": "1"})
+    order = await ann.post("/checkout", ship_to="1 Quay", **(await ann.get("/checkout")).fields("/checkout"))
+    assert order.location in (await ann.get("/cart")).text
+    assert (await guest.post("/cart", checkout="yes")).location == (await bob.get("/checkout")).location == "/cart"
+    assert "Jug is sold out" in (await guest.get("/cart")).words
+    await ann.post(f"{order.location}/cancel")
+    assert order.location not in (await ann.get("/cart")).text
+    assert (await guest.post("/cart", checkout="yes")).location == "/checkout"

@@ -85,10 +85,11 @@ class MemberFaults:
 
         A single membership change removes the old id and adds the new one.
         """
-        leading, hosts = self._targets.leading(), self._targets.hosts
-        if not leading or leading[0].replica is None:
+        hosts, current = self._targets.hosts, self._targets.membership
+        # A deposed leader may not know that an id is in use, and taking that id would wipe a member.
+        leader = next((host for host in self._targets.leading() if host.driver.replica.membership == current), None)
+        if leader is None:
             return False
-        leader, current = leading[0], leading[0].replica.membership
         olds = [hosts[node] for node in sorted(self._disks.lost) if not hosts[node].is_foreign]
         news = [
             host for host in hosts.values() if host.node >= current.unused_from and host.node not in self._disks.lost

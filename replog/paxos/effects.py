@@ -130,6 +130,8 @@ class NoticeKind(enum.Enum):
     STEPPED_DOWN = "stepped_down"
     LEADER_CHANGED = "leader_changed"
     LEADER_LOST = "leader_lost"
+    ELECTION_TIMEOUT_GREW = "election_timeout_grew"
+    ELECTION_TIMEOUT_SHRANK = "election_timeout_shrank"
     PRIORITY_TRANSFER = "priority_transfer"
     FLUSH_TRANSFER = "flush_transfer"
     REACH_TRANSFER = "reach_transfer"

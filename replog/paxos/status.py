@@ -77,6 +77,8 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     promise: Ballot
     is_quorum_heard: bool
     """Whether this node is, or follows, a leader that reaches a quorum. Updated in each heartbeat round."""
+    extra_wait_s: float
+    """How much the election timeout has grown, because several voters have paused lately."""
 
     # --- membership ---
 

@@ -41,6 +41,7 @@ from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 
 from .failure_detector import PROMISE_BACKOFF_MAX, QUARTERS, FailureDetector
+from .pause_tracker import PauseTracker
 
 _TIMED_ROUNDS: Final = 256
 """The round trip of an older heartbeat counts as this many rounds."""
@@ -79,6 +80,8 @@ class Election:
         self._peers = peers
         self._random = random
         self.failure_detector = FailureDetector(options, outbox, local_state, peers)
+        self.pauses = PauseTracker(options, outbox, local_state, peers)
+        self._now_s = now_s
         self.round = 0
         self.is_happy = False
         self.leader: NodeId | None = None
@@ -98,7 +101,11 @@ class Election:
         """The first round after the leader was lost. Replies to earlier rounds are ignored."""
         self.is_round_extended = False
         """Whether the current round has already been extended because this process was paused."""
-        self._unhappy_rounds = 0
+        self._missed_rounds = 0
+        self._answered_at_s = -math.inf
+        """When the awaited leader, candidate or quorum last answered in time. The extra wait runs from then."""
+        self._extra_wait_until_s = -math.inf
+        """The end of the extra wait. It is minus infinity unless shared pauses may explain the last round's silence."""
         self._is_suspicious = False
         self._judged_round = 0
         self._heard_round = -1
@@ -108,6 +115,10 @@ class Election:
         """Whether a quorum follows this node's ballot, or is still sending its promises."""
 
     # --- rounds ---
+
+    def tick(self, now_s: float) -> None:
+        """Record the time of the current event-loop iteration."""
+        self._now_s = now_s
 
     def begin_round(self, leading: Ballot, chosen_through: Slot, now_s: float) -> None:
         """Start a round: send each member a heartbeat that names the ballot which this node follows."""
@@ -123,7 +134,7 @@ class Election:
         follows = self._promise if (self.is_led or self._is_backed) and self._local_state.is_voting else BALLOT_ZERO
         state, peers = self._local_state, self._peers
         self._heartbeat = Heartbeat(
-            self.round, leading, chosen_through, follows, state.is_watched, state.awaits_commits
+            self.round, leading, chosen_through, follows, state.is_watched, state.awaits_commits, self.pauses.pause_ms
         )
         since = self.round - self._options.election_rounds * (QUARTERS if self._is_suspicious else 1)
         for peer in peers.values():
@@ -146,6 +157,7 @@ class Election:
         The extension lets queued heartbeats be read before any peer is suspected.
         """
         interval_s = self._options.heartbeat_interval_s
+        self.pauses.on_timer(max(0.0, now_s - self.round_at_s))
         if self.is_round_extended or now_s < self.round_at_s + interval_s / 4:
             self.is_round_extended = False
             return False
@@ -201,7 +213,8 @@ class Election:
 
     def count_silence(self) -> None:
         """Update how long each peer has been silent. Call at the end of a round."""
-        self.failure_detector.count_silence(1 if self._is_suspicious else QUARTERS)
+        quarters = 1 if self._is_suspicious else QUARTERS
+        self.failure_detector.count_silence(quarters, self._now_s, self.pauses.extra_wait_s)
 
     def _replies(self, *, since: int) -> dict[NodeId, HeartbeatReply]:
         """Return each peer's latest reply, if it arrived in round ``since`` or later."""
@@ -225,34 +238,78 @@ class Election:
         if self._judged_round == self.round:
             return
         self._judged_round, self._promise = self.round, promise
-        replies = self._replies(since=self.round)
+        is_explained = self.pauses.extra_wait_s > 0 and self._is_kept_waiting(is_proposer=is_leading or is_candidate)
+        self._extra_wait_until_s = self._answered_at_s + self.pauses.extra_wait_s if is_explained else -math.inf
         if is_leading:
-            followers = [n for n, peer in self._peers.items() if peer.is_led_by(promise, self.round)]
-            self.is_happy = self._is_backed = self._is_quorum(followers)
-            self._stray_rounds = self._stray_rounds + 1 if self._is_voter_astray(promise, replies) else 0
+            self._judge_followers()
         else:
-            leaders = [n for n, reply in replies.items() if reply.is_leading and self._is_happy(reply)]
-            is_awaited = self.failure_detector.is_awaited(
-                promise, accepted_through, self.round, is_candidate=is_candidate
-            )
-            self._is_backed = is_candidate and is_awaited
-            if is_awaited and not leaders:
-                self.is_happy = is_candidate or self.leader is not None  # let a responsive election finish
-                self._reset_timeout()
-                return
-            self.is_happy = bool(leaders)
-            best = max(leaders, key=lambda n: replies[n].promise, default=None)
-            if best is not None:
-                if self.leader is None or replies[best].promise >= promise:
-                    self.leader = best  # a reply older than this node's promise does not change the leader
-            elif self._unhappy_rounds >= self._options.election_rounds and self._heard_round < self.round - 1:
-                self.leader = None
-        if self.is_happy:
+            self._judge_leader(accepted_through, is_candidate=is_candidate)
+        if self._is_backed:
+            self._answered_at_s = self._now_s
+
+    def _judge_followers(self) -> None:
+        """Decide whether a quorum still follows this leader."""
+        self._is_backed = self._is_quorum(self._followers())
+        self._stray_rounds = (
+            self._stray_rounds + 1 if self._is_voter_astray(self._promise, self._replies(since=self.round)) else 0
+        )
+        if self._is_backed:
+            self.is_happy = True
             self._reset_timeout()
         else:
-            self._unhappy_rounds += 1
-            if self._unhappy_rounds > QUARTERS * self._options.election_rounds:
-                self._is_suspicious = False  # only this node lost its connection; resume normal rounds
+            self._miss_round(has_leader=True)
+
+    def _judge_leader(self, accepted_through: Slot, *, is_candidate: bool) -> None:
+        """Decide whether another node is a live leader, or an election is about to produce one."""
+        replies, promise, rounds = self._replies(since=self.round), self._promise, self._options.election_rounds
+        leaders = [node for node, reply in replies.items() if reply.is_leading and self._is_happy(reply)]
+        is_awaited = self.failure_detector.is_awaited(promise, accepted_through, self.round, is_candidate=is_candidate)
+        self._is_backed = is_candidate and is_awaited
+        # Once only the extra wait keeps a leader in office, it must reply in time. Its other messages count again
+        # if no election has followed within two more timeouts.
+        needs_reply = not is_candidate and self._missed_rounds >= rounds and self._is_waiting_longer(3 * rounds)
+        if leaders:
+            best = max(leaders, key=lambda node: replies[node].promise)
+            if self.leader is None or replies[best].promise >= promise:
+                self.leader = best  # a reply older than this node's promise does not change the leader
+            self.is_happy = True
+            self._answered_at_s = max(self._answered_at_s, self._peers[best].asked_at_s)
+            self._reset_timeout()
+        elif is_awaited and not needs_reply:
+            self.is_happy = is_candidate or self.leader is not None  # let a responsive election finish
+            self._reset_timeout()
+        else:
+            if self._has_waited(rounds) and self._heard_round < self.round - 1:
+                self.leader = None
+            self._miss_round(has_leader=self.leader is not None)
+
+    def _miss_round(self, *, has_leader: bool) -> None:
+        """Count a round without a sign of a live leader. During the extra wait, a known leader still counts as live."""
+        self._missed_rounds += 1
+        self.is_happy = has_leader and self._is_waiting_longer(0)
+        if self.is_happy:
+            self.take_over_at_s = None
+        if self._is_suspicious and self._missed_rounds > QUARTERS * self._options.election_rounds:
+            self._is_suspicious = False  # only this node lost its connection; resume normal rounds
+            self._missed_rounds //= QUARTERS
+
+    def _is_kept_waiting(self, *, is_proposer: bool) -> bool:
+        """Return whether the peers that this node needs are merely silent. A refusal or a closed link is no pause."""
+        silent = [node for node, peer in self._peers.items() if peer.is_reply_missing(self.round)]
+        if is_proposer:
+            return self._is_quorum([*silent, *self._followers()])
+        return self.leader in silent or self._promise.node in silent
+
+    def _followers(self) -> list[NodeId]:
+        return [node for node, peer in self._peers.items() if peer.is_led_by(self._promise, self.round)]
+
+    def _has_waited(self, rounds: int) -> bool:
+        """Return whether a timeout of ``rounds`` rounds has expired, including the extra wait."""
+        return self._missed_rounds >= rounds and not self._is_waiting_longer(rounds)
+
+    def _is_waiting_longer(self, rounds: int) -> bool:
+        """Return whether the extra wait, followed by ``rounds`` heartbeat intervals, is still running."""
+        return self._now_s < self._extra_wait_until_s + rounds * self._options.heartbeat_interval_s
 
     def _is_happy(self, reply: HeartbeatReply) -> bool:
         """Return whether the reply reports a live leader. A leader of an earlier membership does not count."""
@@ -262,7 +319,7 @@ class Election:
         return self._local_state.membership.is_quorum([*others, self._local_state.node])
 
     def _reset_timeout(self) -> None:
-        self._unhappy_rounds = 0
+        self._missed_rounds = 0
         self._is_suspicious = False
         self.take_over_at_s = None
 
@@ -275,12 +332,14 @@ class Election:
         self.is_happy = False
         self.leader = None
         self._is_suspicious = True
+        self._answered_at_s = -math.inf
         self._suspicious_from = self.round + 1
         self.round_at_s = now_s
 
     def on_promised(self, ballot: Ballot, now_s: float) -> None:
         """Reset the election timeout after this node has promised ``ballot``, so that the candidate can finish."""
         self.note_ballot(ballot)
+        self._answered_at_s = now_s
         self._reset_timeout()
         if ballot.node != self._local_state.node:
             self.leader = None
@@ -305,6 +364,7 @@ class Election:
         self.is_happy = True
         self._judged_round = self.round  # this round's replies predate the new leader
         self._stray_rounds = 0
+        self._answered_at_s = self._now_s
         self._reset_timeout()
 
     def on_quorum_promised(self) -> None:
@@ -317,13 +377,13 @@ class Election:
         self.failure_detector.promise_backoff = min(2 * self.failure_detector.promise_backoff, PROMISE_BACKOFF_MAX)
         self._reset_timeout()
         self.is_happy = False
-        self._unhappy_rounds = self._options.election_rounds - 1
+        self._missed_rounds = self._options.election_rounds - 1
 
     # --- decisions ---
 
     def should_step_down(self, rounds: int) -> bool:
         """Return whether this node has failed to reach a quorum for at least ``rounds`` rounds."""
-        return self._unhappy_rounds >= rounds
+        return self._has_waited(rounds)
 
     def should_raise_ballot(self) -> bool:
         """Return whether this leader must start a higher ballot, because a voter rejects its current one.
@@ -383,9 +443,9 @@ class Election:
         applied_through = state.applied_through if is_lagging else math.inf
         own = _Rank(is_able, node not in self.astray, applied_through, accepted_through, self.priority, node)
         if best is not None and (not is_able or (is_lagging and self._rank(best)[:3] > own[:3])):
-            has_waited = self._unhappy_rounds >= 2 * rounds
+            has_waited = self._has_waited(2 * rounds) and not self._is_suspicious  # short rounds pass too soon
         else:
-            has_waited = self._is_suspicious or self._unhappy_rounds >= rounds
+            has_waited = self._is_suspicious or self._has_waited(rounds)
         if not has_waited:
             return
         ahead = sum(
@@ -416,6 +476,10 @@ class Election:
         With long slots every node lags, and a peer that keeps pace is as good a leader as this node.
         """
         return self._rank(node).applied_through < self._local_state.applied_through
+
+    def has_applied(self, node: NodeId, slot: Slot) -> bool:
+        """Return whether a peer has applied ``slot``, according to its last heartbeat reply."""
+        return (self._peers[node].applied_through or BEFORE_LOG) >= slot
 
     @property
     def is_informed(self) -> bool:

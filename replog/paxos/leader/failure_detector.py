@@ -5,6 +5,7 @@ Each node sends its peers a heartbeat once per round (``heartbeat_interval_s``, 
 dead. A closed connection to the leader skips that wait. In both cases a node starts an election only if it reaches a
 quorum and none of those nodes has a live leader. ``election`` runs the rounds and the timeout. This module counts each
 peer's silence, and extends the timeout for a peer that is only delayed by a large message or an fsync.
+``pause_tracker`` extends it while several voters pause.
 
 On a slow connection, heartbeats and replies can queue behind values for seconds. Arriving bytes therefore count as a
 sign of life: they keep a leader from being replaced and a candidate from giving up. A candidate also keeps waiting
@@ -86,15 +87,20 @@ class FailureDetector:
         """Wait ``slowness`` times as long for phase 1 promises, as peers' disks may be as slow as this node's."""
         self.promise_backoff = max(self.promise_backoff, min(slowness, PROMISE_BACKOFF_MAX))
 
-    def count_silence(self, quarters: int) -> None:
+    def count_silence(self, quarters: int, now_s: float = 0.0, extra_wait_s: float = 0.0) -> None:
         """Add the finished heartbeat round to each peer's silence counter, and report the peers that stayed silent.
 
         ``quarters`` is the round's length in quarters of a heartbeat interval. Silence is counted in rounds, not
         seconds, so a pause of this process does not make peers look dead. During a large message a round counts as one
-        quarter: TCP can stall for long, and reconnecting would restart the message.
+        quarter: TCP can stall for long, and reconnecting would restart the message. The count stands still for the
+        first ``extra_wait_s`` seconds of a silence.
         """
         for peer in self._peers.values():
             if peer.is_link_closed:
+                continue
+            if not peer.silent_quarters:
+                peer.active_at_s = now_s
+            elif now_s < peer.active_at_s + extra_wait_s:
                 continue
             peer.silent_quarters += 1 if peer.is_inside_message else quarters
             rounds = peer.silent_quarters // QUARTERS - 1  # exclude the round of the peer's last message
@@ -122,7 +128,7 @@ class FailureDetector:
             return True
         else:
             peer = self._peers.get(promise.node)
-            is_silent = peer is not None and peer.heard_round < round_heard and not peer.is_link_closed
+            is_silent = peer is not None and peer.is_reply_missing(round_heard)
             is_coming = is_silent and (is_busy or self.is_arriving_from(promise))
         self._rounds = self._rounds + 1 if is_coming and not has_accepted else 0
         return is_coming and self._rounds <= rounds_max

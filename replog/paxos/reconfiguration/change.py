@@ -133,7 +133,9 @@ class MembershipChange:
 
     def _announce_change(self, membership: Membership, slot: Slot) -> None:
         """Send the ballot's last heartbeat, which tells the old and new members that the change is chosen (M5)."""
-        heartbeat = Heartbeat(self._election.round, self._proposer.ballot, slot)
+        heartbeat = Heartbeat(
+            self._election.round, self._proposer.ballot, slot, pause_ms=self._election.pauses.pause_ms
+        )
         for node in sorted({*self._peers, *membership.members} - {self._local_state.node}):
             self._outbox.send(node, heartbeat)
 

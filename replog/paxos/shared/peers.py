@@ -51,6 +51,10 @@ class Peer:
     """When the heartbeat that ``reply`` answers was sent. Set by Election."""
     silent_quarters: int = 0
     """The time since the peer's last heartbeat or reply, in quarter rounds. Set by FailureDetector."""
+    active_at_s: float = 0.0
+    """The end of the last round in which the peer sent a heartbeat or a reply. Set by FailureDetector."""
+    pause_ms: int = 0
+    """The longest recent pause that the peer reports. Set by Leadership."""
     asked_round: int = 0
     """The last round in which the peer was sent a heartbeat. Set by Election."""
     taken_before: int = 0
@@ -156,6 +160,10 @@ class Peer:
             return self.reply.promise == ballot and self.reply.is_voting
         return self.follows == ballot and self.follows_round == round_heard
 
+    def is_reply_missing(self, round_heard: int) -> bool:
+        """Return whether the peer has sent no timely reply in this round, although its connection is open."""
+        return self.heard_round < round_heard and not self.is_link_closed
+
     def is_heard(self, *, since: int) -> bool:
         """Return whether the peer has shown a sign of life in heartbeat round ``since`` or later.
 
@@ -192,7 +200,7 @@ class Peer:
     def close_link(self) -> None:
         """Record a disconnection. The peer may be dead, so forget its last status and everything in flight."""
         self.is_link_closed = True
-        self.silent_quarters = self.arriving_rounds = 0
+        self.silent_quarters = self.arriving_rounds = self.pause_ms = 0
         self.is_inside_message = False
         self.follows, self.follows_round = BALLOT_ZERO, -1
         self.reply, self.link, self.is_reached = None, LinkQuality(), False

@@ -59,16 +59,17 @@ class FaultInjector:
         self._hosts = hosts
         self._random = targets.random
         self._disks = DiskFaults(targets)
-        links = LinkFaults(targets)
-        kinds = ProcessFaults(targets).kinds | links.kinds | self._disks.kinds
+        links, processes = LinkFaults(targets), ProcessFaults(targets)
+        kinds = processes.kinds | links.kinds | self._disks.kinds
         self._volumes = VolumeFaults(targets, self._disks)
         lasting_kinds = self._disks.lasting | links.lasting | {"majority_reformatted": self._volumes.reformat_majority}
-        self._kinds = kinds | lasting_kinds | self._disks.space
+        self._kinds = kinds | lasting_kinds | self._disks.space | {"slow_work": processes.slow_work}
         random, lasting = targets.random, scheduler.stream("faults that last")
         mix = [kind for kind in kinds if random.random() < 0.45]
         mix += [kind for kind in lasting_kinds if lasting.random() < 0.3]
         space = scheduler.stream("disk space")
         mix += [kind for kind in self._disks.space if space.random() < 0.25]
+        mix += ["slow_work"] if scheduler.stream("slow work").random() < 0.2 else []
         if targets.has_changes:
             changes = MemberFaults(targets, self._disks)
             changes.start()
@@ -148,7 +149,7 @@ class FaultInjector:
             if self._absent in healed:
                 host.faults = DiskFaultParameters(is_full=node != self._absent)
             host.install_crash_rate = host.start_cut_rate = 0.0
-            host.options.rollback_rate = 0.0
+            host.options.rollback_rate = host.options.work_s = 0.0
             host.options.query_cut_rate /= 100  # or a query of thousands of rows would exceed the time limit
             host.disk.replace()
             host.resume()

@@ -1,4 +1,4 @@
-"""Process faults: crashes, pauses, wall clock jumps and leadership transfers."""
+"""Process faults: crashes, pauses, slow work, wall clock jumps and leadership transfers."""
 
 from __future__ import annotations
 
@@ -54,6 +54,15 @@ class ProcessFaults:
         self._scheduler.trace_line(f"-- {node_name(host.node)} is frozen")
         self._targets.after(self._targets.random_duration_s(), host.resume)
         return host.is_up
+
+    def slow_work(self) -> bool:
+        """Let commands pause every node that runs them, for a while."""
+        work_s, duration_s = self._random.choice((0.2, 0.5, 1.5)), self._targets.random_duration_s()
+        self._scheduler.trace_line(f"-- commands take {work_s} s")
+        for host in self._hosts.values():
+            host.options.work_s = work_s
+            self._targets.after(work_s + duration_s, setattr, host.options, "work_s", 0.0)
+        return True
 
     def _clock_jump(self) -> bool:
         """Skew a wall clock by up to ten years. Large skews affect only a minority of voters, or a sole voter."""

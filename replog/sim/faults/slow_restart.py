@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from replog.paxos.leader.pause_tracker import EXTRA_WAIT_S_MAX
 from replog.sim.checkers.violations import violation
 from replog.sim.host.host import Host
 from replog.sim.scheduler import Scheduler
@@ -42,7 +43,7 @@ def fail_over_beside_slow_follower(scheduler: Scheduler, voters: Sequence[Host],
         old = before[0]
         old.count["failover_beside_slow_follower"] += 1
         random.choice((lambda: old.crash("killed"), lambda: old.shut_down(old.start), old.pause))()
-        scheduler.run(scheduler.now_s + SLOW_SLOT_S, lambda: leaders() not in ([], before))
+        scheduler.run(scheduler.now_s + SLOW_SLOT_S + EXTRA_WAIT_S_MAX, lambda: leaders() not in ([], before))
         if slow in leaders():
             raise violation("takeover", f"n{slow.node} became the leader while it was applying its backlog")
         old.resume()

@@ -47,6 +47,7 @@ _COUNTED = {
     NoticeKind.STATE_TRANSFER_BEGAN: "state_transfer",
     NoticeKind.MEMBERSHIP_CHANGED: "members_changed",
     NoticeKind.PRIORITY_TRANSFER: "priority_transfer",
+    NoticeKind.ELECTION_TIMEOUT_GREW: "election_timeout_grew",
 }
 
 
@@ -241,7 +242,7 @@ class WatchedApplier(Applier):
         host.commands_applied += self.commands_applied - before
         host.commands_failed += self.commands_failed - failed_before
         host.count["timer_fired"] += self.timers_fired - fired_before
-        host.spent_s += host.options.apply_s
+        host.spent_s += host.options.apply_s + host.options.work_s * (self.commands_applied > before)
         is_abandoned = self.versions.newest_machine > self.local_versions.machine_max  # the node awaits a snapshot
         if outcomes is not None and not self.is_stateless and not is_abandoned:
             self._report_slot()

@@ -74,6 +74,8 @@ class HostOptions:
     """The maximum random scheduling delay before a driver turn."""
     apply_s: float = 0.0
     """The time that applying one slot adds to a driver turn."""
+    work_s: float = 0.0
+    """The time for which the process pauses whenever it has run a client's commands."""
     slot_s: float = 0.0
     """The least time that applying one slot takes. Unlike ``apply_s``, it is spread over many driver turns."""
     cut_rate: float = 0.0

@@ -239,7 +239,7 @@ MUTANTS = (
         (
             Change(
                 ELECTION,
-                "        return self._unhappy_rounds >= rounds\n",
+                "        return self._has_waited(rounds)\n",
                 "        return False\n",
             ),
         ),
@@ -780,7 +780,9 @@ MUTANTS = (
         0,
         (
             Change(
-                LEADERSHIP, "        self.transfer_if_unfit()\n        self._watch_clock(", "        self._watch_clock("
+                LEADERSHIP,
+                "        self.transfer_if_unfit()\n        self._transfer_if_replaying(",
+                "        self._transfer_if_replaying(",
             ),
         ),
     ),
@@ -1434,7 +1436,7 @@ MUTANTS = (
     Mutant(
         "shortened heartbeat rounds count as full rounds of silence",
         0,
-        (Change(ELECTION, "count_silence(1 if self._is_suspicious else QUARTERS)", "count_silence(QUARTERS)"),),
+        (Change(ELECTION, "quarters = 1 if self._is_suspicious else QUARTERS", "quarters = QUARTERS"),),
     ),
     Mutant(
         "a command sees the session's previous timestamp instead of its slot's",
@@ -1585,5 +1587,29 @@ MUTANTS = (
         0,
         (Change(STATE_JOBS, "self._flush_at_s = self._flush_after_s = 0.0", "self._flush_at_s = 0.0"),),
         tests=("tests/unit/node/driver/test_apply_delay.py",),
+    ),
+    Mutant(
+        "lag is measured against the node's own log",
+        0,
+        (Change(LEADERSHIP, "watch_lag(self._committed(),", "watch_lag(self._local_state.chosen_through,"),),
+        tests=("tests/unit/sim/test_busy_leader.py",),
+    ),
+    Mutant(
+        "one node's pauses grow the election timeout",
+        0,
+        (Change("paxos/leader/pause_tracker.py", "])[-2]", "])[-1]"),),
+        tests=("tests/unit/sim/test_busy_leader.py",),
+    ),
+    Mutant(
+        "a leader that hears late restarts the extra wait",
+        0,
+        (Change(ELECTION, "is_awaited and not needs_reply", "is_awaited"),),
+        tests=("tests/unit/sim/test_busy_leader.py",),
+    ),
+    Mutant(
+        "a leader that got the lead by a transfer passes it on",
+        0,
+        (Change(LEADERSHIP, "self._is_newly_elected and self._proposer.is_settled", "self._proposer.is_settled"),),
+        tests=("tests/unit/paxos/leader/test_apply_lag.py",),
     ),
 )

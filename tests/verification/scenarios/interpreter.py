@@ -375,6 +375,11 @@ class ScenarioInterpreter:
     def do_thaw(self, words: list[str]) -> None:
         self._host(words[0]).resume()
 
+    def do_work(self, words: list[str]) -> None:
+        """``work 800 ms``: let commands pause each node that runs them for that long."""
+        for host in self.hosts.values():
+            host.options.work_s = _seconds(words)
+
     def do_stall(self, words: list[str]) -> None:
         """``stall n1 800 ms``: make each later write of n1 take that long."""
         self._host(words[0]).faults = DiskFaultParameters(write_s=_seconds(words[1:]))

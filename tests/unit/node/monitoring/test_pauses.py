@@ -50,3 +50,17 @@ async def test_a_paused_node_says_so(tmp_path: Path) -> None:
         trio.lowlevel.current_clock().jump(node.config.paxos.election_timeout_s + 1.0)  # type: ignore[attr-defined]
         await eventually(lambda: node.log.counts["process_paused"] > 0)
         assert "it was paused for" in str(node.status().warnings)
+
+
+@pytest.mark.slow
+async def test_nodes_that_paused_together_say_that_the_timeout_has_grown(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path) as cluster:
+        node = (await cluster.leader()).node
+        replica, configured_s = node.driver.replica, node.config.paxos.election_timeout_s
+        peers = replica.peers.values()
+        await eventually(lambda: all(peer.reply and not peer.reply.is_lagging for peer in peers))
+        assert "has grown" not in str(node.status().warnings)
+        trio.lowlevel.current_clock().jump(configured_s + 1.5)
+        await eventually(lambda: node.log.counts["election_timeout_grew"] > 0)
+        assert f"has grown to {configured_s + 2.7:g} s" in str(node.status().warnings)
+        assert node.status().election_timeout_ms == round(1000 * configured_s)

@@ -198,3 +198,35 @@ def test_waiting_for_a_preferred_laggard_does_not_lengthen_the_next_wait():
     del leader.driver.replica._election.is_behind
     cluster.wait(1.2 * WAIT_S)
     assert preferred.is_leading
+
+
+def laggard_in_office(how):
+    """Return a cluster, the laggard that took over while the current voter was unfit, and that voter."""
+    cluster, leader, slow, current = started()
+    current.driver.put(LogFull(True))
+    fall_behind(cluster, leader, slow)
+    assert successor(cluster, leader, how) is slow
+    return cluster, slow, current
+
+
+def test_an_elected_laggard_hands_over_once_a_voter_could_reply():
+    cluster, slow, current = laggard_in_office("killed")
+    current.driver.put(LogFull(False))
+    cluster.wait(0.5)
+    assert (slow.is_leading, current.is_leading) == (False, True)
+
+
+def test_a_laggard_that_was_asked_to_lead_does_not_hand_over():
+    cluster, slow, current = laggard_in_office("stopping")
+    current.driver.put(LogFull(False))
+    cluster.wait(1.0)
+    assert slow.is_leading
+
+
+def test_an_elected_laggard_stays_once_it_has_caught_up():
+    cluster, slow, current = laggard_in_office("killed")
+    release(slow)
+    cluster.wait(0.3)
+    current.driver.put(LogFull(False))
+    fall_behind(cluster, slow, slow)
+    assert slow.is_leading

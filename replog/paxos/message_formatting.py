@@ -104,7 +104,7 @@ def _reply(message: HeartbeatReply) -> str:
     words += ["leading"] if message.is_leading else []
     words += ["happy" if message.is_happy else "unhappy"]
     words += [] if message.is_voting else ["not voting"]
-    words += ["full"] if message.is_full else []
+    words += ["full"] if message.is_unfit else []
     words += ["abstaining"] if message.is_abstaining else []
     words += [f"priority {message.priority}"] if message.priority else []
     return f"{', '.join(words)}, chosen through {message.chosen_through}, accepted through {message.accepted_through}"

@@ -13,6 +13,13 @@ On a slow connection, a leader's heartbeats queue behind its Accepts and get no 
 on its followers' heartbeats, which name the ballot that they follow. The followers extend their timeout while large
 messages arrive (``failure_detector``).
 
+While several voters pause, every timeout begins with an *extra wait* (``pause_tracker``). It runs by the clock from the
+last timely reply. A node stays happy meanwhile, so that its peers wait too.
+
+``Leadership`` ends each round in three steps. ``judge`` decides whether this node is happy. ``consider`` schedules its
+candidacy if the timeout has expired. ``begin_round`` sends the next heartbeats. The package's docstring defines the
+ways in which a node can trail the others.
+
 Differences from the paper:
 
 - A reply counts in the round in which it arrives if its heartbeat is younger than one election timeout, so a round trip
@@ -58,6 +65,11 @@ class _Rank(NamedTuple):
     priority: int
     node: NodeId
 
+    @property
+    def readiness(self) -> tuple[bool, bool, float]:
+        """The fields that say how soon and how well the node would serve clients. The others only break ties."""
+        return self.is_able, self.is_clock_right, self.applied_through
+
 
 class Election:
     """Runs heartbeat rounds and decides when this node should take over, raise its ballot or step down."""
@@ -82,37 +94,58 @@ class Election:
         self.failure_detector = FailureDetector(options, outbox, local_state, peers)
         self.pauses = PauseTracker(options, outbox, local_state, peers)
         self._now_s = now_s
+
+        # The heartbeat rounds
         self.round = 0
-        self.is_happy = False
-        self.leader: NodeId | None = None
-        """The other node that was last seen leading, if any."""
+        """The number of the current round. A reply repeats the number of the heartbeat that it answers."""
         self.round_at_s = now_s + random.uniform(0.0, options.heartbeat_interval_s)
-        self.take_over_at_s: float | None = None
-        self.highest_seen = BALLOT_ZERO
-        self.astray: frozenset[NodeId] = frozenset()
-        """The nodes whose clocks are far from the quorum clock. They lead only if no other node can (P11)."""
+        """When the current round ends."""
+        self.is_round_extended = False
+        """Whether the current round has already been extended because this process was paused."""
+        self._judged_round = 0
+        """The last round that ``judge`` has evaluated. A short round can be judged before it ends."""
+        self._heartbeat = Heartbeat(0, BALLOT_ZERO, BEFORE_LOG)
+        """The heartbeat that began the current round."""
         self._asked_at_s: deque[float] = deque(maxlen=QUARTERS * options.election_rounds)
         """The start times of the recent rounds whose replies still count."""
         self._began_at_s: deque[float] = deque(maxlen=_TIMED_ROUNDS)
-        self._heartbeat = Heartbeat(0, BALLOT_ZERO, BEFORE_LOG)
+        """The start times of many more rounds, to measure the round trip of a late reply."""
         self.reaches: tuple[NodeId, ...] = ()
         """The voters that this node reached when the round began, including itself."""
-        self._suspicious_from = 0
-        """The first round after the leader was lost. Replies to earlier rounds are ignored."""
-        self.is_round_extended = False
-        """Whether the current round has already been extended because this process was paused."""
+
+        # What this node knows about the leader
+        self.is_happy = False
+        """Whether this node is, or follows, a live leader. No node campaigns while it hears a happy one."""
+        self.leader: NodeId | None = None
+        """The other node that was last seen leading, if any."""
+        self._promise = BALLOT_ZERO
+        """The acceptor's promise when the last round was judged. It is the ballot that this node follows."""
+        self._heard_round = -1
+        """The last round in which a message came from the leader of that ballot, or -1."""
+        self._is_backed = False
+        """Whether a quorum follows this node's ballot, or is still sending its promises."""
+        self._outbid_rounds = 0
+        """On a leader, the consecutive rounds in which a voter had promised a higher ballot that has no leader."""
+
+        # The election timeout
         self._missed_rounds = 0
+        """The consecutive rounds without a sign of a live leader, or of a quorum if this node leads or campaigns."""
         self._answered_at_s = -math.inf
         """When the awaited leader, candidate or quorum last answered in time. The extra wait runs from then."""
         self._extra_wait_until_s = -math.inf
         """The end of the extra wait. It is minus infinity unless shared pauses may explain the last round's silence."""
         self._is_suspicious = False
-        self._judged_round = 0
-        self._heard_round = -1
-        self._stray_rounds = 0
-        self._promise = BALLOT_ZERO
-        self._is_backed = False
-        """Whether a quorum follows this node's ballot, or is still sending its promises."""
+        """Whether the connection to the leader has just closed. Rounds are then short, and the timeout is skipped."""
+        self._suspicious_from = 0
+        """The first round after the leader was lost. Replies to earlier rounds are ignored."""
+
+        # This node's candidacy
+        self.take_over_at_s: float | None = None
+        """When this node campaigns, unless a better candidate does so first. None until the timeout has expired."""
+        self.highest_seen = BALLOT_ZERO
+        """The highest ballot seen under the current membership. This node's next ballot must exceed it."""
+        self.astray: frozenset[NodeId] = frozenset()
+        """The nodes whose clocks are far from the quorum clock. They lead only if no other node can (P11)."""
 
     # --- rounds ---
 
@@ -250,9 +283,7 @@ class Election:
     def _judge_followers(self) -> None:
         """Decide whether a quorum still follows this leader."""
         self._is_backed = self._is_quorum(self._followers())
-        self._stray_rounds = (
-            self._stray_rounds + 1 if self._is_voter_astray(self._promise, self._replies(since=self.round)) else 0
-        )
+        self._outbid_rounds = self._outbid_rounds + 1 if self._is_outbid() else 0
         if self._is_backed:
             self.is_happy = True
             self._reset_timeout()
@@ -363,7 +394,7 @@ class Election:
         self.leader = None
         self.is_happy = True
         self._judged_round = self.round  # this round's replies predate the new leader
-        self._stray_rounds = 0
+        self._outbid_rounds = 0
         self._answered_at_s = self._now_s
         self._reset_timeout()
 
@@ -392,9 +423,11 @@ class Election:
         whether that ballot has a leader, because this node may be unable to reach one that exists. Otherwise two
         leaders that cannot reach each other would depose each other forever.
         """
-        return self._stray_rounds >= 2
+        return self._outbid_rounds >= 2
 
-    def _is_voter_astray(self, ballot: Ballot, replies: dict[NodeId, HeartbeatReply]) -> bool:
+    def _is_outbid(self) -> bool:
+        """Return whether a voter has promised a higher ballot than this leader's, and that ballot has no leader."""
+        ballot, replies = self._promise, self._replies(since=self.round)
         rounds_end = self._local_state.rounds_end  # ballots of later eras do not compete with this one
         above = [reply for reply in replies.values() if reply.promise > ballot and reply.promise.round < rounds_end]
         is_led = any(reply.is_leading or reply.is_led for reply in above)
@@ -442,7 +475,7 @@ class Election:
         node, state, best = self._local_state.node, self._local_state, self.best_successor()
         applied_through = state.applied_through if is_lagging else math.inf
         own = _Rank(is_able, node not in self.astray, applied_through, accepted_through, self.priority, node)
-        if best is not None and (not is_able or (is_lagging and self._rank(best)[:3] > own[:3])):
+        if best is not None and (not is_able or (is_lagging and self._rank(best).readiness > own.readiness)):
             has_waited = self._has_waited(2 * rounds) and not self._is_suspicious  # short rounds pass too soon
         else:
             has_waited = self._is_suspicious or self._has_waited(rounds)
@@ -468,7 +501,7 @@ class Election:
         reply = self._peers[node].reply
         assert reply is not None, node
         applied = reply.applied_through if reply.is_lagging else math.inf
-        return _Rank(not reply.is_full, node not in self.astray, applied, reply.accepted_through, reply.priority, node)
+        return _Rank(not reply.is_unfit, node not in self.astray, applied, reply.accepted_through, reply.priority, node)
 
     def is_behind(self, node: NodeId) -> bool:
         """Return whether a reachable peer lags, and has also applied less than this node.
@@ -511,7 +544,7 @@ class Election:
         peer = self._peers[node]
         if peer.reply is None or peer.is_witness or peer.is_far_behind:
             return False
-        return peer.reply.is_voting and not peer.reply.is_full
+        return peer.reply.is_voting and not peer.reply.is_unfit
 
     def _fresh_replies(self) -> dict[NodeId, HeartbeatReply]:
         """Return the replies of this round and the previous one, from peers that are still connected."""

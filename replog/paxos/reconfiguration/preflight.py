@@ -188,14 +188,14 @@ class Preflight:
         if self._local_state.membership.is_voter(node):
             return True
         reply = self._peers[node].reply
-        if reply is None or reply.is_full or not self._election.is_reachable(node):
+        if reply is None or reply.is_unfit or not self._election.is_reachable(node):
             return False
         return min(reply.chosen_through, reply.applied_through) >= self._near
 
     def _is_fit(self, node: NodeId) -> bool:
         """Return whether ``node`` is reachable, healthy and close enough to the end of the log to vote."""
         reply = self._peers[node].reply
-        if reply is None or reply.is_full or not self._election.is_reachable(node):
+        if reply is None or reply.is_unfit or not self._election.is_reachable(node):
             return False
         return reply.chosen_through >= self._near and not self._abstains(node)
 

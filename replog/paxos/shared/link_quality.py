@@ -55,7 +55,7 @@ class LinkQuality:
         if now_s < self._period_end_s:
             return
         lag_slots = chosen_through - reply.chosen_through
-        if reply.chosen_through >= self._chosen_through or reply.is_slow or reply.is_full:
+        if reply.chosen_through >= self._chosen_through or reply.is_slow or reply.is_unfit:
             self._losing_periods = 0
         elif lag_slots > self._lag_slots:
             self._losing_periods = min(self._losing_periods + 1, 3)

@@ -43,7 +43,7 @@ B = ballot(3)
 TOLD: list[tuple[Message, str]] = [
     (Heartbeat(4, B, Slot(6)), "Heartbeat round 4, leading 3.n1, chosen through 6"),
     (
-        HeartbeatReply(4, B, True, True, False, Slot(6), Slot(7), Slot(6), Slot(0), is_full=True),
+        HeartbeatReply(4, B, True, True, False, Slot(6), Slot(7), Slot(6), Slot(0), is_unfit=True),
         "HeartbeatReply round 4, follows 3.n1, leading, happy, not voting, full, chosen through 6, accepted through 7",
     ),
     (Prepare(B, Slot(7)), "Prepare 3.n1 from slot 7"),

@@ -188,7 +188,7 @@ def test_a_full_sender_that_starts_over_is_left_for_a_peer_with_space(full, sour
     for node in (N2, N3):
         role.say(node, 60, 40)
         positions = Slot(60), Slot(60), Slot(60), Slot(40)
-        role.peers[node].reply = HeartbeatReply(1, ballot(1), False, True, True, *positions, is_full=node in full)
+        role.peers[node].reply = HeartbeatReply(1, ballot(1), False, True, True, *positions, is_unfit=node in full)
     role.ask(0.0)
     for snapshot in (b"i", b"j"):
         assert role.turn.sends[-1].target == N3

@@ -43,7 +43,7 @@ def reply(
         Slot(accepted),
         Slot(0),
         Slot(0),
-        is_full=full,
+        is_unfit=full,
         is_led=led,
     )
 

@@ -35,7 +35,7 @@ def test_the_leader_stays(cluster: Prioritized, is_paced: bool, other_ms: int, i
     report(cluster.last, other_ms)
     if is_other_behind:
         cluster.last.driver.apply_queue.stop()
-        cluster.last.driver.replica._health.end_round = lambda: None  # type: ignore[method-assign]
+        cluster.last.driver.replica._health.end_round = lambda **_: None  # type: ignore[method-assign]
     cluster.wait(1.5 * WAIT_S)
     assert cluster.transfers == 0
 

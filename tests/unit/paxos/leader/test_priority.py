@@ -78,7 +78,7 @@ def test_a_preferred_node_that_does_not_keep_up_never_gets_leadership(reports_la
     if not reports_lag:  # as an older release
         vars(cluster.last.driver.replica._health).update(is_lagging=False, watch_lag=lambda *_, **__: None)
     cluster.last.driver.apply_queue.stop()
-    cluster.last.driver.replica._health.end_round = lambda: None  # type: ignore[method-assign]
+    cluster.last.driver.replica._health.end_round = lambda **_: None  # type: ignore[method-assign]
     cluster.wait(2 * WAIT_S)
     assert cluster.transfers == 0
 

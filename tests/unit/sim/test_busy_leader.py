@@ -72,14 +72,16 @@ def test_a_covered_pause_changes_nothing(paused):
 
 def test_a_pause_is_not_taken_for_a_stalled_disk():
     cluster = with_longest_timeout()
-    leader, elections_before = cluster.hosts[1], cluster.elections
-    for _ in range(6):  # each turn begins a log write, and the node pauses before it hears that the write has ended
-        leader.pause()
-        cluster.run(1.2)
-        assert cluster[1].submit(b"anything") is None
-        leader.resume()
-    cluster.run(1.0)
-    assert cluster.elections == elections_before
+    leader, after_turn = cluster.hosts[1], cluster.hosts[1]._after_turn
+
+    def pause_and_submit(driver):  # so each turn begins a log write, and ends long after that write
+        leader.spent_s = 1.2
+        driver.replica.submit(b"anything")
+        after_turn(driver)
+
+    leader._after_turn = pause_and_submit
+    cluster.run(10.0)
+    assert (cluster.elections, cluster.checker.chosen_through > 6) == (0, True)
 
 
 FAILURES = {

@@ -79,7 +79,7 @@ async def copy_state(directory: Path, writer: BackupWriter, *, at_least: int, pr
     """Copy the state in a data directory once it has reached slot ``at_least``, and return the snapshot's name.
 
     Raises:
-        Unavailable: The state did not reach that slot within a minute.
+        Unavailable: The state did not reach that slot within ``NEWER_S``.
         OSError, StorageError, Damaged: The state cannot be read, or the backup cannot be written.
     """
     given_up_s = anyio.current_time() + NEWER_S

@@ -69,6 +69,7 @@ class ColdDisk:
             return _Observed(begin(env, tree), partial(self._read, RECORDS if tree is state.trees[RECORDS] else DATA))
 
         patch.setattr(state, "get", cold_get)
+        patch.setattr(state, "_begin", lambda tree: cold_begin(state._env, state.trees[tree]))
         patch.setattr(environment, "begin_reading", cold_begin)
         patch.setattr(environment, "monotonic", clock)
 

@@ -25,7 +25,7 @@ def raise_if_from_signal_handler(error: BaseException) -> None:
 
 def _is_handler(caller: FrameType, frame: FrameType) -> bool:
     names, rest, _, values = inspect.getargvalues(frame)
-    if not values.keys() >= {*names}:  # it has deleted an argument, so the slower search must decide
+    if any(name not in values for name in names):  # it has deleted an argument, so the slower search must decide
         return any(getattr(signal.getsignal(one), "__code__", None) is frame.f_code for one in signal.valid_signals())
     further = values.get(rest or "")
     return any(one is caller for one in (*map(values.get, names), *(further if type(further) is tuple else ())))

@@ -29,7 +29,7 @@ def act(value=None):
     return value
 
 
-@dataclass
+@dataclass(frozen=True)
 class Row:
     text: str
 
@@ -45,6 +45,12 @@ class Packed(msgspec.Struct):
 
 
 class App(replog.Service):
+    stored = replog.Table[int, Row]()
+
+    @replog.command
+    def keep(self) -> str:
+        return self.stored[1].text if 1 in self.stored else self.stored.setdefault(1, Row("x")).text
+
     @replog.query
     def rows(self) -> list[Row]:
         return []
@@ -118,3 +124,11 @@ def test_a_refused_row_is_still_restored_during_the_cleanup_after_a_time_limit()
         script[:] = ["refuse"] * 3
         rows = decode(App.rows, 200)
     assert [row.text for row in rows] == ["x" * 50] * 200
+
+
+def test_a_command_restores_the_row_as_on_a_replica_that_got_no_signal():
+    sandbox = Sandbox(App())
+    sandbox.call(App.keep)
+    signal.signal(signal.SIGUSR1, handlers(TimeLimit())[0])
+    script[:] = ["signal"] * 2
+    assert (sandbox.call(App.keep), script) == ("x", [])

@@ -210,8 +210,6 @@ class Index(Generic[K, V, _I]):
             )
 
     def _range(self, start: Any, stop: Any, prefix: Any) -> KeyRange:
-        if self._tuple_length and isinstance(prefix, str | bytes):
-            self._check_whole(prefix)
         first, last = None if start is None else self._position(start), None if stop is None else self._position(stop)
         return self._prefix + (b"" if prefix is None else keys.encode_prefix(prefix)[:ORDERED_BYTES_MAX]), first, last
 

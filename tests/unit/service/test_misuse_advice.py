@@ -58,7 +58,7 @@ def test_a_parameter_with_the_name_of_an_option_gets_no_advice():
 
 def test_the_first_item_of_a_tuple_suggests_a_tuple():
     sandbox = Sandbox(App())
-    for source, keyword in [("rows", "prefix"), ("rows", "start"), ("rows", "stop"), ("by_text", "prefix")]:
+    for source, keyword in [("rows", "prefix"), ("rows", "start"), ("rows", "stop")]:
         assert "('q',)" in sandbox.call(App.ask, source, keyword)
     with pytest.raises(TypeError, match=r"\('q',\)"):
         App.rows.under("q")
@@ -68,4 +68,4 @@ def test_a_command_keeps_its_results():
     sandbox = Sandbox(App())
     assert sandbox.call(App.plain, 1).endswith("'timeout'")
     assert sandbox.call(App.run, "rows", "prefix").endswith("not str ('q')")
-    assert sandbox.call(App.run, "by_text", "prefix") == "[]"
+    assert sandbox.call(App.run, "by_text", "prefix") == sandbox.call(App.ask, "by_text", "prefix") == "[]"

@@ -93,7 +93,7 @@ class StateReader:
         now_s = anyio.current_time()
         if is_alive := now_s <= self._pong_at_s + self._timeout_s:
             problem = f"the node answers, but has sent no data for {NEWER_S:.0f} s; its disk may be slow or full"
-        if now_s > self._received_at_s + (NEWER_S if is_alive else self._timeout_s):
+        if now_s > self._received_at_s + max(self._timeout_s, NEWER_S if is_alive else 0):
             raise Unavailable(f"the snapshot download from {self._address} has stalled: {problem}.")
 
     def _request_next(self, link: Link) -> None:

@@ -77,11 +77,17 @@ async def test_a_distant_client_requests_each_chunk_once_and_as_many_as_the_node
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("busy_s", "alive_s", "failure"),
-    [(7, math.inf, ""), (20, math.inf, "sent no data"), (7, 0, "does not answer"), (12, 4, "does not answer")],
-    ids=["a slow flush", "a flush that hangs", "a silent node", "a node that falls silent"],
+    ("busy_s", "alive_s", "timeout_s", "failure"),
+    [
+        (7, math.inf, 4, ""),
+        (20, math.inf, 4, "sent no data"),
+        (7, 0, 4, "does not answer"),
+        (12, 4, 4, "does not answer"),
+        (20, math.inf, 90, ""),
+    ],
+    ids=["a slow flush", "a flush that hangs", "a silent node", "a node that falls silent", "a long timeout"],
 )
-async def test_a_download_waits_for_a_live_nodes_flush(monkeypatch, busy_s, alive_s, failure) -> None:
+async def test_a_download_waits_for_a_live_nodes_flush(monkeypatch, busy_s, alive_s, timeout_s, failure) -> None:
     monkeypatch.setattr(snapshot_download, "NEWER_S", 13.0)
 
     async def flushing(connection: ScriptedConnection) -> None:
@@ -96,4 +102,4 @@ async def test_a_download_waits_for_a_live_nodes_flush(monkeypatch, busy_s, aliv
 
     async with scripted_nodes(flushing) as (node,):
         with pytest.raises(Unavailable, match=failure) if failure else nullcontext():
-            assert [piece async for piece in StateReader(node.address, timeout_s=4).pieces()] == [PIECE]
+            assert [piece async for piece in StateReader(node.address, timeout_s=timeout_s).pieces()] == [PIECE]

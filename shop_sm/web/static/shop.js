@@ -46,7 +46,7 @@ async function send(form, button) {
     } catch (error) {
       // The connection failed, or the response was cut off.
     }
-    if (Date.now() > until) return { page: url ? null : page, url };
+    if (Date.now() > until) return { page: url ? null : page, url: null };
     await pause(PAUSE_MS);
   }
 }
@@ -84,6 +84,7 @@ document.addEventListener("submit", async (event) => {
   const { page, url } = await send(form, button);
   if (from !== address() && !form.isConnected) return; // the visitor has gone to another page
   if (page) show(page, url);
+  else if (url) location.assign(url); // for example, to a proxy's login page
   else showFailure(form);
   delete form.dataset.sent;
   buttons.forEach((one) => one.removeAttribute("aria-busy"));

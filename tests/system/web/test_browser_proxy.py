@@ -104,6 +104,9 @@ def the_page_survives_a_lasting_failure(shop: BrowserShop, proxy: Proxy) -> None
         assert "try again" in page.get_by_role("alert").inner_text()
     pay(page)
     wait_for_confirmation(page)
+    proxy.faults.append(lambda _: (303, [("location", "/static/leaf.svg")], b""))  # not one of the shop's pages
+    page.get_by_role("button", name="Log out").click()
+    page.wait_for_url("**/leaf.svg")
 
 
 def the_web_process_stops_before_the_next_page(shop: BrowserShop, proxy: Proxy) -> None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber, note
 from replog.errors import ConfigError
-from shop_sm.answers import NotFound, ProductAnswer
-from shop_sm.client import ShopClient
+from shop_sm.answers import NotFound, ProductAnswer, ProductsPage
+from shop_sm.client import ShopClient, page
 from shop_sm.commands import ChangeProduct, PutProduct
 from shop_sm.limits import PAGE_MAX
 from shop_sm.model.currencies import DEFAULT_CURRENCY
 from shop_sm.model.money import format_money, parse_money
 from shop_sm.model.validation import normalize_name
+from shop_sm.queries import ProductsQuery
 from shop_sm.results import ProductStored, Refusal, SingleResult
 
 from .connection import collect, with_shop
@@ -48,7 +49,7 @@ def put_product(
         known = await shop.product(sku)
         change = change_of(sku, known, name, price, currency, picture_url, is_sold=sell)
         if currency is None and isinstance(known, NotFound):
-            products, _ = await collect(shop.products(), PAGE_MAX)  # if these all have the default, it is no surprise
+            products = page(await shop.ask(ProductsQuery(limit=PAGE_MAX)), ProductsPage).products  # enough for a hint
             if others := ", ".join(sorted({one.currency for one in products} - {DEFAULT_CURRENCY})):
                 note(f"the price is read as {DEFAULT_CURRENCY}, but the shop has products in {others}; see --currency")
         return await shop.run(change)

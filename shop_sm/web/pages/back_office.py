@@ -86,6 +86,8 @@ async def main_currency(view: View, totals: answers.Totals, shown: list[answers.
     drafts = [] if on_sale else (await view.ask(queries.ProductsQuery(), answers.ProductsPage)).products
     used = [one.currency for one in on_sale or drafts]
     orders, terms = {one.currency: one.orders for one in totals.currencies}, [one.currency for one in totals.terms]
+    if len(shown or used) >= ROWS_A_PAGE:  # the currency that sells most may be on a later page
+        used += [currency for currency in terms if orders.get(currency)]
     candidates = used or terms or orders or [DEFAULT_CURRENCY]
     return max(candidates, key=lambda currency: (currency in terms, orders.get(currency, 0), used.count(currency)))
 

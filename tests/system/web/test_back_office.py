@@ -24,6 +24,7 @@ from shop_sm.commands import (
     Wanted,
 )
 from shop_sm.order_status import Status
+from shop_sm.web.pages.back_office import ROWS_A_PAGE
 from shop_sm.web.services.authentication import ATTEMPTS_MAX
 from tests.unit.shop_sm.shop_under_test import ShopUnderTest
 
@@ -298,3 +299,21 @@ async def test_the_cart_links_the_unpaid_order_and_names_what_is_sold_out(site: 
     await ann.post(f"{order.location}/cancel")
     assert order.location not in (await ann.get("/cart")).text
     assert (await guest.post("/cart", checkout="yes")).location == "/checkout"
+
+
+async def test_the_cart_names_a_product_with_too_few_units(site: ShopSite) -> None:
+    site.log.shop.do(ImportProduct(PutProduct("jug", "Jug", 900, "EUR"), stock=1))
+    guest = site.visit()
+    assert (await guest.post("/cart", checkout="yes", **{"quantity:jug": "2"})).location == "/cart"
+    assert "Jug has only 1 left" in (await guest.get("/cart")).words
+
+
+async def test_the_proposed_currency_has_most_products_or_sells_on_a_later_page(site: ShopSite) -> None:
+    site.log.shop = ShopUnderTest(version=2)
+    merchant = await site.merchant()
+    for number, currency in enumerate(["CHF", *["JPY"] * ROWS_A_PAGE, "GBP"]):
+        site.log.shop.do(PutProduct(f"{number:04}", "A", 1, currency))
+    site.log.shop.do(SetTerms("GBP", 1, 0, 0))
+    assert (await merchant.get("/desk")).fields("/desk/terms")["currency"] == "JPY"
+    site.log.shop.do(ImportOrder("old", "", [ImportedLine("x", 1, 5)], "GBP", MARCH_MS))
+    assert (await merchant.get("/desk")).fields("/desk/terms")["currency"] == "GBP"

@@ -84,9 +84,9 @@ async def test_a_cancelled_request_frees_its_place(autojump_clock: object) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("path", "status"), [("/sign-in", b"303"), ("/api/sessions", b"201")])
-@pytest.mark.parametrize("version", ["1.0", "1.1"])
+@pytest.mark.parametrize(("version", "pipelined"), [("1.0", ""), ("1.1", ""), ("1.1", "GET /cart HTTP/1.1\r\n\r\n")])
 def test_a_closed_connection_leaves_the_queue_and_a_half_closed_one_is_answered(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, status: bytes, version: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, status: bytes, version: str, pipelined: str
 ) -> None:
     fields = {"name": "Ann", "password": PASSWORD}
     kind, body = ("json", json.dumps(fields)) if "api" in path else ("x-www-form-urlencoded", urlencode(fields))
@@ -109,7 +109,7 @@ def test_a_closed_connection_leaves_the_queue_and_a_half_closed_one_is_answered(
         async with await loop.create_server(lambda: Observed(config, state, {}), sock=listener):
             for stays in [True] * HASHES_AT_ONCE + [True, True, False, False, False, True]:
                 reader, writer = await asyncio.open_connection(*listener.getsockname())
-                writer.write((request + body).encode())
+                writer.write((request + body + pipelined * stays).encode())
                 await steps.acquire()
                 (writer.write_eof if stays else writer.close)()
                 await steps.acquire()

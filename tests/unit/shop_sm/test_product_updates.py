@@ -123,3 +123,8 @@ def test_a_new_product_that_defaults_to_usd_gets_a_warning(
 
 def test_a_note_on_a_sku_names_its_line_once(run_import: Import) -> None:
     assert "line 2: the sku looks like a date" in run_import("product", f"{PRICES}03-Mar,A,9").err
+
+
+def test_a_new_product_with_an_empty_currency_cell_is_refused(run_import: Import, log: MemoryLog) -> None:
+    log.shop.do(c.PutProduct("a", "A", 1, "JPY"))
+    assert "currency is empty" in run_import("product", "sku,name,price,currency\na,A,1,JPY\nb,B,2,").err

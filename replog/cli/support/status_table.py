@@ -157,7 +157,7 @@ def render_cluster(report: ClusterReport, *, width: int) -> Group:
 
 def advised_steps(report: ClusterReport) -> list[str]:
     """Return the report's next steps, with endpoints in their commands."""
-    clusters = {(member.cluster_id, member.is_namesake) for member in report.members if member.cluster_id}
+    clusters = {member.cluster_id for member in report.members if member.cluster_id}
     return [with_endpoints(step, is_ambiguous=len(clusters) > 1) for step in report.next_steps]
 
 

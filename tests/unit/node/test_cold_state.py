@@ -182,6 +182,13 @@ def test_a_slow_snapshot_of_one_page_stays_one_page_and_needs_no_disk_space(cold
     assert (page.is_reset, len(page.changes)) == (True, cold.count)
 
 
+def test_a_slow_snapshot_of_one_page_does_not_wait_for_other_snapshots(cold, monkeypatch):
+    monkeypatch.setattr(cold.node.driver.watchers, "_has_readers_for", lambda _watcher: False)
+    monkeypatch.setattr(cold.applier._reads, "clock", itertools.count().__next__)
+    (page,) = snapshot_pages(cold, WatchStart(1, b"rows#"))
+    assert len(page.changes) == cold.count
+
+
 def test_the_stored_rows(cold):
     rows, has_more = [], True
     while has_more:

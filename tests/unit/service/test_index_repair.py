@@ -80,6 +80,15 @@ def test_a_missing_entry_is_reported_until_a_reindex_has_corrected_it_between_wr
     assert list(reindex_steps(sandbox)) == []  # a repeated entry
 
 
+def test_steps_of_several_batches_compare_every_row_once(monkeypatch):
+    sandbox, compared = started_with(First), []
+    monkeypatch.setattr(index_repair, "SCRUBBED_KEYS_MAX", 10)
+    monkeypatch.setattr(index_repair, "lacks_entry", lambda _frame, _index, key, _data: compared.append(key))
+    sandbox._applier._reads.clock = float
+    assert scrub(sandbox) is None
+    assert len(compared) == len(set(compared)) == 31
+
+
 def test_the_entry_of_a_deleted_row_is_reported():
     sandbox = started_with(Signed)
     sandbox.call(Signed.put, 30, None)

@@ -230,3 +230,11 @@ def test_an_elected_laggard_stays_once_it_has_caught_up():
     current.driver.put(LogFull(False))
     fall_behind(cluster, slow, slow)
     assert slow.is_leading
+
+
+def test_an_elected_laggard_does_not_hand_over_to_another_laggard():
+    cluster, leader, *followers = started()
+    fall_behind(cluster, leader, *followers)
+    elected = successor(cluster, leader, "killed")
+    cluster.wait(0.5)
+    assert elected.is_leading

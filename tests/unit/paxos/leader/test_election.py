@@ -441,3 +441,23 @@ def test_a_voter_is_a_successor_once_it_is_no_longer_far_behind(is_compacted: bo
     for chosen, successor in ((near - 1, None), (near, N2)):
         round_with(role, {N2: {"chosen": chosen}}, leading=ballot(1, 1))
         assert role.best_successor() == successor
+
+
+def follower_of_a_leader_without_a_quorum() -> Election:
+    """Return a follower whose timeout has grown, and whose leader has reported quorum loss for three rounds."""
+    role = election()
+    role.pauses.extra_wait_s = 2.0
+    for is_happy in (True, False, False, False):
+        round_with(role, {N2: {"leading": True, "happy": is_happy, "promise": ballot(1, 2)}, N3: {}})
+    return role
+
+
+def test_a_leader_that_reports_quorum_loss_gets_no_extra_wait() -> None:
+    assert wants_to_take_over(follower_of_a_leader_without_a_quorum())
+
+
+def test_a_node_that_begins_the_extra_wait_withdraws_its_candidacy() -> None:
+    role = follower_of_a_leader_without_a_quorum()
+    assert wants_to_take_over(role)
+    round_with(role, {N3: {}})
+    role.check_invariants(is_leading=False)

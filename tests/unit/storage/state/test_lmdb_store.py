@@ -8,7 +8,7 @@ import shutil
 import threading
 import tracemalloc
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -695,3 +695,11 @@ def test_a_stalled_reader_holding_the_lock_does_not_block_an_install(path: Path,
     assert contents(store) == contents(sender)
     store.close()
     sender.close()
+
+
+def test_get_all_keeps_the_order_of_flushed_and_unflushed_rows(path: Path) -> None:
+    with closing(open_store(path)) as store:
+        store.write({b"a": b"1", b"b": b"2", b"c": b"3", b"d": b"4"})
+        flush(store, 1)
+        store.write({b"b": b"new", b"c": None})
+        assert store.get_all([b"d", b"b", b"absent", b"c", b"a"]) == [b"4", b"new", None, None, b"1"]

@@ -189,6 +189,13 @@ def test_a_slow_snapshot_of_one_page_does_not_wait_for_other_snapshots(cold, mon
     assert len(page.changes) == cold.count
 
 
+def test_a_slow_snapshot_of_one_page_does_not_wait_for_a_flush(cold, monkeypatch):
+    monkeypatch.setattr(cold.node.driver.watchers._feed, "open_snapshot", lambda *_: False)
+    monkeypatch.setattr(cold.applier._reads, "clock", itertools.count().__next__)
+    (page,) = snapshot_pages(cold, WatchStart(1, b"rows#"))
+    assert len(page.changes) == cold.count
+
+
 def test_the_stored_rows(cold):
     rows, has_more = [], True
     while has_more:

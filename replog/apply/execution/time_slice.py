@@ -10,6 +10,8 @@ from collections.abc import Callable
 
 STEP_MAX = 8
 """The most units of work between two checks of the clock. That many commands of 0.02 s must cause no election."""
+SINGLE_STEPS = 20_000
+"""How many units of work each get a check of the clock after a pause of the event loop."""
 
 
 def never() -> bool:
@@ -22,18 +24,23 @@ class TimeSlice:
     The amount doubles while time remains, and drops to 1 when a time slice runs out.
     """
 
-    __slots__ = ("_step", "is_time_over", "left", "step_max")
+    __slots__ = ("_single_steps_left", "_step", "is_time_over", "left", "step_max")
 
     def __init__(self) -> None:
         self.is_time_over: Callable[[], bool] = never
         """The caller's check for the end of its time slice."""
         self.step_max = STEP_MAX
+        self._single_steps_left = 0
         self._step = self.left = 1
         """The units of work left in this step. It can be negative, because a submission's first command always runs."""
 
     def begin_slot(self) -> None:
         """Refill the allowance of work that may be applied before the next clock check, because a new slot starts."""
         self.left = self._step
+
+    def expect_slow_work(self) -> None:
+        """Take single steps for a while. Otherwise a few cheap commands would let several slow ones share a step."""
+        self._single_steps_left, self._step, self.left = SINGLE_STEPS, 1, min(self.left, 1)
 
     def should_yield(self) -> bool:
         """Return whether the time slice has ended, so that the applier must yield to the event loop.
@@ -43,5 +50,6 @@ class TimeSlice:
         if self.left > 0:
             return False
         is_over = self.is_time_over()
-        self._step = self.left = 1 if is_over else min(2 * self._step, self.step_max)
+        self._single_steps_left -= 1
+        self._step = self.left = 1 if is_over or self._single_steps_left > 0 else min(2 * self._step, self.step_max)
         return is_over

@@ -38,7 +38,7 @@ class PauseTracker:
         self._harmful_s = max(1, options.election_rounds - 1) * options.heartbeat_interval_s
         """A heartbeat that is this late can cause an election. The configured timeout covers shorter delays."""
         self._has_caught_up = False
-        """Whether this node has caught up since its start. The pauses of a replay say nothing about the usual work."""
+        """Whether this node has caught up since its start or last snapshot. A replay is not the usual work."""
         self._late_s = 0.0
         """How much pauses have delayed the next heartbeat. Two pauses before one heartbeat count as one long pause."""
         self._paused_at_s: dict[int, float] = {}
@@ -53,6 +53,10 @@ class PauseTracker:
         is_coverable = late_s <= self._options.election_timeout_s + EXTRA_WAIT_S_MAX
         if is_coverable and self._has_caught_up and not self._local_state.is_fetching:
             self._late_s += late_s
+
+    def on_state_installed(self) -> None:
+        """Ignore the pause of the turn that has installed a snapshot, and those of the replay after it."""
+        self._has_caught_up = False
 
     def end_round(self, now_s: float, *, is_lagging: bool) -> None:
         """Update ``pause_ms`` and ``extra_wait_s``."""

@@ -213,6 +213,23 @@ def test_the_replays_of_a_rolling_restart_do_not_grow_the_timeout():
     assert cluster.extra_waits() == [0] * 3
 
 
+def test_the_last_turn_of_an_installation_is_no_pause():
+    cluster = BusyCluster(log_tail_slots=5)
+    cluster.start_load(20)
+    cluster.cut(3, 1, 2)
+    cluster.run(4.0)
+    on_installed = cluster[3].on_state_installed
+
+    def install_slowly(*arguments):
+        cluster.hosts[3].spent_s += 1.0
+        on_installed(*arguments)
+
+    cluster[3].on_state_installed = Mock(side_effect=install_slowly)
+    cluster.network.heal_all()
+    cluster.run(3.0)
+    assert (cluster[3].on_state_installed.called, cluster[1].peers[3].pause_ms) == (True, 0)
+
+
 def test_a_node_that_lacks_slots_lags_although_it_has_applied_its_own_log():
     cluster = BusyCluster()
     cluster.hosts[3].faults.write_s = 60

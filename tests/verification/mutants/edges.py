@@ -308,7 +308,9 @@ MUTANTS = (
         "                note_genesis(directory, bytes.fromhex(status.genesis))\n",
         "                pass\n",
     ),
-    _mutant(RANKING, "a laggard does not wait for a current voter", "self._rank(best).readiness > own.readiness", "False"),
+    _mutant(
+        RANKING, "a laggard does not wait for a current voter", "self._rank(best).readiness > own.readiness", "False"
+    ),
     _mutant(RANKING, "a laggard stalls for an unfit voter's progress", " > own and self.is_able(node)", " > own"),
     _mutant(SAMPLER, "a laggard is ready before it has been current", "not self._replica.is_lagging", "True"),
     _mutant(ROUNDS, "a candidate admits unlimited rounds", "or not replica.submissions_waiting", "or True"),

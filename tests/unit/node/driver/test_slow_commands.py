@@ -1,0 +1,50 @@
+"""How many slow commands a node runs between two checks of its clock."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from replog.apply.execution import time_slice
+from tests.unit.node.drivers import Drivers
+from tests.unit.node.machines import Ledger
+
+
+def test_after_a_pause_cheap_commands_do_not_let_slow_ones_share_a_turn(monkeypatch):
+    per_turn, apply = Counter(), Ledger.apply
+
+    def apply_slowly(self, state, command):
+        if command.payload == b"slow":
+            cluster.clock.now_s += 1.0
+            per_turn[leader.driver.turns] += 1
+        return apply(self, state, command)
+
+    def most_in_one_turn(cheap_count):
+        per_turn.clear()
+        leader.submit(*[b"cheap"] * cheap_count)
+        cluster.settle()
+        leader.submit(*[b"slow"] * 4)
+        cluster.until(lambda: per_turn.total() == 4 and leader.driver.replica.is_idle_leader)
+        return max(per_turn.values())
+
+    monkeypatch.setattr(Ledger, "apply", apply_slowly)
+    monkeypatch.setattr(time_slice, "SINGLE_STEPS", 100)
+    cluster = Drivers(1)
+    leader = cluster.leader()
+    assert [most_in_one_turn(count) for count in (30, 30, 80, 200)] == [4, 1, 1, 4]
+
+
+def test_a_heartbeat_round_ends_between_two_slow_commands(monkeypatch):
+    rounds, apply = [], Ledger.apply
+
+    def apply_slowly(self, state, command):
+        cluster.clock.now_s += 1.0
+        rounds.append(leader.driver.replica._election.round)
+        return apply(self, state, command)
+
+    monkeypatch.setattr(Ledger, "apply", apply_slowly)
+    cluster = Drivers(1)
+    leader = cluster.leader()
+    leader.driver.applier.expect_slow_work()
+    leader.submit(*[b"slow"] * 6)
+    cluster.until(lambda: len(rounds) == 6)
+    assert len(set(rounds)) == 6

@@ -562,7 +562,9 @@ class Watchers:
             if may_open and self._feed.open_snapshot(watcher.number, prefix, applied_through):
                 self._snapshot_deadlines[watcher] = now_s + self._options.watch_snapshot_timeout_s
                 self._move(watcher, _Phase.PAGE_WANTED)
-            elif not (is_new and is_timed and (page := self._feed.only_page(prefix, applied_through, page_bytes))):
+            elif not (
+                is_new and is_timed and (page := self._feed.only_page(prefix, applied_through, page_bytes, False))
+            ):
                 return None  # only a snapshot of several pages waits for a flush
         self.snapshots_begun += 1
         watcher.is_large, watcher.is_first_page = False, True

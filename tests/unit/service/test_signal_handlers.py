@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import signal
 from dataclasses import dataclass
 from functools import partial
@@ -24,6 +25,8 @@ def act(value=None):
     match script.pop(0) if script else "":
         case "signal":
             signal.raise_signal(signal.SIGUSR1)
+        case "handler":  # a command may run in another thread, which a real signal would not interrupt
+            signal.getsignal(signal.SIGUSR1)(signal.SIGUSR1, inspect.currentframe())
         case "refuse":
             raise ValueError("refused")
     return value
@@ -130,5 +133,5 @@ def test_a_command_restores_the_row_as_on_a_replica_that_got_no_signal():
     sandbox = Sandbox(App())
     sandbox.call(App.keep)
     signal.signal(signal.SIGUSR1, handlers(TimeLimit())[0])
-    script[:] = ["signal"] * 2
+    script[:] = ["handler"] * 2
     assert (sandbox.call(App.keep), script) == ("x", [])

@@ -48,3 +48,19 @@ def test_a_heartbeat_round_ends_between_two_slow_commands(monkeypatch):
     leader.submit(*[b"slow"] * 6)
     cluster.until(lambda: len(rounds) == 6)
     assert len(set(rounds)) == 6
+
+
+def test_a_flush_that_waits_for_the_slot_does_not_spin_after_a_pause(monkeypatch):
+    apply = Ledger.apply
+
+    def apply_slowly(self, state, command):
+        cluster.clock.now_s += 1.0
+        return apply(self, state, command)
+
+    monkeypatch.setattr(Ledger, "apply", apply_slowly)
+    cluster = Drivers(1)
+    leader = cluster.leader()
+    leader.submit(*[b"slow"] * 20)
+    cluster.settle()
+    assert leader.driver.applier.is_inside_slot
+    assert leader.driver.deadline_s > cluster.clock.now_s

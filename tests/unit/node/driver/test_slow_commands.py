@@ -62,5 +62,7 @@ def test_a_flush_that_waits_for_the_slot_does_not_spin_after_a_pause(monkeypatch
     leader = cluster.leader()
     leader.submit(*[b"slow"] * 20)
     cluster.settle()
+    leader.driver.jobs.flush_soon()
+    leader.turn()
     assert leader.driver.applier.is_inside_slot
     assert leader.driver.deadline_s > cluster.clock.now_s

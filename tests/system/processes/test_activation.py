@@ -78,6 +78,7 @@ async def test_status_names_a_changed_index_and_a_reindex_corrects_it(tmp_path: 
         refused = await trio.run_process([*erase, "--timeout=120"], capture_stderr=True, check=False)
         assert (refused.returncode, b"reindex" in refused.stderr) == (4, True)
         await until(is_reported)
+        await client.call(indexed.First.put, 0, 0)  # the node may report the index before it has elected itself
         assert "replog upgrade reindex" in await run("status")
         assert "corrected" in await run("upgrade", "reindex")
         await run("compact", "--erase")

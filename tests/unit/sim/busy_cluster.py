@@ -50,7 +50,7 @@ class BusyCluster(WideArea):
 def elections(kind, shortest_s, longest_s, seed, seconds=120, **options):
     """Return the number of elections in the first quarter of the slow work, and in the rest."""
     cluster = BusyCluster(seed, **options)
-    client = cluster.start_load(20 if kind == "commands" else 3)
+    client = cluster.start_load(1 if kind == "commands" else 3)  # saturated nodes would all pause at the same time
     cluster.work(kind, shortest_s, longest_s)
     cluster.run(seconds / 4)
     early, answered = cluster.elections, client.answered

@@ -13,10 +13,16 @@ from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.unit.storage.state_cases import flush
 
 READER = "import lmdb, sys; lmdb.open(sys.argv[1], readonly=True, lib_version=0).begin().abort()"
+READS = {
+    "get": lambda store: store.get(b"b"),
+    "get_all": lambda store: store.get_all([b"a", b"b"]),
+    "scan": lambda store: list(store.scan(b"", None)),
+    "count": lambda store: store.key_window(b"", b"z", 8, False),
+}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("read", [lambda store: store.get(b"b"), lambda store: list(store.scan(b"", None))])
+@pytest.mark.parametrize("read", READS.values(), ids=READS)
 def test_the_error_names_the_cause_and_a_restart_cures_it(tmp_path, read):
     with closing(LmdbStateStore.open(tmp_path)) as store:
         store.write({b"a": b"1"})

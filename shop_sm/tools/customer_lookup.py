@@ -1,7 +1,7 @@
 """Find the customer records that may belong to one person.
 
 An import derives a customer's ID from the file's text, while a sign-up stores that text as the name of a random ID.
-Nobody verifies a sign-up's name, so only the merchant can decide that two records are the same person.
+The shop does not verify a sign-up's name, so only the merchant can decide that two records are the same person.
 """
 
 from __future__ import annotations

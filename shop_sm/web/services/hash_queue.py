@@ -1,7 +1,7 @@
 """``HashQueue``: admission control for password hashing, with adaptive LIFO.
 
 Under overload, a first-in, first-out queue makes everyone wait until they give up, so no login succeeds. This queue
-then serves the newest request first, and drops those whose client has disconnected. It refuses nobody who still waits.
+then serves the newest request first, and drops those whose client has disconnected. It never refuses a waiting client.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ HASHES_AT_ONCE = 2
 FIFO_WAIT_S = 1.0
 """Requests are served in order of arrival until the oldest has waited this long."""
 OLDEST_EVERY = 5
-"""One turn in this many always goes to the oldest request, so that a lasting overload starves nobody."""
+"""One turn in this many always goes to the oldest request, so that a lasting overload starves no request."""
 
 
 class HashQueue:

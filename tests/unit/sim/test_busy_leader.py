@@ -55,10 +55,7 @@ def test_the_elections_end_only_because_the_timeout_grows(kind, monkeypatch):
 @each_seed
 @pytest.mark.parametrize("options", [{}, {"voters": 5}, {"witnesses": [3]}, {"old": [3]}], ids=str)
 @pytest.mark.parametrize("kind", WORK)
-def test_two_minutes_of_slow_work_cost_few_elections(kind, options, seed, request):
-    if kind == "commands" and "old" in options and seed in (0, 2):
-        reason = "6 and 7 elections: a node of an older release campaigns and leads with its fixed timeout"
-        request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
+def test_two_minutes_of_slow_work_cost_few_elections(kind, options, seed):
     assert sum(elections(kind, 0.05, 1.0, seed, **options)) <= 5
 
 

@@ -271,6 +271,9 @@ class Election:
         if self._judged_round == self.round:
             return
         self._judged_round, self._promise = self.round, promise
+        if self.leader is not None and (leader := self._peers[self.leader]).reply and leader.reply.is_leading:
+            # An unhappy reply counts too. A leader of an older release sends one after its followers' pauses.
+            self._answered_at_s = max(self._answered_at_s, leader.asked_at_s)
         is_explained = self.pauses.extra_wait_s > 0 and self._is_kept_waiting(is_proposer=is_leading or is_candidate)
         self._extra_wait_until_s = self._answered_at_s + self.pauses.extra_wait_s if is_explained else -math.inf
         if is_leading:
@@ -315,9 +318,14 @@ class Election:
             self._miss_round(has_leader=self.leader is not None)
 
     def _miss_round(self, *, has_leader: bool) -> None:
-        """Count a round without a sign of a live leader. During the extra wait, a known leader still counts as live."""
+        """Count a round without a sign of a live leader. During the extra wait, a known leader still counts as live.
+
+        A follower then stays happy until the last round of its own timeout. A peer with a shorter timeout, such as one
+        of an older release, would otherwise campaign at once.
+        """
         self._missed_rounds += 1
-        self.is_happy = has_leader and self._is_waiting_longer(0)
+        happy_rounds = 0 if self.leader is None else self._options.election_rounds - 1
+        self.is_happy = has_leader and self._is_waiting_longer(happy_rounds)
         if self.is_happy:
             self.take_over_at_s = None
         if self._is_suspicious and self._missed_rounds > QUARTERS * self._options.election_rounds:
@@ -329,6 +337,8 @@ class Election:
         silent = [node for node, peer in self._peers.items() if peer.is_reply_missing(self.round)]
         if is_proposer:
             return self._is_quorum([*silent, *self._followers()])
+        # The reply to a heartbeat from before this node's promise says nothing about the new leader.
+        silent += [node for node, peer in self._peers.items() if peer.reply and peer.asked_at_s < self._answered_at_s]
         return self.leader in silent or self._promise.node in silent
 
     def _followers(self) -> list[NodeId]:

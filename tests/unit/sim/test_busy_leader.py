@@ -70,6 +70,19 @@ def test_a_covered_pause_changes_nothing(paused):
             assert all(peer.is_connected for peer in status.peers.values())
 
 
+@each_seed
+def test_a_follower_of_an_older_release_waits_as_long_as_its_peer(seed):
+    cluster = BusyCluster(seed, old=[3])
+    cluster.pause(1.6, *cluster.hosts)
+    cluster.hosts[1].pause()
+    assert 2.9 < cluster.time_to_replace(1) < 3.3
+
+
+@pytest.mark.parametrize("seed", [0, 2, 6])  # together, they need each rule that protects against the older node
+def test_slow_commands_cost_few_elections_with_a_node_of_an_older_release(seed):
+    assert sum(elections("commands", 0.05, 1.0, seed, old=[3])) <= 5
+
+
 def test_a_pause_is_not_taken_for_a_stalled_disk():
     cluster = with_longest_timeout()
     leader, after_turn = cluster.hosts[1], cluster.hosts[1]._after_turn

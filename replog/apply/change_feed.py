@@ -20,10 +20,11 @@ import msgspec
 
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.storage.state.interface import StateStore
+from replog.storage.state.write_buffer import scan_by_windows
 
 from .digest import RunningDigest
+from .execution.snapshots import Snapshot, Snapshots
 from .execution.state_access import scan_range
-from .execution.time_slice import never
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value, which is None if the key was deleted."""
@@ -38,6 +39,8 @@ HISTORY_READ_BYTES: Final = 2**20
 """One read of the history ends with the slot that brings it to this size."""
 WRITE_OVERHEAD_BYTES: Final = 32
 """The size that a write or a row counts in addition to its key and value."""
+FIRST_PAGE: Final = 0
+"""The number of the snapshot that ``ChangeFeed.first_page`` reads."""
 _SLOT_OVERHEAD_BYTES: Final = 256
 _BYTES_PER_CLOCK_CHECK: Final = 16 * 1024
 
@@ -101,6 +104,7 @@ class _Pager(msgspec.Struct):
 class _OpenSnapshot(msgspec.Struct):
     snapshots: ExitStack
     pager: _Pager
+    undo: Snapshot | None = None
 
 
 class ChangeFeed:
@@ -111,8 +115,14 @@ class ChangeFeed:
         time_limit: Begins a time slice, and returns the check for its end.
     """
 
-    def __init__(self, store: StateStore, digest: RunningDigest, time_limit: Callable[[], Callable[[], bool]]) -> None:
-        self._store, self._time_limit = store, time_limit
+    def __init__(
+        self,
+        store: StateStore,
+        digest: RunningDigest,
+        undo_logs: Snapshots,
+        time_limit: Callable[[], Callable[[], bool]],
+    ) -> None:
+        self._store, self._undo_logs, self._time_limit = store, undo_logs, time_limit
         self._digest = digest
         self._bytes_max = 0
         self._slots: dict[int, tuple[bytes, bytes]] = {}
@@ -207,17 +217,22 @@ class ChangeFeed:
 
     # --- snapshots ---
 
-    def only_page(
-        self, prefix: Prefixes, applied_through: Slot, page_bytes: int, is_timed: bool = False
-    ) -> FeedPage | None:
-        """Return all rows with ``prefix`` if they fit in one page, or else None. Call this between two slots.
+    def first_page(self, prefix: Prefixes, applied_through: Slot, page_bytes: int) -> FeedPage | None:
+        """Read the first page of the rows with ``prefix`` for one time slice. Make the first call between two slots.
 
-        With ``is_timed``, also return None if reading them takes more than one time slice.
+        Returns None if the page needs another call. Before asking for other rows instead, close ``FIRST_PAGE``.
+
+        This uses an undo log and no LMDB reader, so it also works during a flush and on a full disk. Unless the page is
+        the last one, the caller must discard it and use ``open_snapshot``.
         """
-        rows = chain.from_iterable(starmap(self._store.scan, _ranges(prefix)))
-        is_late = self._time_limit() if is_timed else never
-        page = _Pager(self._position(applied_through), rows).next_page(page_bytes, is_late)
-        return page if page and page.is_last else None
+        if FIRST_PAGE not in self._snapshots:
+            undo, closer = self._undo_logs.open(), ExitStack()
+            closer.callback(self._undo_logs.close, undo)
+            rows = chain.from_iterable(scan_by_windows(undo.window, *one, is_reverse=False) for one in _ranges(prefix))
+            self._snapshots[FIRST_PAGE] = _OpenSnapshot(closer, _Pager(self._position(applied_through), rows), undo)
+        if (page := self.next_page(FIRST_PAGE, page_bytes)) is not None:
+            self.close_snapshot(FIRST_PAGE)
+        return page
 
     def open_snapshot(self, number: int, prefix: Prefixes, applied_through: Slot) -> bool:
         """Open a snapshot of the rows with ``prefix``, to be read under ``number``. Call this between two slots.
@@ -237,10 +252,14 @@ class ChangeFeed:
 
     def next_page(self, number: int, page_bytes: int) -> FeedPage | None:
         """Read an open snapshot for one time slice. Return its next page, or None if that needs another call."""
-        return self._snapshots[number].pager.next_page(page_bytes, self._time_limit())
+        opened = self._snapshots[number]
+        if opened.undo is not None and opened.undo.is_expired:
+            return FeedPage(opened.pager.position, [], is_last=False)
+        return opened.pager.next_page(page_bytes, self._time_limit())
 
     def close_snapshot(self, number: int) -> None:
-        self._snapshots.pop(number).snapshots.close()
+        if (opened := self._snapshots.pop(number, None)) is not None:
+            opened.snapshots.close()
 
     def _position(self, applied_through: Slot) -> Position:
         return Position(applied_through, self._digest.value[:DIGEST_BYTES])

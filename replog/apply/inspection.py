@@ -7,7 +7,7 @@ which may answer anything, so an answer has a prefix too.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Annotated, Final, NamedTuple, assert_never
 
 import msgspec
@@ -111,20 +111,10 @@ class Inspected(NamedTuple):
         return count >= PAGE_ROWS_MAX or size_bytes >= _PAGE_BYTES or (count >= _PAGE_ROWS_MIN and self.is_late())
 
 
-_NAMED_QUERIES: Final[Mapping[bytes, Callable[[bytes, Inspected], bytes]]] = {
-    failed_timers.FAILED_TIMERS_QUERY: lambda request, node: failed_timers.answer_query(node.store),
-    schema_query.SCHEMA_QUERY: lambda request, node: schema_query.answer_query(
-        node.store, node.machine, request, node.ends_page
-    ),
-}
-"""The queries that have a name after ``REQUEST_PREFIX``, by their first bytes. All others have a ``Question`` there."""
-
-
 def answer(request: bytes, node: Inspected) -> bytes:
-    """Answer a request that starts with ``REQUEST_PREFIX``."""
-    for start, answer_query in _NAMED_QUERIES.items():
-        if request.startswith(start):
-            return answer_query(request, node)
+    """Answer a request that starts with ``REQUEST_PREFIX``, except ``FAILED_TIMERS_QUERY``, which has no pages."""
+    if request.startswith(schema_query.SCHEMA_QUERY):
+        return schema_query.answer_query(node.store, node.machine, request, node.ends_page)
     question: Question = _decode(request[PREFIX_BYTES:])
     found: msgspec.Struct
     match question:

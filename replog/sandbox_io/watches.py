@@ -11,7 +11,7 @@ from typing import Any, Final, cast
 
 from replog import blocking
 from replog.apply.applier import Applier
-from replog.apply.change_feed import Position
+from replog.apply.change_feed import FIRST_PAGE, Position
 from replog.client.arguments import timeout_checked
 from replog.client.options import ClientOptions
 from replog.client.request_steps import run_steps_blocking
@@ -74,8 +74,9 @@ class SandboxWatch(Watch[K_co, V_co]):
             if found is None:
                 if not feed.history_slots:
                     feed.retain(HISTORY_BYTES, through, is_inside_slot=False)
-                page = feed.only_page(state.parts or state.prefix, through, sys.maxsize)
-                assert page is not None
+                feed.close_snapshot(FIRST_PAGE)  # Ctrl-C may have interrupted an earlier call
+                while (page := feed.first_page(state.parts or state.prefix, through, sys.maxsize)) is None:
+                    pass
                 state.slot, state.digest = page.position.slot, page.position.digest
                 state.batch = WatchChanges(0, page.rows, state.slot, state.digest, is_reset=True)
             elif found.position.slot == state.slot:

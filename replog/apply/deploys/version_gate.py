@@ -126,12 +126,11 @@ class VersionGate:
         versions, local = self.versions, self.local
         return versions.oldest_machine < local.machine_min or versions.newest_machine > local.machine_max
 
-    def activation_problem(self, version: int) -> str:
+    def activation_problem(self, view: Reader, version: int) -> str:
         """Return why the state machine refuses to switch to ``version`` on the present state, or ""."""
         if not self.versions.machine < version <= self.local.machine_max:
             return ""
-        with closing(Reader(self._store)) as view:
-            return self._hooks.activation_problem(view, self.versions.machine, version)
+        return self._hooks.activation_problem(view, self.versions.machine, version)
 
     def activation_loss(self, version: int) -> str:
         """Return what data a switch to ``version`` would destroy, or "". No entry's result depends on this."""
@@ -252,8 +251,9 @@ class VersionGate:
             return replace(versions, migration=resumed)
         if versions.cluster < MACHINE_VERSIONS or version <= versions.machine:
             return versions
-        if versions.cluster >= CHECKED_ACTIVATIONS and self.activation_problem(version):
-            return versions  # the state has changed since the leader checked it
+        with closing(Reader(self._store)) as view:
+            if versions.cluster >= CHECKED_ACTIVATIONS and self.activation_problem(view, version):
+                return versions  # the state has changed since the leader checked it
         if versions.cluster >= FULL_PREPARATIONS and self._hooks.is_service:
             prepared = MigrationProgress(versions.machine, prepared_for=version, is_dry_run=is_dry_run)
             return replace(versions, migration=prepared)

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final, cast
 
+from replog.apply.timers.failed_timers import FAILED_TIMERS_QUERY
 from replog.storage.state.interface import StateStore
 
 from . import fixed_stack
@@ -119,7 +120,8 @@ class LongQueries:
 
     def begin(self, number: int, request: bytes) -> None:
         """Open a snapshot of the current state for a query. Call this between two slots, and then ``resume``."""
-        self._queries[number] = _LongQuery(self._ask, request, self._snapshots.open(), self._reads)
+        ask = self._reads.list_failed_timers if request.startswith(FAILED_TIMERS_QUERY) else self._ask
+        self._queries[number] = _LongQuery(ask, request, self._snapshots.open(), self._reads)
 
     def resume(self, number: int) -> bytes | None:
         """Run a query for one time slice, also inside a slot. Return its answer, or None if it is not finished.

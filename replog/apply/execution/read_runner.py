@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from replog.apply.timers import failed_timers
 from replog.errors import StorageError
 from replog.storage.state.interface import StateStore
 
@@ -70,6 +71,10 @@ class ReadRunner:
         except StorageError as error:
             self.failure = self.failure or error
             raise
+
+    def list_failed_timers(self, view: Reader, _request: bytes) -> bytes:
+        """Answer ``FAILED_TIMERS_QUERY``. Like a state machine's ``query``, this can be interrupted or suspended."""
+        return self.read_store(failed_timers.answer_query, self._store, view.checkpoint)
 
     def time_limit(self, seconds: float = SHORT_QUERY_S) -> Callable[[], bool]:
         """Return a function that tells whether ``seconds`` have passed since this call.

@@ -6,7 +6,8 @@ proposed, so it need not be exact: each command sees the current state, without 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator
+from itertools import takewhile
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -17,7 +18,7 @@ from replog.apply.timers.timer_table import Timer, TimerTable
 from replog.state_machine import Command
 from replog.storage.state.interface import StateStore
 
-from .fixed_stack import call_with_moved_limit
+from .fixed_stack import call_with_moved_limit, in_place
 from .state_access import StagedState
 
 _Apply = Callable[[StagedState, Command], bytes]
@@ -37,28 +38,43 @@ class SpaceEstimate(NamedTuple):
     leads_to_space: bool = False
 
 
-def estimate_space(apply: _Apply, store: StateStore, timers: TimerTable, commands: Iterable[Command]) -> SpaceEstimate:
-    """Run ``commands`` on trial, up to the limit of one slot's writes. Raises ``StorageError``."""
+_Steps = Iterator[SpaceEstimate | None]
+"""Yields None between two commands, and then the result. Raises ``StorageError``."""
+
+
+class SlicedEstimate:
+    """Runs one estimate in time slices, so that the node can send heartbeats and answer reads, as during a slot."""
+
+    def __init__(self) -> None:
+        self._unfinished: tuple[object, _Steps] | None = None
+
+    def run(self, subject: object, steps: _Steps, is_late: Callable[[], bool]) -> SpaceEstimate | None:
+        """Continue the unfinished estimate of ``subject``, or else begin ``steps``. Return None if time ends."""
+        if self._unfinished is not None and self._unfinished[0] == subject:
+            steps = self._unfinished[1]
+        estimate: SpaceEstimate | None = in_place(lambda: next(one for one in steps if one is not None or is_late()))
+        self._unfinished = (subject, steps) if estimate is None else None
+        return estimate
+
+
+def estimate_space(apply: _Apply, store: StateStore, timers: TimerTable, commands: Iterable[Command]) -> _Steps:
+    """Run ``commands`` on trial, up to the limit of one slot's writes."""
     trial = _Trial(apply, store, timers)
-    each = [trial.run(command) for command in commands if not trial.is_slot_full]
+    each = yield from trial.run_all(commands)
     other_growth_bytes = sum(one.growth_bytes for one in each if not one.leads_to_space)
-    return trial.total(leads_to_space=other_growth_bytes <= 0 and any(one.leads_to_space for one in each))
+    yield trial.total(leads_to_space=other_growth_bytes <= 0 and any(one.leads_to_space for one in each))
 
 
-def estimate_timer_space(apply: _Apply, store: StateStore, timers: TimerTable, template: Command) -> SpaceEstimate:
-    """Estimate the effect of the timers that are due at the log time of ``template``. Raises ``StorageError``.
+def estimate_timer_space(apply: _Apply, store: StateStore, timers: TimerTable, template: Command) -> _Steps:
+    """Estimate the effect of the timers that are due at the log time of ``template``.
 
     Timers fire in order, so a timer that helps to free space can run only after the earlier ones. The result therefore
     has ``leads_to_space`` if any timer has it, or if further timers may be waiting for the next slot.
     """
-    trial = _Trial(apply, store, timers)
-    each = [
-        trial.run(replace(template, payload=timer.payload, offset=offset))
-        for offset, timer in enumerate(timers.due(template.time_ms, TIMERS_PER_SLOT_MAX))
-        if not trial.is_slot_full
-    ]
+    trial, due = _Trial(apply, store, timers), enumerate(timers.due(template.time_ms, TIMERS_PER_SLOT_MAX))
+    each = yield from trial.run_all(replace(template, payload=timer.payload, offset=offset) for offset, timer in due)
     frees_space = any(one.leads_to_space or one.growth_bytes < 0 for one in each)
-    return trial.total(leads_to_space=frees_space or len(each) == TIMERS_PER_SLOT_MAX)
+    yield trial.total(leads_to_space=frees_space or len(each) == TIMERS_PER_SLOT_MAX)
 
 
 class _Trial:
@@ -71,9 +87,14 @@ class _Trial:
         self._key_sizes: dict[bytes, int] = {}
         self._written_bytes = self._growth_bytes = 0
 
-    @property
-    def is_slot_full(self) -> bool:
-        return self._written_bytes >= SLOT_WRITES_BYTES_MAX
+    def run_all(self, commands: Iterable[Command]) -> Generator[None, None, list[SpaceEstimate]]:
+        """Run commands until they would fill a slot. Yield between two commands, and return the effect of each."""
+        each: list[SpaceEstimate] = []
+        for command in takewhile(lambda _: self._written_bytes < SLOT_WRITES_BYTES_MAX, commands):
+            if each:
+                yield
+            each.append(self.run(command))
+        return each
 
     def total(self, *, leads_to_space: bool) -> SpaceEstimate:
         return SpaceEstimate(self._written_bytes, self._growth_bytes, leads_to_space)

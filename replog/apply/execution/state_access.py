@@ -236,7 +236,9 @@ class Reader:
 
     def timer_payloads(self, prefix: bytes) -> Iterator[bytes]:
         """Iterate over the payloads of the pending timers whose names start with ``prefix``. For library code only."""
-        return (payload for _, payload in self.scan_timers(prefix, b""))
+        for _, payload in self.scan_timers(prefix, b""):
+            self.checkpoint()
+            yield payload
 
     def scan_timers(self, prefix: bytes, start: bytes) -> Rows:
         """Iterate over the names and payloads of the pending timers whose names start with ``prefix``.

@@ -9,6 +9,7 @@ The ring also has the exceptions that recipes catch, such as that of a queue's h
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -68,11 +69,16 @@ def erase_failures(store: StateStore) -> None:
         store.put_record(key, msgspec.msgpack.encode(erased))
 
 
-def answer_query(store: StateStore) -> bytes:
-    """Return the encoded ``FailedTimers`` of a state."""
-    count = _count(store)
-    stored = (store.get_record(_key(number)) for number in range(max(0, count - KEPT_MAX), count))
-    recent = [msgspec.msgpack.decode(data, type=FailedTimer) for data in stored if data]
+def answer_query(store: StateStore, checkpoint: Callable[[], object] = bool) -> bytes:
+    """Return the encoded ``FailedTimers`` of a state.
+
+    ``checkpoint`` may suspend the query. The answer then lacks any failure that leaves the ring before it is read.
+    """
+    count, recent = _count(store), []
+    for number in range(max(0, count - KEPT_MAX), count):
+        checkpoint()
+        if _count(store) <= number + KEPT_MAX and (data := store.get_record(_key(number))):
+            recent.append(msgspec.msgpack.decode(data, type=FailedTimer))
     return msgspec.msgpack.encode(FailedTimers(count, recent))
 
 

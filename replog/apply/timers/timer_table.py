@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Mapping
-from itertools import islice, takewhile
+from itertools import islice
 from typing import Final, NamedTuple
 
 from replog.storage.state.interface import TIMER_COUNT_KEY, StateStore
@@ -80,8 +80,11 @@ class TimerTable:
         return None if stored is None else Timer(int.from_bytes(stored[:_NUMBER_BYTES]), name, stored[_NUMBER_BYTES:])
 
     def due(self, time_ms: int, count: int) -> Iterator[Timer]:
-        """Yield the first ``count`` timers that log time ``time_ms`` has reached, without removing them."""
-        return takewhile(lambda timer: timer.at_ms <= time_ms, self.scan(b"", count))
+        """Yield the first ``count`` timers that log time ``time_ms`` has reached. Timers may change meanwhile."""
+        start = b""
+        while count and (timer := next(self.scan(start, 1), None)) and timer.at_ms <= time_ms:
+            yield timer
+            start, count = timer.position + b"\0", count - 1
 
     def scan(self, start: bytes, count: int) -> Iterator[Timer]:
         """Yield up to ``count`` timers in firing order, from the position ``start`` on. Change none meanwhile."""

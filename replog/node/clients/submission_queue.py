@@ -40,8 +40,11 @@ _COMMAND_COST: Final = 100
 _UNAPPLIED_SLOTS_MAX: Final = 1
 """No new round starts while more chosen slots than this are waiting to be applied."""
 
-SubmitToCore = Callable[[ConnectedClient, Submit, Submission], None]
-"""Passes a submission to the core, and reports a refusal to the client."""
+SubmitToCore = Callable[[ConnectedClient, Submit, Submission], bool]
+"""Passes a submission to the core, and reports a refusal to the client.
+
+It returns False if the submission's trial run (``space_guard``) needs another time slice. No other may overtake it.
+"""
 
 
 class SubmissionQueue:
@@ -81,9 +84,8 @@ class SubmissionQueue:
         The core is given a limited amount of work at a time, called a round.
         """
         cost = len(message.submission) + _COMMAND_COST * count
-        if self._left > 0 and not self.queue.count:
+        if self._left > 0 and not self.queue.count and self._submit(caller, message, submission):
             self._left -= cost
-            self._submit(caller, message, submission)
         else:
             self.queue.put(caller.tenant, (caller, message, submission, cost), cost)
             self._quota.add(caller.tenant, self._quota.weight(len(message.submission)))
@@ -105,10 +107,11 @@ class SubmissionQueue:
         applied_through = replica.local_state.applied_through
         return not replica.submissions_waiting and applied_through + _UNAPPLIED_SLOTS_MAX >= replica.chosen_through
 
-    def go_on(self, now_s: float) -> None:
+    def go_on(self, now_s: float, is_over: Callable[[], bool] = bool) -> None:
         """Pass queued submissions to the Paxos core, up to the amount of work that it may get at a time (a round).
 
         The allowance is renewed once the core has worked off the previous round. The queue must not be empty.
+        If ``is_over`` returns true, the next call continues the round.
         """
         if self._left <= 0:
             if not self._is_core_free():
@@ -117,11 +120,15 @@ class SubmissionQueue:
             self._begin_round(now_s)
         queue = self.queue
         while queue.count and self._left > 0:
-            caller, message, submission, cost = queue.take()
-            self._quota.add(caller.tenant, -self._quota.weight(len(message.submission)))
+            caller, message, submission, cost = taken = queue.take()
             if not caller.link.is_closed:  # a disconnected client would never get the reply
+                if not self._submit(caller, message, submission):
+                    queue.put_back(caller.tenant, taken, cost, is_next=True)
+                    break
                 self._left -= cost
-                self._submit(caller, message, submission)
+            self._quota.add(caller.tenant, -self._quota.weight(len(message.submission)))
+            if is_over():
+                break
         if self._is_founding():
             self._left = 0
 

@@ -23,7 +23,7 @@ from typing import Final
 
 import attrs
 
-from replog.apply.change_feed import WRITE_OVERHEAD_BYTES, FeedPage, Position, Write
+from replog.apply.change_feed import FIRST_PAGE, WRITE_OVERHEAD_BYTES, FeedPage, Position, Write
 from replog.node.event_log import EventLog
 from replog.node.interface.applier_port import ChangeFeedPort
 from replog.node.interface.client_link import ClientLink, SendToClient
@@ -102,7 +102,7 @@ class _Watcher:
         position: The state whose changes have all been sent, or that the snapshot shows. While the watcher wants
             changes, its group has the current position.
         reported_slot: The slot of the last position that was sent to the client.
-        is_large: Whether the snapshot that the watcher waits for has more than one page, or is slow to read.
+        is_large: Whether the snapshot that the watcher waits for has more than one page.
         is_first_page: Whether the next page begins a snapshot.
         in_flight: For each unacknowledged batch: when it was sent, its bytes, and ``in_flight_bytes`` at that time.
     """
@@ -182,6 +182,8 @@ class Watchers:
         """The watchers that want changes."""
         self._snapshot_deadlines: dict[_Watcher, float] = {}
         """The watchers that have an open snapshot."""
+        self._reading: _Watcher | None = None
+        """The watcher whose first page is partly read. It goes first, because its undo log slows every write."""
         self._awaited: dict[_Watcher, int] = {}
         """The watchers whose clients wait for a slot, and that slot."""
         self._exports: set[_Watcher] = set()
@@ -528,9 +530,10 @@ class Watchers:
         wanting = list(self._in_phase[_Phase.PAGE_WANTED])
         if not (held or self._position.applier.is_inside_slot):  # no further page is read while some are held
             wanting += self._in_phase[_Phase.SNAPSHOT_WANTED]
+            wanting.sort(key=lambda watcher: watcher is not self._reading)
         is_spent = is_more = False
         for watcher in wanting:
-            if watcher.link.unsent_bytes:
+            if watcher.link.unsent_bytes and watcher is not self._reading:
                 continue
             if is_spent:
                 return True
@@ -540,6 +543,8 @@ class Watchers:
                 if watcher.is_export and watcher in self._snapshot_deadlines:
                     self._snapshot_deadlines[watcher] = now_s + EXPORT_PAUSE_S_MAX
                 self._send_page(watcher, page, through)
+            elif watcher is self._reading:
+                return True
             elif watcher.phase is _Phase.PAGE_WANTED:
                 is_more = True  # its page needs another time slice
             elif was_large:
@@ -550,22 +555,22 @@ class Watchers:
     def _begin_snapshot(self, watcher: _Watcher, now_s: float, may_open: bool) -> FeedPage | None:
         """Return a snapshot of one page, which needs no LMDB reader. Open any other snapshot, unless it must wait."""
         applied_through, prefix = self._position.applied_through, watcher.parts or watcher.prefix
-        page_bytes, has_readers = self._options.watch_page_bytes, self._has_readers_for(watcher)
-        is_timed = may_open and has_readers  # otherwise the rows cannot be read in several turns
-        page = None if watcher.is_large else self._feed.only_page(prefix, applied_through, page_bytes, is_timed)
-        if page is None:
-            is_new, watcher.is_large = not watcher.is_large, True
-            if not has_readers:
+        page = None
+        if not watcher.is_large:
+            page = self._feed.first_page(prefix, applied_through, self._options.watch_page_bytes)
+            self._reading = watcher if page is None else None
+            if page is None:
+                return None
+        if page is None or not page.is_last:
+            is_new, watcher.is_large, page = not watcher.is_large, True, None
+            if not self._has_readers_for(watcher):
                 if is_new:  # the wait is bounded by the others' deadlines, so the client must not time out
                     self._send(watcher.link, WatchProgress(watcher.watch, BEFORE_LOG, b""), 0)
                 return None
-            if may_open and self._feed.open_snapshot(watcher.number, prefix, applied_through):
-                self._snapshot_deadlines[watcher] = now_s + self._options.watch_snapshot_timeout_s
-                self._move(watcher, _Phase.PAGE_WANTED)
-            elif not (
-                is_new and is_timed and (page := self._feed.only_page(prefix, applied_through, page_bytes, False))
-            ):
-                return None  # only a snapshot of several pages waits for a flush
+            if not (may_open and self._feed.open_snapshot(watcher.number, prefix, applied_through)):
+                return None
+            self._snapshot_deadlines[watcher] = now_s + self._options.watch_snapshot_timeout_s
+            self._move(watcher, _Phase.PAGE_WANTED)
         self.snapshots_begun += 1
         watcher.is_large, watcher.is_first_page = False, True
         return page
@@ -597,6 +602,9 @@ class Watchers:
     def _close_snapshot(self, watcher: _Watcher) -> None:
         if self._snapshot_deadlines.pop(watcher, None) is not None:
             self._feed.close_snapshot(watcher.number)
+        elif watcher is self._reading:
+            self._feed.close_snapshot(FIRST_PAGE)
+            self._reading = None
 
     def _expire_snapshots(self, now_s: float) -> None:
         for watcher in [watcher for watcher, at_s in self._snapshot_deadlines.items() if at_s <= now_s]:

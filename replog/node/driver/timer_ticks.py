@@ -40,7 +40,7 @@ class TimerTicks:
         self.deadline_s = math.inf
 
     def step(self, now_s: float) -> bool:
-        """Propose a tick if one is due, and return whether it was proposed."""
+        """Propose a tick if one is due. Return whether it was proposed, or its trial run needs another time slice."""
         replica, due_ms = self._replica, self._position.applier.next_timer_ms
         self.deadline_s = math.inf
         if due_ms is None or self._verifier.is_paused or not replica.is_idle_leader:
@@ -51,14 +51,10 @@ class TimerTicks:
         if not replica.is_refusing_for_space:
             return replica.submit(_TICK) is None
         if now_s >= self._next_trial_s:
-            if self._submit_on_full_disk(due_ms - int(wait_s * 1000)):
-                return True
+            if not self._jobs.is_exhausted():
+                estimate = self._position.applier.estimate_timer_space(due_ms - int(wait_s * 1000), True)
+                if estimate is None or self._jobs.space.submit_if_fits(_TICK, estimate) is None:
+                    return True
             self._next_trial_s = now_s + _TRIAL_INTERVAL_S
         self.deadline_s = self._next_trial_s
         return False
-
-    def _submit_on_full_disk(self, time_ms: int) -> bool:
-        """Propose a tick if the timers that are due at ``time_ms`` help to free space. Return whether it was."""
-        if self._jobs.is_exhausted():
-            return False
-        return self._jobs.space.submit_if_fits(_TICK, self._position.applier.estimate_timer_space(time_ms)) is None

@@ -248,7 +248,7 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
         redaction(ChangeFeedPort.changes, changes),
         redaction(ChangeFeedPort.select, redactor.writes),
         redaction(ChangeFeedPort.appended, redactor.writes),
-        redaction(ChangeFeedPort.only_page, page),
+        redaction(ChangeFeedPort.first_page, page),
         redaction(ChangeFeedPort.next_page, page),
     ]
 

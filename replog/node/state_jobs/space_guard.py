@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Literal
 
 from replog.apply.execution.space_estimate import SpaceEstimate
 from replog.apply.limits import SLOT_WRITES_BYTES_MAX
@@ -101,8 +101,13 @@ class SpaceGuard:
             while admitted and (admitted[0][0] <= durable_through or not replica.is_leading):
                 self._admitted_bytes -= admitted.popleft()[1]
 
-    def submit(self, encoded: bytes, submission: Submission, *, is_exhausted: bool) -> Refusal | None:
-        """Pass a client's submission to the Paxos core if its writes fit, or return why it is refused."""
+    def submit(
+        self, encoded: bytes, submission: Submission, *, is_exhausted: bool
+    ) -> Refusal | Literal["unfinished"] | None:
+        """Pass a client's submission to the Paxos core if its writes fit, or return why it is refused.
+
+        If its trial run is unfinished after one time slice, the caller must pass the same submission next.
+        """
         replica = self._replica
         if isinstance(submission, CloseSession):
             return replica.submit(encoded, frees_space=True)
@@ -110,7 +115,8 @@ class SpaceGuard:
             return replica.submit(encoded)
         if not isinstance(submission, Commands):
             return replica.submit(encoded, frees_space=True)  # a client needs a session before it can delete
-        return self.submit_if_fits(encoded, self._position.applier.estimate_space(submission))
+        estimate = self._position.applier.estimate_space(submission, True)
+        return "unfinished" if estimate is None else self.submit_if_fits(encoded, estimate)
 
     def submit_if_fits(self, encoded: bytes, estimate: SpaceEstimate) -> Refusal | None:
         """Pass a submission with the effect ``estimate`` to the Paxos core, or return why it is refused."""

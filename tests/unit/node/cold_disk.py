@@ -51,6 +51,7 @@ class ColdDisk:
     def __init__(self, store: LmdbStateStore, clock: Clock, patch: pytest.MonkeyPatch) -> None:
         self._clock = clock
         self._cached: set[int] = set()
+        self._reads, self.keeps_pages = 0, False
         self._pages: dict[tuple[int, bytes], range] = {}
         end = 0
         for tree, rows in ((DATA, store.scan(b"", None)), (RECORDS, store.scan_records(b""))):
@@ -76,10 +77,13 @@ class ColdDisk:
     def _read(self, tree: int, key: bytes) -> bytes:
         missing = set(self._pages.get((tree, key), ())) - self._cached
         self._cached |= missing
+        self._reads += len(missing)
         self._clock.now_s += READ_S * len(missing)
         return key
 
     def take_reads(self) -> int:
-        """Return how many pages were read since the last call, and evict them."""
-        count, self._cached = len(self._cached), set()
+        """Return how many pages were read since the last call, and evict them unless ``keeps_pages`` is set."""
+        count, self._reads = self._reads, 0
+        if not self.keeps_pages:
+            self._cached.clear()
         return count

@@ -10,6 +10,7 @@ import random
 import zlib
 from contextlib import closing
 
+import attrs
 import msgspec
 import pytest
 
@@ -17,14 +18,18 @@ import replog
 from replog.apply import inspection
 from replog.apply.applier import Applier
 from replog.apply.deploys.schema_query import SCHEMA_QUERY, SchemaAnswer, SchemaRequest
+from replog.apply.submission_format import Commands
+from replog.apply.timers.failed_timers import FAILED_TIMERS_QUERY, FailedTimer, FailedTimers, record_failure
 from replog.apply.timers.timer_table import Timer
 from replog.node.deploys.index_scrubber import STEP_INTERVAL_S
+from replog.paxos.effects import Refusal
 from replog.service.calls.method_lookup import method_of
 from replog.service.tools.queries import data_queries
 from replog.storage.datadir.create import FOUNDING_VERSION
 from replog.storage.state import environment
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.wire.client_messages import Query, QueryAnswers
+from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeRequest, UpgradeState
 from replog.wire.watch_messages import WatchCancel, WatchChanges, WatchNext, WatchStart
 from tests.unit.apply.harness import Run
 from tests.unit.apply.long_query_kit import request
@@ -50,6 +55,10 @@ class Tickets(replog.Service):
     def fill(self, count: int, size: int) -> None:
         self.rows.update({number: row_of(number, size) for number in range(count)})
 
+    @replog.command
+    def clear(self, number: int, note: str | None = None) -> None:
+        self.rows[number] = ""
+
     @replog.query
     def read(self, way: str) -> list[int]:
         return READERS[way](self)
@@ -59,6 +68,10 @@ class Stripped(replog.Service, version=2, previous=Tickets):
     rows = replog.Table[int, str]()
     by_hash = rows.index(lambda row: row[:8])
     rows.migrate(to=2, old=str, up=lambda row: row.strip())
+
+    @replog.command
+    def clear(self, number: int, note: str = "") -> None:
+        self.rows[number] = ""
 
 
 READERS = {
@@ -82,20 +95,27 @@ class ColdNode:
 
     def __init__(self, store: LmdbStateStore, patch: pytest.MonkeyPatch, count: int, size: int) -> None:
         patch.setattr(drivers, "MemoryStateStore", lambda: store)
-        cluster = drivers.Drivers(1, lambda _clock: Tickets(), FOUNDING_VERSION)
+        self.cluster = cluster = drivers.Drivers(1, lambda _clock: Tickets(), FOUNDING_VERSION)
         self.store, self.count, self.size, self.clock, self.node = store, count, size, cluster.clock, cluster.leader()
         self.node.submit(request(Tickets.fill, count, size))
         cluster.settle()
         self.applier = applier = self.node.driver.applier
-        timers = [Timer(2**50 + number, row_of(number, 0).encode(), bytes(1000)) for number in range(TIMERS)]
-        applier._timers.write({timer.name: timer for timer in timers})
-        assert applier.begin_flush()
-        applier.flush()
-        applier.end_flush()
+        for number in range(TIMERS):
+            name, call = encode(("clear", row_of(number, 0))), request(Tickets.clear, number % count, " " * 1000)
+            applier._timers.write({name: Timer(2**50 + number, name, call)})
+        applier.next_timer_ms = 2**50
+        for number in range(150):
+            record_failure(store, FailedTimer(number, 0, 0, "clear", b"", bytes(4096), "failed"))
+        self.flush()
         self.rows = list(store.scan(b"rows/", b"rows0"))
         assert len(self.rows) == count
         applier._reads.clock = self.clock
         self.disk, self.reads = ColdDisk(store, self.clock, patch), list[int]()
+
+    def flush(self):
+        assert self.applier.begin_flush()
+        self.applier.flush()
+        self.applier.end_flush()
 
     def counted(self, step, *arguments):
         self.disk.take_reads()
@@ -174,26 +194,62 @@ def test_the_snapshot_of_a_watch_has_the_same_pages_as_from_the_cache(cold, monk
     assert pages == snapshot_pages(cold, start)
 
 
-@pytest.mark.parametrize("is_disk_full", [False, True])
-def test_a_slow_snapshot_of_one_page_stays_one_page_and_needs_no_disk_space(cold, monkeypatch, is_disk_full):
-    monkeypatch.setattr(cold.node.driver.watchers, "_is_state_full", lambda: is_disk_full)
-    monkeypatch.setattr(cold.applier._reads, "clock", itertools.count().__next__)
-    (page,) = snapshot_pages(cold, WatchStart(1, b"rows#"))
-    assert (page.is_reset, len(page.changes)) == (True, cold.count)
+@pytest.mark.parametrize("obstacle", ["none", "a full disk", "other snapshots", "a flush"])
+def test_a_snapshot_of_one_page_stays_one_page_and_waits_for_nothing(cold, monkeypatch, obstacle):
+    watchers = cold.node.driver.watchers
+    monkeypatch.setattr(watchers, "_options", attrs.evolve(watchers._options, watch_page_bytes=2**21))
+    monkeypatch.setattr(watchers, "_is_state_full", lambda: obstacle == "a full disk")
+    monkeypatch.setattr(watchers, "_has_readers_for", lambda _watcher: obstacle != "other snapshots")
+    if obstacle == "a flush":
+        monkeypatch.setattr(cold.store, "open_range", lambda *_: None)
+    (page,) = snapshot_pages(cold, WatchStart(1, b"rows/"))
+    assert (page.is_reset, page.changes) == (True, cold.rows)
+    cold.check()
 
 
-def test_a_slow_snapshot_of_one_page_does_not_wait_for_other_snapshots(cold, monkeypatch):
-    monkeypatch.setattr(cold.node.driver.watchers, "_has_readers_for", lambda _watcher: False)
-    monkeypatch.setattr(cold.applier._reads, "clock", itertools.count().__next__)
-    (page,) = snapshot_pages(cold, WatchStart(1, b"rows#"))
-    assert len(page.changes) == cold.count
+def test_the_list_of_failed_timers(cold):
+    failed = msgspec.msgpack.decode(cold.query(FAILED_TIMERS_QUERY), type=FailedTimers)
+    assert (failed.count, [one.slot for one in failed.recent]) == (150, list(range(50, 150)))
+    cold.check()
 
 
-def test_a_slow_snapshot_of_one_page_does_not_wait_for_a_flush(cold, monkeypatch):
-    monkeypatch.setattr(cold.node.driver.watchers._feed, "open_snapshot", lambda *_: False)
-    monkeypatch.setattr(cold.applier._reads, "clock", itertools.count().__next__)
-    (page,) = snapshot_pages(cold, WatchStart(1, b"rows#"))
-    assert len(page.changes) == cold.count
+@pytest.fixture
+def estimates(cold, monkeypatch):
+    """Make the disk short of space. Collect the estimates of the trial runs, and refuse their submissions."""
+    space, found = cold.node.driver.jobs.space, []
+    monkeypatch.setattr(space, "measure", lambda _now_s: None)
+    monkeypatch.setattr(space, "is_short", True)
+    monkeypatch.setattr(space, "submit_if_fits", lambda _, estimate: found.append(estimate) or Refusal.STORAGE_FULL)
+    return found
+
+
+@pytest.mark.parametrize("batch", [1, 200])
+def test_the_trial_runs_of_submissions_on_a_full_disk(cold, estimates, batch):
+    commands = [request(Tickets.clear, number * 37 % cold.count) for number in range(400)]
+    batches = [commands[at : at + batch] for at in range(0, len(commands), batch)]
+    cold.node.driver.dispatcher.pause_submissions(True)
+    for payloads in batches:
+        cold.node.submit(*payloads)
+    cold.node.turn()
+    cold.node.driver.dispatcher.pause_submissions(False)
+    while len(estimates) < len(batches):
+        cold.counted(cold.node.turn)
+    cold.check()
+    assert estimates == [cold.applier.estimate_space(Commands(1, 1, 1, payloads, b"")) for payloads in batches]
+    assert all(estimate.growth_bytes < 0 for estimate in estimates)
+
+
+def test_the_trial_run_of_due_timers_on_a_full_disk(cold, estimates, monkeypatch):
+    replica = type(cold.node.driver.replica)
+    monkeypatch.setattr(replica, "is_refusing_for_space", True)
+    monkeypatch.setattr(replica, "seconds_until", lambda *_: -1.0)
+    cold.counted(cold.node.turn)
+    while not estimates:
+        assert cold.node.driver.is_due
+        cold.counted(cold.node.turn)
+    cold.check()
+    assert estimates == [cold.applier.estimate_timer_space(2**51)]
+    assert estimates[0].growth_bytes < -min(cold.count, TIMERS) * cold.size * 0.9
 
 
 def test_the_stored_rows(cold):
@@ -256,8 +312,36 @@ def test_a_start_with_new_code_and_the_trial_of_its_version(cold):
     applier._reads.clock = cold.clock
     while not (report := cold.counted(applier.resume_trial, 1, 2)).is_done:
         pass
-    assert (report.rows, report.problem) == (cold.count, "")
+    assert (report.rows, report.problem) == (cold.count + TIMERS, "")
     cold.check()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_broken", [False, True])
+def test_the_timer_check_of_an_activation(tmp_path, monkeypatch, is_broken):
+    """The last check reads the timers in one turn, as the activation's slot does. The trial has just cached them."""
+    with closing(LmdbStateStore.open(tmp_path)) as store:
+        cold = ColdNode(store, monkeypatch, 100, 250)
+        name = encode(("clear", "the last"))
+        cold.applier._timers.write({name: Timer(2**51, name, request(Tickets.clear, 1, None if is_broken else "a"))})
+        cold.flush()
+        cold.node.is_stopped = True
+        cold.cluster.start(1, Stripped(), "")
+        cold.node = cold.cluster.wait_for_leader()
+        cold.node.driver.applier._reads.clock = cold.clock
+        cold.cluster.until(lambda: cold.node.driver.applier.are_indexes_checked)
+        cold.disk.take_reads()
+        cold.disk.keeps_pages = True
+        answer = cold.ask(UpgradeRequest(1, 2, action=UpgradeAction.DRY_RUN), UpgradeAnswer)
+        assert answer.state is UpgradeState.PROPOSED
+        for _ in range(100):
+            cold.clock.now_s += drivers.STEP_S
+            cold.counted(cold.node.turn)
+        cold.node.driver.applier._reads.clock = itertools.count().__next__  # so only the last check can refuse
+        answer = cold.ask(UpgradeRequest(1, 2, action=UpgradeAction.DRY_RUN, aborts=0), UpgradeAnswer)
+        assert answer.state is (UpgradeState.REFUSED if is_broken else UpgradeState.PASSED), answer.reason
+        assert answer.reason == cold.node.driver.applier.activation_problem(2)
+        cold.check()
 
 
 def test_the_clock_changes_no_result_of_a_command(tmp_path, monkeypatch):

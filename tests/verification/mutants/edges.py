@@ -176,8 +176,8 @@ MUTANTS = (
     _mutant(
         INTAKE,
         "all queued submissions are passed to the core at once",
-        "self._left -= cost\n                self._submit",
-        "self._submit",
+        "break\n                self._left -= cost",
+        "break",
     ),
     _mutant(
         PLACES, "a closed client connection still counts towards the limit", "        self._clients.discard(link)\n", ""

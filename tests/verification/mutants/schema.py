@@ -23,14 +23,14 @@ MUTANTS = (
     _mutant(
         "the leader proposes an activation that breaks timers",
         "node/deploys/upgrade_requests.py",
-        "self._position.applier.activation_problem(target)",
+        "self._position.applier.activation_problem(target, has_trial)",
         '""',
         ("tests/unit/node/deploys/test_upgrades.py",),
     ),
     _mutant(
         "a timer that is set after the leader's check is not noticed",
         "apply/deploys/version_gate.py",
-        "CHECKED_ACTIVATIONS and self.activation_problem(version)",
+        "CHECKED_ACTIVATIONS and self.activation_problem(view, version)",
         "CHECKED_ACTIVATIONS and False",
     ),
     _mutant(

@@ -117,8 +117,8 @@ MUTANTS = (
     _mutant(
         "a tick is written to an exhausted log",
         "node/driver/timer_ticks.py",
-        "if self._jobs.is_exhausted():",
-        "if False:",
+        "if not self._jobs.is_exhausted():",
+        "if True:",
         FULL_DISK,
     ),
     _mutant("ids repeat after a restore", "service/context.py", "max(last, floor) + 1", "last + 1", RESTORED),

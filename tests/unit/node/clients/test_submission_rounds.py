@@ -24,6 +24,7 @@ class Core:
 
     def submit(self, *_):
         self.submissions_waiting += 1
+        return True
 
     def serve(self, count, command_s):
         """Offer ``count`` commands of 1 KiB at once, and return the size of each slot."""

@@ -120,7 +120,7 @@ class LongQueries:
 
     def begin(self, number: int, request: bytes) -> None:
         """Open a snapshot of the current state for a query. Call this between two slots, and then ``resume``."""
-        ask = self._reads.list_failed_timers if request.startswith(FAILED_TIMERS_QUERY) else self._ask
+        ask = self._reads.failed_timers_query() if request.startswith(FAILED_TIMERS_QUERY) else self._ask
         self._queries[number] = _LongQuery(ask, request, self._snapshots.open(), self._reads)
 
     def resume(self, number: int) -> bytes | None:

@@ -72,9 +72,13 @@ class ReadRunner:
             self.failure = self.failure or error
             raise
 
-    def list_failed_timers(self, view: Reader, _request: bytes) -> bytes:
-        """Answer ``FAILED_TIMERS_QUERY``. Like a state machine's ``query``, this can be interrupted or suspended."""
-        return self.read_store(failed_timers.answer_query, self._store, view.checkpoint)
+    def failed_timers_query(self) -> Callable[[Reader, bytes], bytes]:
+        """Return a query for the timers that have failed so far. It can be interrupted or suspended.
+
+        A snapshot does not cover these records, so the query must ignore those of later slots.
+        """
+        count = self.read_store(failed_timers.failure_count, self._store)
+        return lambda view, _request: self.read_store(failed_timers.answer_query, self._store, view.checkpoint, count)
 
     def time_limit(self, seconds: float = SHORT_QUERY_S) -> Callable[[], bool]:
         """Return a function that tells whether ``seconds`` have passed since this call.

@@ -56,7 +56,7 @@ class FailedTimers(msgspec.Struct, array_like=True, frozen=True):
 
 def record_failure(store: StateStore, failed: FailedTimer) -> None:
     """Add a failure, in place of the oldest one if the ring buffer is full."""
-    count = _count(store)
+    count = failure_count(store)
     store.put_record(_key(count), msgspec.msgpack.encode(failed))
     store.put_record(_COUNT_KEY, (count + 1).to_bytes(8))
 
@@ -69,20 +69,22 @@ def erase_failures(store: StateStore) -> None:
         store.put_record(key, msgspec.msgpack.encode(erased))
 
 
-def answer_query(store: StateStore, checkpoint: Callable[[], object] = bool) -> bytes:
-    """Return the encoded ``FailedTimers`` of a state.
+def answer_query(store: StateStore, checkpoint: Callable[[], object] = bool, count: int | None = None) -> bytes:
+    """Return the encoded ``FailedTimers`` of a state. With ``count``, ignore the failures after that many.
 
     ``checkpoint`` may suspend the query. The answer then lacks any failure that leaves the ring before it is read.
     """
-    count, recent = _count(store), []
+    count = failure_count(store) if count is None else count
+    recent = []
     for number in range(max(0, count - KEPT_MAX), count):
         checkpoint()
-        if _count(store) <= number + KEPT_MAX and (data := store.get_record(_key(number))):
+        if failure_count(store) <= number + KEPT_MAX and (data := store.get_record(_key(number))):
             recent.append(msgspec.msgpack.decode(data, type=FailedTimer))
     return msgspec.msgpack.encode(FailedTimers(count, recent))
 
 
-def _count(store: StateStore) -> int:
+def failure_count(store: StateStore) -> int:
+    """Return how many timers have ever failed."""
     return int.from_bytes(store.get_record(_COUNT_KEY) or b"")
 
 

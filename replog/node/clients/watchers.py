@@ -528,9 +528,11 @@ class Watchers:
         for watcher in [watcher for watcher in held if watcher.position.slot <= through]:
             self._release(watcher)
         wanting = list(self._in_phase[_Phase.PAGE_WANTED])
-        if not (held or self._position.applier.is_inside_slot):  # no further page is read while some are held
+        if not (held or self._position.applier.is_inside_slot):  # no snapshot begins while pages are held
             wanting += self._in_phase[_Phase.SNAPSHOT_WANTED]
             wanting.sort(key=lambda watcher: watcher is not self._reading)
+        elif self._reading is not None:  # its undo log can be read at any time, but a new snapshot must wait
+            wanting, may_open = [self._reading, *wanting], False
         is_spent = is_more = False
         for watcher in wanting:
             if watcher.link.unsent_bytes and watcher is not self._reading:

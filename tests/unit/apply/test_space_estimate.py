@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 
 from replog.apply.execution import space_estimate
@@ -87,3 +89,30 @@ def test_a_trial_of_timers_runs_those_that_are_due_and_leaves_them_pending() -> 
     assert run.applier.estimate_timer_space(19) == SpaceEstimate(8, 8, leads_to_space=False)
     assert run.applier.estimate_timer_space(20) == SpaceEstimate(8, 6, leads_to_space=True)
     assert run.at(20) == [b"a", b"b"]
+
+
+def test_only_the_same_submission_continues_an_unfinished_trial() -> None:
+    run = Run(edit)
+    run.applier._reads.clock = itertools.count().__next__
+    abandoned = Commands(run.session, run.sequence, run.sequence, [b"a=12345", b"b=12345"], KEY)
+    assert run.applier.estimate_space(abandoned, is_timed=True) is None
+    assert estimate(run, b"a=1", b"b=1") == estimate(run, b"a=1", b"b=1") == SpaceEstimate(4, 4)
+
+
+def test_an_unfinished_trial_of_timers_starts_again_after_a_slot() -> None:
+    run = Timed()
+    run.applier._reads.clock = itertools.count().__next__
+    run.on_timer[b"a"] = lambda state: state.put(b"key", b"value")
+    run.on_timer[b"b"] = lambda state: state.put(b"k", b"v")
+    run.schedule(a=10, b=20)
+    assert run.applier.estimate_timer_space(20, is_timed=True) is None
+    run.at(10)
+    assert run.applier.estimate_timer_space(20) == SpaceEstimate(2, 2)
+
+
+def test_a_trial_of_timers_ends_at_the_limit_of_one_slots_timers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(space_estimate, "TIMERS_PER_SLOT_MAX", 2)
+    run = Timed()
+    run.on_timer[b"c"] = lambda state: state.put(b"k", b"v")
+    run.schedule(a=10, b=10, c=10)
+    assert run.applier.estimate_timer_space(10) == SpaceEstimate(0, 0, leads_to_space=True)

@@ -221,7 +221,7 @@ def test_an_activation_counts_as_proposed_until_its_preparation_has_ended() -> N
     assert phases == {(UpgradeState.PROPOSED, 1), (UpgradeState.MIGRATING, 2), (UpgradeState.DONE, 2)}
 
 
-def test_the_leader_refuses_an_activation_that_would_break_pending_timers() -> None:
+def test_the_leader_refuses_an_activation_that_would_break_pending_timers(monkeypatch: pytest.MonkeyPatch) -> None:
     first = service("_expire(user: str)", "('ann',)")
     second = service("_end(user: str)", version=2, previous=first)
     cluster = Drivers(machine=lambda _clock: second(), founding_version=OLD)
@@ -233,6 +233,8 @@ def test_the_leader_refuses_an_activation_that_would_break_pending_timers() -> N
     cluster.until(lambda: leader.driver.applier.timers_pending)
     cluster.settle()
     applied_through = leader.driver.applied_through
+    monkeypatch.setattr(leader.driver.applier._reads, "clock", cluster.clock)
+    monkeypatch.setattr(leader.driver.applier, "resume_trial", lambda *_: pytest.fail("a trial has begun"))
     answer = ask(cluster, leader, 2)
     assert (answer.state, answer.machine_version) == (UpgradeState.REFUSED, 1)
     assert "_expire" in answer.reason

@@ -137,7 +137,9 @@ class NodeOptions:
     watch_page_bytes: int = attrs.field(default=256 * KIB, validator=_check_page_bytes)
     """The size of a page of a watch's snapshot, up to 16 MiB. A page ends with the row that reaches this size."""
     watch_snapshot_timeout_s: float = attrs.field(default=30.0, validator=gt(0.0))
-    """How long a watcher may take to read all pages of its snapshot. The state file cannot reuse pages meanwhile."""
+    """How long a watcher may take to read all pages of its snapshot, apart from its waits for the leader. The state
+    file cannot reuse pages meanwhile.
+    """
     command_bytes_max: int = attrs.field(default=1 * MIB - 64 * KIB, validator=ge(1))
     """The maximum size of a command. A larger one raises ``CommandTooLarge``. Must be below ``batch_bytes_max``."""
     wait_for_commit_s_max: float = attrs.field(default=0.01, validator=ge(0.0))

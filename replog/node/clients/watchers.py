@@ -102,6 +102,7 @@ class _Watcher:
         position: The state whose changes have all been sent, or that the snapshot shows. While the watcher wants
             changes, its group has the current position.
         reported_slot: The slot of the last position that was sent to the client.
+        queued_after: How many batches the node had sent when this phase began. Pages are read in that order.
         is_large: Whether the snapshot that the watcher waits for has more than one page.
         is_first_page: Whether the next page begins a snapshot.
         in_flight: For each unacknowledged batch: when it was sent, its bytes, and ``in_flight_bytes`` at that time.
@@ -117,6 +118,7 @@ class _Watcher:
     window: FlowControl
     phase: _Phase = _Phase.ANSWERED
     reported_slot: Slot = BEFORE_LOG
+    queued_after: int = 0
     is_large: bool = False
     is_first_page: bool = False
     tail: bytes = b""
@@ -182,6 +184,8 @@ class Watchers:
         """The watchers that want changes."""
         self._snapshot_deadlines: dict[_Watcher, float] = {}
         """The watchers that have an open snapshot."""
+        self._unserved: list[_Watcher] = []
+        """Those whose next page the last step left unread. That wait does not count towards their deadlines."""
         self._reading: _Watcher | None = None
         """The watcher whose first page is partly read. It goes first, because its undo log slows every write."""
         self._awaited: dict[_Watcher, int] = {}
@@ -308,7 +312,7 @@ class Watchers:
     def _move(self, watcher: _Watcher, phase: _Phase) -> None:
         self._leave_phase(watcher)
         self._in_phase[phase][watcher] = None
-        watcher.phase = phase
+        watcher.phase, watcher.queued_after = phase, self.batches_sent
         if phase is _Phase.CHANGES_WANTED:
             self._groups.add(watcher, watcher.prefix, watcher.position)
             self._served_through = min(self._served_through, watcher.position.slot)
@@ -378,6 +382,9 @@ class Watchers:
         if not self._replica.is_leading:
             self.send_all_away()
             return False
+        for watcher in self._unserved:
+            if watcher in self._snapshot_deadlines:
+                self._snapshot_deadlines[watcher] += now_s - self._now_s
         self._turn_bytes, self.deadline_s, self._now_s = 0, math.inf, now_s
         self._expire_snapshots(math.inf if is_state_full else now_s)
         is_more = self._confirm(through)
@@ -393,6 +400,7 @@ class Watchers:
         for watcher in list(self._in_phase[_Phase.CONTINUING]):  # the next turn sees whether its connection is full
             self._want_next(watcher)
             is_more = is_more or watcher.phase is _Phase.PAGE_WANTED or watcher.position.slot < through
+        self._unserved = [watcher for watcher in self._in_phase[_Phase.PAGE_WANTED] if not watcher.link.unsent_bytes]
         return is_more
 
     def _answer(self, watcher: _Watcher, message: WatchChanges, position: Position) -> None:
@@ -530,7 +538,7 @@ class Watchers:
         wanting = list(self._in_phase[_Phase.PAGE_WANTED])
         if not (held or self._position.applier.is_inside_slot):  # no snapshot begins while pages are held
             wanting += self._in_phase[_Phase.SNAPSHOT_WANTED]
-            wanting.sort(key=lambda watcher: watcher is not self._reading)
+            wanting.sort(key=lambda watcher: (watcher is not self._reading, watcher.queued_after))
         elif self._reading is not None:  # its undo log can be read at any time, but a new snapshot must wait
             wanting, may_open = [self._reading, *wanting], False
         is_spent = is_more = False

@@ -207,6 +207,35 @@ def test_a_snapshot_of_one_page_stays_one_page_and_waits_for_nothing(cold, monke
     cold.check()
 
 
+def test_a_snapshot_expires_only_while_it_waits_for_its_client(cold, monkeypatch):
+    watchers = cold.node.driver.watchers
+    monkeypatch.setattr(watchers, "_options", attrs.evolve(watchers._options, watch_snapshot_timeout_s=0.1))
+    monkeypatch.setattr(watchers, "snapshots_expired", 0)
+    cold.ask(WatchStart(2, b"rows/"), WatchChanges)
+    assert [row for page in snapshot_pages(cold, WatchStart(1, b"rows/")) for row in page.changes] == cold.rows
+    cold.node.turn()
+    assert (watchers.snapshots_expired, watchers.count) == (1, 0)
+
+
+def test_a_small_watch_waits_for_one_page_of_a_large_snapshot(cold, monkeypatch):
+    watchers = cold.node.driver.watchers
+    monkeypatch.setattr(watchers, "_options", attrs.evolve(watchers._options, watch_page_bytes=2**14))
+    monkeypatch.setattr(watchers, "_is_over", lambda: True)
+    cold.ask(WatchStart(1, b"rows/"), WatchChanges)
+    cold.node.request(WatchStart(2, cold.rows[0][0]))
+    served = [cold.ask(WatchNext(1), WatchChanges).watch for _ in range(4)]
+    cold.node.request(WatchCancel(1), WatchCancel(2))
+    assert 2 in served
+
+
+def test_a_query_over_unflushed_deletes(tmp_path, monkeypatch):
+    with closing(LmdbStateStore.open(tmp_path)) as store:
+        cold = ColdNode(store, monkeypatch, 600, 1500)
+        store.write({key: None for key, _ in cold.rows[:-1]})
+        assert cold.query(QUERIES["scan"]) == cold.applier.query(QUERIES["scan"])
+        cold.check()
+
+
 def test_the_list_of_failed_timers(cold):
     failed = msgspec.msgpack.decode(cold.query(FAILED_TIMERS_QUERY), type=FailedTimers)
     assert (failed.count, [one.slot for one in failed.recent]) == (150, list(range(50, 150)))

@@ -537,8 +537,13 @@ class Watchers:
             self._release(watcher)
         wanting = list(self._in_phase[_Phase.PAGE_WANTED])
         if not (held or self._position.applier.is_inside_slot):  # no snapshot begins while pages are held
-            wanting += self._in_phase[_Phase.SNAPSHOT_WANTED]
+            new = self._in_phase[_Phase.SNAPSHOT_WANTED]
+            wanting += [watcher for watcher in new if not watcher.is_large]
+            waiting = [watcher for watcher in new if watcher.is_large]
+            if waiting and self._has_readers_for(waiting[0]):
+                wanting.append(waiting.pop(0))
             wanting.sort(key=lambda watcher: (watcher is not self._reading, watcher.queued_after))
+            wanting += waiting  # thousands may wait for an LMDB reader, and only a last page frees one
         elif self._reading is not None:  # its undo log can be read at any time, but a new snapshot must wait
             wanting, may_open = [self._reading, *wanting], False
         is_spent = is_more = False

@@ -137,6 +137,51 @@ def test_snapshots_expire_and_those_beyond_the_limit_wait(monkeypatch: pytest.Mo
     assert harness.take(2).is_reset
 
 
+def waiting_for_a_reader(monkeypatch: pytest.MonkeyPatch, count: int) -> WatchHarness:
+    """Return a node on which watch 1 has the only LMDB reader and one page left, and ``count`` watches wait."""
+    monkeypatch.setattr(watchers, "WATCH_SNAPSHOTS_MAX", 1)
+    harness = WatchHarness(1, watch_page_bytes=1)
+    harness.write(script(("a", "x"), ("b", "x")))
+    harness.ask(WatchStart(1, b""))
+    harness.leader.request(*(WatchStart(2 + number, b"") for number in range(count)))
+    harness.wait()
+    harness.ask(WatchNext(1))
+    return harness
+
+
+def test_watches_that_wait_for_a_reader_do_not_use_up_the_time_for_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness, checked = waiting_for_a_reader(monkeypatch, 200), list[object]()
+    monkeypatch.setattr(harness.leader.driver.watchers, "_is_over", lambda: True)
+    monkeypatch.setattr(harness.leader.driver.watchers, "_has_readers_for", checked.append)
+    harness.leader.request(WatchNext(1))
+    harness.leader.turn()
+    assert harness.leader.received(WatchChanges)[-1].is_complete
+    assert len(checked) <= 1
+
+
+def test_a_waiting_watch_takes_a_reader_as_soon_as_it_is_free(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = waiting_for_a_reader(monkeypatch, 1)
+    harness.leader.request(WatchNext(1))
+    harness.leader.turn()
+    while harness.leader.driver.is_due:
+        harness.leader.turn()
+    assert [page.watch for page in harness.leader.received(WatchChanges)] == [1, 2]
+
+
+def test_a_watch_that_waited_for_a_flush_does_not_wait_for_whole_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = WatchHarness(1, watch_page_bytes=1)
+    harness.write(script(*((key, "x") for key in "abcdefgh")))
+    harness.ask(WatchStart(1, b""))
+    with monkeypatch.context() as patch:
+        patch.setattr(change_feed.ChangeFeed, "open_snapshot", lambda *_: False)
+        assert harness.ask(WatchStart(2, b"")) is None
+    monkeypatch.setattr(harness.leader.driver.watchers, "_is_over", lambda: True)
+    for _ in range(6):
+        harness.leader.request(WatchNext(1))
+        harness.leader.turn()
+    assert 2 in [page.watch for page in harness.leader.received(WatchChanges)]
+
+
 def test_a_full_state_disk_closes_the_snapshots() -> None:
     harness = WatchHarness(1, watch_page_bytes=1)
     harness.write(script(("a", "x"), ("b", "x")))

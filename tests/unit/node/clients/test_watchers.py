@@ -137,6 +137,16 @@ def test_snapshots_expire_and_those_beyond_the_limit_wait(monkeypatch: pytest.Mo
     assert harness.take(2).is_reset
 
 
+def test_a_snapshot_expires_while_its_connection_is_full() -> None:
+    harness = WatchHarness(1, watch_page_bytes=1, watch_snapshot_timeout_s=1.0)
+    harness.write(script(("a", "x"), ("b", "x")))
+    harness.ask(WatchStart(1, b""))
+    harness.leader.link.unsent_bytes = 1
+    harness.leader.request(WatchNext(1))
+    harness.wait(1.5)
+    assert harness.leader.driver.watchers.snapshots_expired == 1
+
+
 def waiting_for_a_reader(monkeypatch: pytest.MonkeyPatch, count: int) -> WatchHarness:
     """Return a node on which watch 1 has the only LMDB reader and one page left, and ``count`` watches wait."""
     monkeypatch.setattr(watchers, "WATCH_SNAPSHOTS_MAX", 1)

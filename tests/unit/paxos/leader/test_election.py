@@ -456,6 +456,19 @@ def test_a_leader_that_reports_quorum_loss_gets_no_extra_wait() -> None:
     assert wants_to_take_over(follower_of_a_leader_without_a_quorum())
 
 
+@pytest.mark.parametrize("still_leads", [False, True])
+def test_an_unhappy_reply_restarts_the_extra_wait_only_if_its_sender_still_leads(still_leads: bool) -> None:
+    role = election()
+    role.pauses.extra_wait_s = 2.0
+    for now_s, says in ((0.0, {"leading": True, "happy": True}), (2.0, {"leading": still_leads}), (3.0, None)):
+        role.tick(now_s)
+        role.begin_round(BALLOT_ZERO, Slot(0), now_s)
+        if says is not None:
+            role.on_reply(role._peers[N2], reply(role, promise=ballot(1, 2), **says))
+        role.judge(ballot(1, 2), is_leading=False)
+    assert role.is_happy == still_leads
+
+
 def test_a_node_that_begins_the_extra_wait_withdraws_its_candidacy() -> None:
     role = follower_of_a_leader_without_a_quorum()
     assert wants_to_take_over(role)

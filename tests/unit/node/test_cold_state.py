@@ -236,6 +236,16 @@ def test_a_query_over_unflushed_deletes(tmp_path, monkeypatch):
         cold.check()
 
 
+@pytest.mark.parametrize(("first", "step"), [(1, 2), (7, 16), (15, 16), (49, 50)])
+def test_a_query_finds_the_rows_between_unflushed_deletes(tmp_path, monkeypatch, first, step):
+    with closing(LmdbStateStore.open(tmp_path)) as store:
+        cold = ColdNode(store, monkeypatch, 600, 1500)
+        kept = range(first, cold.count, step)
+        store.write({key: None for number, (key, _) in enumerate(cold.rows) if number not in kept})
+        assert method_of(Tickets.read).decode_reply(cold.query(QUERIES["scan"])) == list(kept)
+        cold.check()
+
+
 def test_the_list_of_failed_timers(cold):
     failed = msgspec.msgpack.decode(cold.query(FAILED_TIMERS_QUERY), type=FailedTimers)
     assert (failed.count, [one.slot for one in failed.recent]) == (150, list(range(50, 150)))
@@ -388,6 +398,7 @@ def test_the_clock_changes_no_result_of_a_command(tmp_path, monkeypatch):
 
     monkeypatch.setattr(environment, "monotonic", random.Random(1).random)
     monkeypatch.setattr(environment, "_BYTES_PER_CLOCK_CHECK", 1)
+    monkeypatch.setattr(environment, "_COVERED_ROWS_PER_CLOCK_CHECK", 1)
     with closing(LmdbStateStore.open(tmp_path)) as store:
         timed, plain = Run(apply, store), Run(apply)
         for seed in range(30):

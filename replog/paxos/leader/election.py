@@ -435,6 +435,14 @@ class Election:
         """
         return self._outbid_rounds >= 2
 
+    @property
+    def may_have_paused_successor(self) -> bool:
+        """Whether the higher ballot may have a leader that is only paused, so that raising this one would depose it.
+
+        A voter reports no leader for its ballot during the extra wait. A quorum that follows this node rules that out.
+        """
+        return self.pauses.extra_wait_s > 0 and not self._is_backed
+
     def _is_outbid(self) -> bool:
         """Return whether a voter has promised a higher ballot than this leader's, and that ballot has no leader."""
         ballot, replies = self._promise, self._replies(since=self.round)

@@ -182,6 +182,35 @@ def test_a_candidate_and_its_voters_wait_for_each_other(paused):
     assert (cluster.leader, cluster[2].promise) == (2, ballot)
 
 
+def with_unaware_former_leader(seed):
+    """Return a cluster and its new leader, which has just paused. n1 still leads, and reaches only the third node."""
+    cluster = with_longest_timeout(seed)
+    cluster.cut(1, 2, 3)
+    cluster.time_to_replace(1)
+    former, successor = cluster.leaders()
+    (third,) = set(cluster.hosts) - {former, successor}
+    cluster.run(1.0, lambda: cluster[third].leader == successor)
+    cluster.hosts[successor].pause()
+    cluster.network.heal_all()
+    cluster.cut(former, successor)
+    return cluster, successor
+
+
+@each_seed
+def test_a_former_leader_does_not_depose_its_paused_successor(seed):
+    cluster, successor = with_unaware_former_leader(seed)
+    cluster.run(2.0)
+    cluster.hosts[successor].resume()
+    cluster.run(0.5)  # later, it hands over to the node that reaches both others
+    assert (cluster.leader, cluster.elections) == (successor, 1)
+
+
+@each_seed
+def test_a_former_leader_does_not_prolong_the_wait_for_its_frozen_successor(seed):
+    cluster, _ = with_unaware_former_leader(seed)
+    assert cluster.run(20.0, lambda: cluster.elections > 1) < 3.7
+
+
 def test_a_leader_that_pauses_alone_is_replaced_at_once_each_time():
     cluster = BusyCluster()
     for _ in range(2):

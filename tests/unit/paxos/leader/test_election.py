@@ -153,6 +153,17 @@ def test_a_leader_raises_its_ballot_over_one_voters_higher_promise() -> None:
     assert role.highest_seen == ballot(99, 3)
 
 
+@pytest.mark.parametrize("is_backed", [False, True])
+@pytest.mark.parametrize("extra_wait_s", [0.0, 2.0])
+def test_only_a_leader_without_a_quorum_expects_a_paused_successor(extra_wait_s: float, is_backed: bool) -> None:
+    role, mine, higher = election(), ballot(6), ballot(7, 2)
+    role.pauses.extra_wait_s = extra_wait_s
+    for _ in range(2):
+        round_with(role, {N2: {"promise": mine if is_backed else higher}, N3: {"promise": higher}}, leading=mine)
+    assert role.should_raise_ballot()
+    assert role.may_have_paused_successor == ((extra_wait_s, is_backed) == (2.0, False))
+
+
 def test_a_leader_does_not_outbid_a_voter_that_follows_a_higher_leader() -> None:
     """Pitfall 21: a leader does not raise its ballot over a voter that hears a leader at a higher ballot.
 

@@ -16,7 +16,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: admin
-      image: replog-shop:0.9
+      image: replog-shop:0.10
       command: [sleep, infinity]
       env:
         - name: REPLOG_ENDPOINTS

@@ -72,6 +72,7 @@ RELEASES = (
     Release("865040a0", "0.6.0.dev0", 14),
     Release("3504eb19", "0.7.0.dev0", 14),
     Release("4ff6cca6", "0.8.0.dev0", 14),
+    Release("422c13e4", "0.9.0.dev0", 14),
 )
 """Oldest first. To add a release, add a row."""
 

@@ -1,9 +1,10 @@
 """Leader election and failure detection.
 
-``election`` detects a dead leader: a node starts a ballot after ``election_rounds`` heartbeat rounds without a live
-leader, or as soon as a quorum confirms the loss after the leader's connection has closed. ``failure_detector`` extends
-that timeout while a large message or an fsync explains the silence. ``pause_tracker`` extends it while the event loops
-of several voters pause. ``leader_health`` checks this node's own health, and ``leadership`` acts on all of these.
+``election`` runs the heartbeat rounds, and picks the node that campaigns. ``election_timeout`` decides that the leader
+has failed: after ``election_rounds`` rounds without a sign of it, or when its connection closes. ``failure_detector``
+extends that timeout while a large message or an fsync explains the silence. ``pause_tracker`` extends it while the
+event loops of several voters pause. ``leader_health`` checks this node's own health, and ``leadership`` acts on all of
+these.
 
 A node can trail the others in five ways:
 

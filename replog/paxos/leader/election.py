@@ -13,8 +13,13 @@ On a slow connection, a leader's heartbeats queue behind its Accepts and get no 
 on its followers' heartbeats, which name the ballot that they follow. The followers extend their timeout while large
 messages arrive (``failure_detector``).
 
-While several voters pause, every timeout begins with an *extra wait* (``pause_tracker``). It runs by the clock from the
-last timely reply. A node stays happy meanwhile, so that its peers wait too.
+``ElectionTimeout`` gives the verdict on the leader, or on this node's quorum. The verdict has these consequences:
+
+- A node stays happy while the verdict is LIVE, so that its peers wait too.
+- A follower campaigns once ``election_rounds`` have EXPIRED, or at once if it is suspicious. ``can_take_over`` and
+  ``consider`` have the other conditions.
+- A candidate gives up once ``election_rounds`` have EXPIRED.
+- A leader steps down once ``leader_patience_rounds`` have EXPIRED. ``leadership`` lists its other reasons.
 
 ``Leadership`` ends each round in three steps. ``judge`` decides whether this node is happy. ``consider`` schedules its
 candidacy if the timeout has expired. ``begin_round`` sends the next heartbeats. The package's docstring defines the
@@ -47,6 +52,7 @@ from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 
+from .election_timeout import ElectionTimeout, Verdict
 from .failure_detector import PROMISE_BACKOFF_MAX, QUARTERS, FailureDetector
 from .pause_tracker import PauseTracker
 
@@ -93,6 +99,7 @@ class Election:
         self._random = random
         self.failure_detector = FailureDetector(options, outbox, local_state, peers)
         self.pauses = PauseTracker(options, outbox, local_state, peers)
+        self._timeout = ElectionTimeout(options)
         self._now_s = now_s
 
         # The heartbeat rounds
@@ -127,18 +134,6 @@ class Election:
         self._outbid_rounds = 0
         """On a leader, the consecutive rounds in which a voter had promised a higher ballot that has no leader."""
 
-        # The election timeout
-        self._missed_rounds = 0
-        """The consecutive rounds without a sign of a live leader, or of a quorum if this node leads or campaigns."""
-        self._answered_at_s = -math.inf
-        """When the awaited leader, candidate or quorum last answered in time. The extra wait runs from then."""
-        self._extra_wait_until_s = -math.inf
-        """The end of the extra wait. It is minus infinity unless shared pauses may explain the last round's silence."""
-        self._is_suspicious = False
-        """Whether the connection to the leader has just closed. Rounds are then short, and the timeout is skipped."""
-        self._suspicious_from = 0
-        """The first round after the leader was lost. Replies to earlier rounds are ignored."""
-
         # This node's candidacy
         self.take_over_at_s: float | None = None
         """When this node campaigns, unless a better candidate does so first. None until the timeout has expired."""
@@ -157,7 +152,7 @@ class Election:
         """Start a round: send each member a heartbeat that names the ballot which this node follows."""
         interval_s = self._options.heartbeat_interval_s
         self.round += 1
-        self.round_at_s = now_s + (interval_s / QUARTERS if self._is_suspicious else interval_s)
+        self.round_at_s = now_s + (interval_s / QUARTERS if self._timeout.is_suspicious else interval_s)
         self._asked_at_s.append(now_s)
         self._began_at_s.append(now_s)
         while self._asked_at_s[0] < now_s - self._options.election_timeout_s:
@@ -169,7 +164,7 @@ class Election:
         self._heartbeat = Heartbeat(
             self.round, leading, chosen_through, follows, state.is_watched, state.awaits_commits, self.pauses.pause_ms
         )
-        since = self.round - self._options.election_rounds * (QUARTERS if self._is_suspicious else 1)
+        since = self.round - self._options.election_rounds * (QUARTERS if self._timeout.is_suspicious else 1)
         for peer in peers.values():
             # On a busy link, replies wait behind values. A peer that follows this node evidently hears it.
             is_follower = peer.follows.node == state.node and peer.follows_round >= since
@@ -215,7 +210,7 @@ class Election:
         self.failure_detector.on_answered(peer, message.round, self.round)
         if message.is_voting:
             self.note_ballot(message.promise)  # the promise of a non-voter blocks no ballot (P9)
-        first = max(self.round - len(self._asked_at_s) + 1, self._suspicious_from)
+        first = max(self.round - len(self._asked_at_s) + 1, self._timeout.first_valid_round)
         is_newest = peer.reply is None or message.round > peer.reply.round
         if not (first <= message.round <= self.round and is_newest) or peer.is_link_closed:
             return False
@@ -246,7 +241,7 @@ class Election:
 
     def count_silence(self) -> None:
         """Update how long each peer has been silent. Call at the end of a round."""
-        quarters = 1 if self._is_suspicious else QUARTERS
+        quarters = 1 if self._timeout.is_suspicious else QUARTERS
         self.failure_detector.count_silence(quarters, self._now_s, self.pauses.extra_wait_s)
 
     def _replies(self, *, since: int) -> dict[NodeId, HeartbeatReply]:
@@ -260,7 +255,7 @@ class Election:
     @property
     def can_end_round_early(self) -> bool:
         """Whether the round can end early: the leader is suspected, and every connected member has replied."""
-        if not self._is_suspicious or self._judged_round == self.round:
+        if not self._timeout.is_suspicious or self._judged_round == self.round:
             return False
         return all(peer.heard_round == self.round or peer.is_link_closed for peer in self._peers.values())
 
@@ -273,15 +268,15 @@ class Election:
         self._judged_round, self._promise = self.round, promise
         if self.leader is not None and (leader := self._peers[self.leader]).reply and leader.reply.is_leading:
             # An unhappy reply counts too. A leader of an older release sends one after its followers' pauses.
-            self._answered_at_s = max(self._answered_at_s, leader.asked_at_s)
-        is_explained = self.pauses.extra_wait_s > 0 and self._is_kept_waiting(is_proposer=is_leading or is_candidate)
-        self._extra_wait_until_s = self._answered_at_s + self.pauses.extra_wait_s if is_explained else -math.inf
+            self._timeout.on_answered(leader.asked_at_s)
+        is_silent = self.pauses.extra_wait_s > 0 and self._is_kept_waiting(is_proposer=is_leading or is_candidate)
+        self._timeout.excuse_silence(self.pauses.extra_wait_s if is_silent else 0.0)
         if is_leading:
             self._judge_followers()
         else:
             self._judge_leader(accepted_through, is_candidate=is_candidate)
         if self._is_backed:
-            self._answered_at_s = self._now_s
+            self._timeout.on_answered(self._now_s)
 
     def _judge_followers(self) -> None:
         """Decide whether a quorum still follows this leader."""
@@ -291,7 +286,7 @@ class Election:
             self.is_happy = True
             self._reset_timeout()
         else:
-            self._miss_round(has_leader=True)
+            self._miss_round(1, has_leader=True)  # a leader reports the loss of its quorum long before it steps down
 
     def _judge_leader(self, accepted_through: Slot, *, is_candidate: bool) -> None:
         """Decide whether another node is a live leader, or an election is about to produce one."""
@@ -299,38 +294,31 @@ class Election:
         leaders = [node for node, reply in replies.items() if reply.is_leading and self._is_happy(reply)]
         is_awaited = self.failure_detector.is_awaited(promise, accepted_through, self.round, is_candidate=is_candidate)
         self._is_backed = is_candidate and is_awaited
-        # Once only the extra wait keeps a leader in office, it must reply in time. Its other messages count again
-        # if no election has followed within two more timeouts.
-        needs_reply = not is_candidate and self._missed_rounds >= rounds and self._is_waiting_longer(3 * rounds)
+        needs_reply = not is_candidate and self._timeout.needs_reply(self._now_s)
         if leaders:
             best = max(leaders, key=lambda node: replies[node].promise)
             if self.leader is None or replies[best].promise >= promise:
                 self.leader = best  # a reply older than this node's promise does not change the leader
             self.is_happy = True
-            self._answered_at_s = max(self._answered_at_s, self._peers[best].asked_at_s)
+            self._timeout.on_answered(self._peers[best].asked_at_s)
             self._reset_timeout()
         elif is_awaited and not needs_reply:
             self.is_happy = is_candidate or self.leader is not None  # let a responsive election finish
             self._reset_timeout()
         else:
-            if self._has_waited(rounds) and self._heard_round < self.round - 1:
+            if self._has_expired(rounds) and self._heard_round < self.round - 1:
                 self.leader = None
-            self._miss_round(has_leader=self.leader is not None)
+            self._miss_round(rounds, has_leader=self.leader is not None)
 
-    def _miss_round(self, *, has_leader: bool) -> None:
-        """Count a round without a sign of a live leader. During the extra wait, a known leader still counts as live.
+    def _miss_round(self, rounds: int, *, has_leader: bool) -> None:
+        """Count a missed round. A node with a leader stays happy while a timeout of ``rounds`` rounds says LIVE.
 
-        A follower then stays happy until the last round of its own timeout. A peer with a shorter timeout, such as one
-        of an older release, would otherwise campaign at once.
+        A peer with a shorter timeout, such as one of an older release, would otherwise campaign at once.
         """
-        self._missed_rounds += 1
-        happy_rounds = 0 if self.leader is None else self._options.election_rounds - 1
-        self.is_happy = has_leader and self._is_waiting_longer(happy_rounds)
+        self._timeout.miss_round()
+        self.is_happy = has_leader and self._timeout.verdict(rounds, self._now_s) is Verdict.LIVE
         if self.is_happy:
             self.take_over_at_s = None
-        if self._is_suspicious and self._missed_rounds > QUARTERS * self._options.election_rounds:
-            self._is_suspicious = False  # only this node lost its connection; resume normal rounds
-            self._missed_rounds //= QUARTERS
 
     def _is_kept_waiting(self, *, is_proposer: bool) -> bool:
         """Return whether the peers that this node needs are merely silent. A refusal or a closed link is no pause."""
@@ -338,19 +326,16 @@ class Election:
         if is_proposer:
             return self._is_quorum([*silent, *self._followers()])
         # The reply to a heartbeat from before this node's promise says nothing about the new leader.
-        silent += [node for node, peer in self._peers.items() if peer.reply and peer.asked_at_s < self._answered_at_s]
+        answered_at_s = self._timeout.answered_at_s
+        silent += [node for node, peer in self._peers.items() if peer.reply and peer.asked_at_s < answered_at_s]
         return self.leader in silent or self._promise.node in silent
 
     def _followers(self) -> list[NodeId]:
         return [node for node, peer in self._peers.items() if peer.is_led_by(self._promise, self.round)]
 
-    def _has_waited(self, rounds: int) -> bool:
+    def _has_expired(self, rounds: int) -> bool:
         """Return whether a timeout of ``rounds`` rounds has expired, including the extra wait."""
-        return self._missed_rounds >= rounds and not self._is_waiting_longer(rounds)
-
-    def _is_waiting_longer(self, rounds: int) -> bool:
-        """Return whether the extra wait, followed by ``rounds`` heartbeat intervals, is still running."""
-        return self._now_s < self._extra_wait_until_s + rounds * self._options.heartbeat_interval_s
+        return self._timeout.verdict(rounds, self._now_s) is Verdict.EXPIRED
 
     def _is_happy(self, reply: HeartbeatReply) -> bool:
         """Return whether the reply reports a live leader. A leader of an earlier membership does not count."""
@@ -360,11 +345,10 @@ class Election:
         return self._local_state.membership.is_quorum([*others, self._local_state.node])
 
     def _reset_timeout(self) -> None:
-        self._missed_rounds = 0
-        self._is_suspicious = False
+        self._timeout.reset()
         self.take_over_at_s = None
 
-    # --- suspicion ---
+    # --- events ---
 
     def on_node_lost(self, node: NodeId, now_s: float) -> None:
         """Start a heartbeat round at once if ``node``, which has disconnected or lost its vote, was the leader."""
@@ -372,15 +356,13 @@ class Election:
             return
         self.is_happy = False
         self.leader = None
-        self._is_suspicious = True
-        self._answered_at_s = -math.inf
-        self._suspicious_from = self.round + 1
+        self._timeout.suspect(self.round + 1)
         self.round_at_s = now_s
 
     def on_promised(self, ballot: Ballot, now_s: float) -> None:
         """Reset the election timeout after this node has promised ``ballot``, so that the candidate can finish."""
         self.note_ballot(ballot)
-        self._answered_at_s = now_s
+        self._timeout.on_answered(now_s)
         self._reset_timeout()
         if ballot.node != self._local_state.node:
             self.leader = None
@@ -405,7 +387,7 @@ class Election:
         self.is_happy = True
         self._judged_round = self.round  # this round's replies predate the new leader
         self._outbid_rounds = 0
-        self._answered_at_s = self._now_s
+        self._timeout.on_answered(self._now_s)
         self._reset_timeout()
 
     def on_quorum_promised(self) -> None:
@@ -416,15 +398,21 @@ class Election:
     def on_abandoned(self) -> None:
         """Back off after a failed ballot: delay the next one, and wait twice as long for its promises."""
         self.failure_detector.promise_backoff = min(2 * self.failure_detector.promise_backoff, PROMISE_BACKOFF_MAX)
-        self._reset_timeout()
-        self.is_happy = False
-        self._missed_rounds = self._options.election_rounds - 1
+        self._timeout.expire_soon()
+        self.is_happy, self.take_over_at_s = False, None
+
+    def on_era_ended(self) -> None:
+        """Forget the leader, because a membership change has ended its ballot (M5)."""
+        self.leader = None
+
+    def on_clocks_compared(self, astray: frozenset[NodeId]) -> None:
+        self.astray = astray
 
     # --- decisions ---
 
     def should_step_down(self, rounds: int) -> bool:
         """Return whether this node has failed to reach a quorum for at least ``rounds`` rounds."""
-        return self._has_waited(rounds)
+        return self._has_expired(rounds)
 
     def should_raise_ballot(self) -> bool:
         """Return whether this leader must start a higher ballot, because a voter rejects its current one.
@@ -494,9 +482,9 @@ class Election:
         applied_through = state.applied_through if is_lagging else math.inf
         own = _Rank(is_able, node not in self.astray, applied_through, accepted_through, self.priority, node)
         if best is not None and (not is_able or (is_lagging and self._rank(best).readiness > own.readiness)):
-            has_waited = self._has_waited(2 * rounds) and not self._is_suspicious  # short rounds pass too soon
+            has_waited = self._has_expired(2 * rounds) and not self._timeout.is_suspicious  # short rounds pass too soon
         else:
-            has_waited = self._is_suspicious or self._has_waited(rounds)
+            has_waited = self._timeout.is_suspicious or self._has_expired(rounds)
         if not has_waited:
             return
         ahead = sum(
@@ -505,6 +493,13 @@ class Election:
             if not self._peers[node].is_witness
         )
         self.take_over_at_s = now_s + ahead * self._options.patience_max_s * self._random.uniform(0.5, 1.0)
+
+    def pop_due_candidacy(self, now_s: float) -> bool:
+        """Return whether the candidacy that ``consider`` has scheduled is due, and if so clear its timer."""
+        if self.take_over_at_s is None or now_s < self.take_over_at_s:
+            return False
+        self.take_over_at_s = None
+        return True
 
     def best_successor(self, *, is_fast: bool = False) -> NodeId | None:
         """Return the reachable, healthy voter that should lead next, in the order of ``_Rank``.

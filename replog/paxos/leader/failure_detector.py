@@ -1,11 +1,7 @@
-"""The failure detector. A dead leader is detected by missed heartbeat replies or by its closed connection.
+"""The failure detector's evidence: each peer's signs of life, and the length of its silence.
 
-Each node sends its peers a heartbeat once per round (``heartbeat_interval_s``, 100 ms by default). After
-``election_rounds`` rounds (3 by default) without a reply from a leader that reaches a quorum, the leader counts as
-dead. A closed connection to the leader skips that wait. In both cases a node starts an election only if it reaches a
-quorum and none of those nodes has a live leader. ``election`` runs the rounds and the timeout. This module counts each
-peer's silence, and extends the timeout for a peer that is only delayed by a large message or an fsync.
-``pause_tracker`` extends it while several voters pause.
+``election_timeout`` decides from this evidence whether the leader has failed. This module counts each peer's silence,
+and extends the timeout for a peer that is only delayed by a large message or an fsync.
 
 On a slow connection, heartbeats and replies can queue behind values for seconds. Arriving bytes therefore count as a
 sign of life: they keep a leader from being replaced and a candidate from giving up. A candidate also keeps waiting

@@ -239,7 +239,7 @@ MUTANTS = (
         (
             Change(
                 ELECTION,
-                "        return self._has_waited(rounds)\n",
+                "        return self._has_expired(rounds)\n",
                 "        return False\n",
             ),
         ),
@@ -979,7 +979,7 @@ MUTANTS = (
     Mutant(
         "a heartbeat reply from before the leader disconnected clears the suspicion",
         0,
-        (Change(ELECTION, "        self._suspicious_from = self.round + 1\n", ""),),
+        (Change(ELECTION, "suspect(self.round + 1)", "suspect(0)"),),
     ),
     Mutant(
         "a slot that is interrupted loses the replies collected so far",
@@ -1436,7 +1436,7 @@ MUTANTS = (
     Mutant(
         "shortened heartbeat rounds count as full rounds of silence",
         0,
-        (Change(ELECTION, "quarters = 1 if self._is_suspicious else QUARTERS", "quarters = QUARTERS"),),
+        (Change(ELECTION, "quarters = 1 if self._timeout.is_suspicious else QUARTERS", "quarters = QUARTERS"),),
     ),
     Mutant(
         "a command sees the session's previous timestamp instead of its slot's",

@@ -13,13 +13,14 @@ import trio.testing
 
 import replog
 from replog.errors import CommandFailed, Unavailable
+from replog.state_machine import StateView
 from shop_sm import Shop
-from shop_sm.answers import AuditPage
+from shop_sm.answers import AuditPage, FullAudit
 from shop_sm.cli.audit import Outcome, audit_all
 from shop_sm.cli.connection import LogReplica, all_replicas
 from shop_sm.commands import PayOrder, PlaceOrder, RegisterCustomer, SetTerms, Wanted
 from shop_sm.model import keys, records
-from shop_sm.queries import AuditQuery
+from shop_sm.queries import AuditQuery, FullAuditQuery
 from shop_sm.tools import replica_audit
 from shop_sm.tools.replica_audit import ReplicaAudit, audit_replica, disagreements
 from tests.unit.cli.fake_nodes import fake_cluster
@@ -178,7 +179,35 @@ async def test_one_read_checks_the_sums_of_a_shop_that_keeps_changing() -> None:
 
 
 class WithoutLongQueries(Shop):
+    long_queries = False
+
+
+class Extended(Shop):
     pass
+
+
+class OwnQuery(Extended):
+    def query(self, view: StateView, request: bytes) -> bytes:
+        return super().query(view, request)
+
+
+@pytest.mark.parametrize(
+    ("bases", "body", "is_long"),
+    [
+        ((Shop,), {}, True),
+        ((Extended,), {}, True),
+        ((Extended,), {"long_queries": False}, False),
+        ((OwnQuery,), {}, False),
+        ((OwnQuery,), {"long_queries": True}, True),
+        ((WithoutLongQueries,), {}, False),
+        ((Extended, WithoutLongQueries), {}, False),
+    ],
+)
+def test_a_subclass_with_the_shops_query_inherits_long_queries(
+    bases: tuple[type, ...], body: dict[str, bool], is_long: bool
+) -> None:
+    shop = ShopUnderTest(type("App", bases, body)())
+    assert isinstance(shop.ask(FullAuditQuery()), FullAudit) == is_long
 
 
 class FailingFullAudit(OneReplica):

@@ -101,6 +101,7 @@ def import_product(
         with ProgressBar(len(found.products)) as bar:
             sender = Sender(shop)
             job = ProductImport(sender, found.products, bar.advance)
+            await job.check_price_limit()
             await job.compare(before)
             report.new, report.changed = len(job.new), len(job.changed)
             report.unchanged = len(found.products) - report.new - report.changed

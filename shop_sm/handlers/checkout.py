@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from replog.state_machine import State
 from shop_sm.commands import CheckOut, FillCart, PlaceOrder, SetAddress, SetCart, SetTerms, Wanted
-from shop_sm.limits import DAY_MINOR_MAX, LINES_MAX, PRICE_MINOR_MAX, QUANTITY_MAX, SHIP_TO_BYTES_MAX, TAX_PPM_MAX
+from shop_sm.limits import DAY_MINOR_MAX, LINES_MAX, QUANTITY_MAX, SHIP_TO_BYTES_MAX, TAX_PPM_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
 from shop_sm.model.pricing import ordered_minor, price_of, shipping_of
 from shop_sm.model.records import Cart, ChargedOrder, LargeOrder, NamedOrder, Order, Terms
-from shop_sm.model.validation import check_currency, identifier_refusal, is_identifier, short
+from shop_sm.model.validation import check_currency, identifier_refusal, is_identifier, price_limit, short
 from shop_sm.order_status import Action, Status
 from shop_sm.results import (
     AddressSet,
@@ -73,8 +73,9 @@ def set_terms(state: State, command: SetTerms) -> SingleResult:
         return refusal
     if not 0 <= command.tax_ppm <= TAX_PPM_MAX:
         return InvalidField("tax_ppm", f"must be 0 to {TAX_PPM_MAX} parts per million")
-    if not 0 <= command.shipping_minor <= PRICE_MINOR_MAX:
-        return InvalidField("shipping_minor", f"must be 0 to {PRICE_MINOR_MAX}")
+    price_max = price_limit(state)
+    if not 0 <= command.shipping_minor <= price_max:
+        return InvalidField("shipping_minor", f"must be 0 to {price_max}")
     if not 0 <= command.free_from_minor <= DAY_MINOR_MAX:
         return InvalidField("free_from_minor", f"must be 0 to {DAY_MINOR_MAX}")
     key = keys.TERMS + command.currency.encode()

@@ -6,14 +6,15 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
+from replog.errors import Refused
 from shop_sm.answers import AdjustmentsPage, ProductAnswer
 from shop_sm.client import page
-from shop_sm.commands import ImportProduct
-from shop_sm.limits import PAGE_MAX
+from shop_sm.commands import ImportProduct, PutProduct
+from shop_sm.limits import PAGE_MAX, PRICE_MINOR_MAX
 from shop_sm.model.keys import IMPORTED_STOCK
 from shop_sm.model.money import format_money
 from shop_sm.queries import AdjustmentsQuery
-from shop_sm.results import Refusal
+from shop_sm.results import InvalidField, Refusal
 
 from .concurrent_requests import Sender, batches, for_each
 from .csv_files.formula_escaping import clean
@@ -46,6 +47,14 @@ class ProductImport:
         self.changed: dict[int, ImportProduct] = {}
         self.written = 0
         self.differences, self.refusals = LineMessages(), LineMessages()
+
+    async def check_price_limit(self) -> None:
+        """Raise ``Refused`` if a price needs a cluster version that is not in force."""
+        if one := next((one for one in self._products if one.product.price_minor > PRICE_MINOR_MAX), None):
+            # Every version refuses a product without a name, but checks its price first.
+            [result] = await self._sender.run([PutProduct("probe", "", one.product.price_minor, "")])
+            if isinstance(result, InvalidField) and result.field == "price_minor":
+                raise Refused(f"nothing was imported: line {one.line}: {result}.")
 
     async def compare(self, catalogue: Catalogue) -> None:
         """Compare the file with ``catalogue``. The shop refuses to write a product that has changed since that read."""

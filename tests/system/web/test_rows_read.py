@@ -206,7 +206,7 @@ class CountingView:
         self._view, self._machine, self._reader = view, machine, reader
 
     def __getattr__(self, name: str) -> Any:
-        assert name in ("put", "delete", "cancel", "long_queries"), f"count the rows that {name} reads"
+        assert name in ("put", "delete", "cancel", "long_queries", "versions"), f"count the rows that {name} reads"
         return getattr(self._view, name)
 
     def get(self, *arguments: Any) -> Any:

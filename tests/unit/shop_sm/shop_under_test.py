@@ -27,7 +27,7 @@ HOUR_MS = 3_600_000
 class ShopUnderTest:
     """A shop for tests. ``do`` applies a command in its own slot at ``now_ms``, and ``ask`` queries the state."""
 
-    def __init__(self, machine: Shop | None = None, *, version: int = 1) -> None:
+    def __init__(self, machine: Shop | None = None, *, version: int = 1, cluster: int = NEWEST_CLUSTER_VERSION) -> None:
         self.store = MemoryStateStore()
         self.applier = Applier(machine or Shop(), self.store, SessionOptions())
         self.now_ms = MONDAY_MS
@@ -35,7 +35,7 @@ class ShopUnderTest:
         self.sequence = 1
         self.key = b""
         if version > 1:
-            self.apply(FoundCluster(NEWEST_CLUSTER_VERSION, version))
+            self.apply(FoundCluster(cluster, version))
         self.session = self.open_session()
 
     def open_session(self) -> int:

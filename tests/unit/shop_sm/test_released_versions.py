@@ -18,12 +18,12 @@ from shop_sm.shop import NEWEST_VERSION
 from .shop_under_test import ShopUnderTest
 
 DIGESTS = {1: "895cb904cdc5e3fa", 2: "a4600acb2fb33214", 3: "589b34df793b2d8c", 4: "bfbe525bbe977dee"}
-"""Add an entry for each new version. Change it only until that version is released."""
+"""These never change."""
 
 
-def digest_of_history(version: int) -> str:
+def digest_of_history(version: int, cluster: int) -> str:
     payloads = msgspec.msgpack.decode(lzma.decompress(Path(__file__).with_name("fixed_history.xz").read_bytes()))
-    shop, digest = ShopUnderTest(version=version), hashlib.sha256()
+    shop, digest = ShopUnderTest(version=version, cluster=cluster), hashlib.sha256()
     for number, payload in enumerate(payloads, 1):
         shop.wait(30)
         digest.update(shop.do_bytes(payload))
@@ -32,6 +32,6 @@ def digest_of_history(version: int) -> str:
     return digest.hexdigest()[:16]
 
 
-@pytest.mark.parametrize("version", range(1, NEWEST_VERSION + 1))
-def test_a_fixed_history_gives_the_recorded_replies_and_rows(version: int) -> None:
-    assert digest_of_history(version) == DIGESTS.get(version)
+@pytest.mark.parametrize(("version", "cluster"), [*((version, 14) for version in DIGESTS), (NEWEST_VERSION, 15)])
+def test_a_fixed_history_gives_the_recorded_replies_and_rows(version: int, cluster: int) -> None:
+    assert digest_of_history(version, cluster) == DIGESTS.get(version)

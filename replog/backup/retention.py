@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
@@ -13,7 +14,7 @@ import attrs
 
 from replog.errors import ConfigError, Damaged, Refused
 from replog.storage.files.atomic import replaceable
-from replog.storage.state.backup_file import BACKUP_BEGINNING, BackupFacts, BackupFile
+from replog.storage.state.backup_file import BACKUP_BEGINNING, BackupFile
 
 _SUFFIX: Final = ".backup"
 _NAME: Final = re.compile(r"(\d{8}T\d{6}Z)-slot-(\d+)\.backup")
@@ -33,12 +34,13 @@ class StoredBackup:
     wrong.
 
     Attributes:
-        log_time_ms: The replicated clock at the backup's last slot, or the creation time if the header is unreadable.
+        log_time_ms: The replicated clock at the backup's last slot, or 0 if the header is unreadable.
             It is the primary sort key, because a recreated cluster counts slots from 1 again.
         slot: The state's last slot.
-        made: The creation time in the file name.
+        made: The creation time, from the file name if that has one.
         cluster_id: The cluster's id in hex. Empty if the header is corrupt or the file has the wrong length.
         is_named: Whether the operator chose the file name. Such a backup is never pruned.
+        genesis: Tells the logs of clusters with the same name and id apart. Empty if the backup does not record it.
     """
 
     log_time_ms: int
@@ -47,6 +49,7 @@ class StoredBackup:
     path: Path
     cluster_id: str = ""
     is_named: bool = False
+    genesis: str = ""
 
 
 def checked(target: Path) -> Path:
@@ -80,13 +83,32 @@ def list_backups(folder: Path) -> list[StoredBackup]:
     return sorted((_read_backup(path) for path in folder.iterdir() if path.suffix == _SUFFIX), reverse=True)
 
 
+def newest_backup(backups: Sequence[StoredBackup]) -> StoredBackup:
+    """Return the first of ``list_backups``, or a damaged backup that may be newer."""
+    return next((one for one in backups if not one.cluster_id and one.made >= backups[0].made), backups[0])
+
+
 def _read_backup(path: Path) -> StoredBackup:
-    made, facts = _made(path.name), _facts_of(path)
+    made = _made(path.name)
     is_named = made is None
-    made = made or datetime.fromtimestamp(facts.made_at_ms // 1000 if facts else 0, UTC)
-    if facts is None:
-        return StoredBackup(int(made.timestamp() * 1000), 0, made, path, is_named=is_named)
-    return StoredBackup(facts.log_time_ms, facts.slot, made, path, facts.cluster_id, is_named)
+    try:
+        with BackupFile(path) as backup:
+            facts, cluster_id = backup.facts, backup.facts.cluster_id if backup.is_complete else ""
+    except (Damaged, Refused, OSError):
+        made = made or datetime.fromtimestamp(_written_at_s(path), UTC)
+        return StoredBackup(0, 0, made, path, is_named=is_named)
+    made = made or datetime.fromtimestamp(facts.made_at_ms / 1000, UTC)
+    return StoredBackup(facts.log_time_ms, facts.slot, made, path, cluster_id, is_named, facts.genesis)
+
+
+def _written_at_s(path: Path) -> float:
+    """Return the modification time of a backup without a readable header, or 0 for a file of another kind."""
+    if not path.is_file():
+        return 0
+    with suppress(OSError), path.open("rb") as file:
+        if not BACKUP_BEGINNING.startswith(file.read(len(BACKUP_BEGINNING)).rstrip(b"\0")):
+            return 0
+    return path.stat().st_mtime
 
 
 def _made(name: str) -> datetime | None:
@@ -95,15 +117,6 @@ def _made(name: str) -> datetime | None:
     try:
         return match and datetime.strptime(match[1], _TIME).replace(tzinfo=UTC)
     except ValueError:  # not a valid date
-        return None
-
-
-def _facts_of(path: Path) -> BackupFacts | None:
-    """Return a backup's header, or None if the file is corrupt or not a backup."""
-    try:
-        with BackupFile(path) as backup:
-            return backup.facts if backup.is_complete else None
-    except (Damaged, Refused, IsADirectoryError):
         return None
 
 
@@ -124,23 +137,36 @@ def parse_keep(text: str) -> dict[str, int]:
 def surplus(backups: Iterable[StoredBackup], keep: dict[str, int]) -> tuple[list[StoredBackup], list[StoredBackup]]:
     """Return the backups that the policy allows to delete, and the corrupt backups. Raises ``OSError``.
 
-    For each cluster, the newest backup of each period and the newest of all are kept. Each kept backup is fully
-    verified before another is deleted. Corrupt backups and those that the operator named are never deleted and do not
-    count.
+    For each log, the newest backup of each period and the newest of all are kept. Each kept backup is fully verified
+    before another is deleted. Corrupt backups and those that the operator named are never deleted and do not count.
+
+    A backup without a genesis may be of any log with its cluster id, so it competes with all of them. The newest intact
+    one stays, because it may be the last of its log.
     """
     is_intact = cache(_is_intact)
     gone: list[StoredBackup] = []
-    backups = [backup for backup in backups if not backup.is_named]
+    backups = sorted((backup for backup in backups if not backup.is_named), reverse=True)
     damaged = [backup for backup in backups if not backup.cluster_id]
-    for cluster_id in sorted({backup.cluster_id for backup in backups} - {""}):
-        own = sorted((backup for backup in backups if backup.cluster_id == cluster_id), reverse=True)
-        kept = _kept(own, keep)
-        while bad := {backup for backup in kept if len(kept) < len(own) and not is_intact(backup.path)}:
-            damaged += sorted(bad)
-            own = [backup for backup in own if backup not in bad]
-            kept = _kept(own, keep)
-        gone += [backup for backup in own if backup not in kept]
+    for (cluster_id, genesis), own in sorted(by_log(backups).items()):
+        rivals = own if genesis else [backup for backup in backups if backup.cluster_id == cluster_id]
+        while True:
+            own, rivals = ([backup for backup in some if backup not in damaged] for some in (own, rivals))
+            kept = _kept(rivals, keep) | set(own[:1])
+            if kept.issuperset(own) or not (bad := sorted(backup for backup in kept if not is_intact(backup.path))):
+                break
+            damaged += bad
+        linked = {backup.path.resolve() for backup in kept}  # a kept name may be a symbolic link
+        gone += [backup for backup in own if backup.path.resolve() not in linked]
     return gone, damaged
+
+
+def by_log(backups: Iterable[StoredBackup]) -> dict[tuple[str, str], list[StoredBackup]]:
+    """Group the readable backups by their cluster id and genesis."""
+    logs: dict[tuple[str, str], list[StoredBackup]] = {}
+    for backup in backups:
+        if backup.cluster_id:
+            logs.setdefault((backup.cluster_id, backup.genesis), []).append(backup)
+    return logs
 
 
 def _kept(ordered: Sequence[StoredBackup], keep: dict[str, int]) -> set[StoredBackup]:

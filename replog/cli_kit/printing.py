@@ -169,6 +169,12 @@ def print_line(text: str) -> None:
         print(shown(text))
 
 
+def warn(*warnings: str) -> None:
+    """Print each warning to stderr."""
+    for warning in warnings:
+        note(f"warning: {warning}")
+
+
 def note(*parts: RenderableType | tuple[str, str], text: RenderableType | None = None) -> None:
     """Print a note to stderr, ignoring write errors. The line does not wrap, because it may contain a command to copy.
 

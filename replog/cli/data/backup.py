@@ -18,7 +18,7 @@ from replog.cli.support.progress import bytes_progress
 from replog.cli.support.status_table import format_bytes
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints
-from replog.cli_kit.printing import done, note, print_json, print_text
+from replog.cli_kit.printing import done, note, print_json, print_text, warn
 from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import Damaged, Refused
 from replog.wire.status import format_moment
@@ -92,7 +92,8 @@ def create(
 def inspect(path: PathOrDash, /, *, json: AsJson = False) -> int:
     """Show the metadata of a backup, or list the backups in a directory.
 
-    To check a backup's contents, use `replog backup verify`.
+    The exit code is 5 if a backup in the directory is cut off. To check a backup's contents, use
+    `replog backup verify`.
 
     Example: `replog backup inspect backups`
 
@@ -104,14 +105,16 @@ def inspect(path: PathOrDash, /, *, json: AsJson = False) -> int:
     if not path.is_dir():
         with readable_backup(path) as file, BackupFile(file) as backup:
             _print(path, backup.facts, is_json=json)
+            if not backup.is_complete:
+                warn(f"{path} does not have the length that its header states, so it cannot be restored.")
         return ExitCode.OK
     found, damaged = [], []
-    for one in (backup.path for backup in _list_backups(path)):
-        try:
-            with BackupFile(one) as backup:
-                found.append((one, backup.facts))
-        except (Damaged, Refused):  # still list the other backups
-            damaged.append(one.name)
+    for stored in _list_backups(path):
+        if not stored.cluster_id:
+            damaged.append(stored.path.name)
+            continue
+        with BackupFile(stored.path) as backup:
+            found.append((stored.path, backup.facts))
     if json:
         print_json({"backups": [_fields(one, facts) for one, facts in found], "damaged": damaged})
     else:
@@ -141,20 +144,30 @@ def verify(
         state_machine: Also run this state machine's invariant checks on the restored state.
     """
     from replog.backup.restore import check_backup
+    from replog.backup.retention import newest_backup
 
+    warnings, is_damaged = [], False
     if path.is_dir():
-        path = _list_backups(path)[0].path
+        backups = _list_backups(path)
+        newest = newest_backup(backups)
+        path, is_damaged = newest.path, not newest.cluster_id
+        warnings = [
+            f"{one.path} is damaged, or is not a backup." for one in backups if not one.cluster_id and one != newest
+        ]
+        warn(*warnings)
     try:
         with readable_backup(path) as file, bytes_progress("restoring") as progress:
             facts, violations = check_backup(file, make_machine=machine_maker(state_machine), progress=progress)
-    except Damaged as error:
+    except (Damaged, Refused) as error:
+        if isinstance(error, Refused) and not is_damaged:
+            raise
         if json:
-            print_json({"path": str(path), "is_intact": False, "problem": str(error)})
+            print_json({"path": str(path), "is_intact": False, "problem": str(error), "warnings": warnings})
         else:
             print_text(("damaged", "bold red"), f"  {error}")
         return ExitCode.DAMAGED
     if json:
-        print_json(_fields(path, facts) | {"is_intact": True, "violations": violations})
+        print_json(_fields(path, facts) | {"is_intact": True, "violations": violations, "warnings": warnings})
     else:
         print_text(f"{path}: slot {facts.slot:,}, {format_moment(facts.log_time_ms)}")
         for violation in violations:
@@ -195,7 +208,8 @@ def prune(
 ) -> int:
     """Delete old backups according to a retention policy. The newest intact backup of each cluster is always kept.
 
-    Each cluster is pruned separately, and its backups are ranked by their state, not by the host's date.
+    Each cluster is pruned separately, also one that was recreated under the same name. Backups are ranked by their
+    state, not by the host's date. Those of a cluster that is gone never expire, so a warning names them.
 
     The backups to keep are verified before any other is deleted. Corrupt backups are listed and left in place, and the
     exit code is then 5.
@@ -216,11 +230,14 @@ def prune(
     if not dry_run:
         for backup in reversed(gone):
             backup.path.unlink()
+    warnings = _describe_other_logs(sorted(set(backups) - set(gone), key=lambda one: (one.made, one), reverse=True))
     with done():
+        warn(*warnings)
         if json:
             names = [backup.path.name for backup in gone]
             bad = [backup.path.name for backup in damaged]
-            print_json({"deleted": names, "damaged": bad, "kept": len(backups) - len(gone), "is_dry_run": dry_run})
+            counts = {"deleted": names, "damaged": bad, "kept": len(backups) - len(gone), "is_dry_run": dry_run}
+            print_json(counts | {"warnings": warnings})
         else:
             for backup in gone:
                 print_text(f"{'would delete' if dry_run else 'deleted'}  {backup.path.name}")
@@ -228,6 +245,19 @@ def prune(
                 print_text(("damaged", "bold red"), f"  {backup.path.name}")
             print_text(f"{len(backups) - len(gone)} of {len(backups)} backups stay")
     return ExitCode.DAMAGED if damaged else ExitCode.OK
+
+
+def _describe_other_logs(backups: list[StoredBackup]) -> list[str]:
+    """Return a warning for each log except that of the first backup, which is the one that was made last."""
+    from replog.backup.retention import by_log
+
+    logs = by_log(backup for backup in backups if not backup.is_named)
+    return [
+        f"these backups of cluster {cluster_id} {'are' if genesis else 'may be'} from another log than the latest "
+        f"backup: {', '.join(backup.path.name for backup in own)}. If that cluster was restored or recreated, they "
+        "never expire. Delete them when you no longer need its data."
+        for (cluster_id, genesis), own in list(logs.items())[1:]
+    ]
 
 
 def _list_backups(folder: Path) -> list[StoredBackup]:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import os
+import random
+import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import attrs
 import pytest
 
 from replog.backup import retention
@@ -139,3 +143,39 @@ def test_backups_are_listed_newest_first_by_file_name(tmp_path: Path) -> None:
     for days in (1, 2, 0):
         place_of(tmp_path, int((NOON - timedelta(days=days)).timestamp() * 1000), 9 - days).touch()
     assert [backup.made for backup in list_backups(tmp_path)] == [NOON - timedelta(days=days) for days in range(3)]
+
+
+@pytest.mark.usefixtures("always_intact")
+def test_backups_without_a_genesis_expire_with_their_cluster_except_the_newest() -> None:
+    backups = [attrs.evolve(one, genesis="g" * (age < 3)) for age, one in enumerate(every(24, 6))]
+    assert surplus(backups, parse_keep("3d"))[0] == backups[4:]
+
+
+def test_pruning_generated_folders_keeps_the_newest_intact_backup_of_each_log(quick_path: Path) -> None:
+    samples = {}
+    for log in range(3):
+        life = sample_history(quick_path / f"state{log}", began_later_ms=log * 10**6)
+        for position in range(4):
+            life.slot(life.commands(4 + position, b"a"))
+            save(life, samples.setdefault((log, position), quick_path / f"{log}-{position}.backup"))
+        life.store.close()
+    for seed in range(40):
+        draw, folder, intact = random.Random(seed), quick_path / str(seed), {}
+        folder.mkdir()
+        for hours in draw.sample(range(70), 10):
+            sample, path = draw.choice(list(samples)), place_of(folder, hours * 3_600_000, 9)
+            shutil.copy(samples[sample], path)
+            match draw.randrange(7):
+                case 0:
+                    os.truncate(path, draw.randrange(path.stat().st_size))
+                case 1:
+                    path.write_bytes(path.read_bytes()[:-4] + b"flip")
+                case 2:
+                    path.unlink()
+                    path.symlink_to(draw.choice([folder / "gone", *intact]))
+                case _:
+                    intact[path] = sample
+        for backup in surplus(list_backups(folder), parse_keep("1d"))[0]:
+            backup.path.unlink()
+        kept = sorted(sample for path, sample in intact.items() if path.exists())
+        assert kept == list(dict(sorted(intact.values())).items()), seed

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
@@ -121,3 +122,33 @@ def test_invalid_or_inconsistent_options_are_rejected(
     done = replog("restore", backup, quick_path / "n1", *words)
     assert (done.code, says in done.err) == (2, True), done.err
     assert not (quick_path / "n1").exists()
+
+
+@pytest.mark.parametrize("size", [0, 100, 16_400])
+@pytest.mark.parametrize(("torn", "code"), [("monday", 0), ("tuesday", 5)])
+def test_a_cut_off_backup_is_named_and_fails_verify_if_it_is_the_newest(replog, quick_path, torn, code, size):
+    life = sample_history(quick_path / "state")
+    for day, name in enumerate(("monday", "tuesday")):
+        save(life, path := quick_path / f"{name}.backup", made_at_ms=MADE_AT_MS + day * DAY_MS)
+        if name == torn:
+            os.truncate(path, size)
+            os.utime(path, (0, (MADE_AT_MS + day * DAY_MS) / 1000))
+    life.store.close()
+    (quick_path / "new.backup.partial").touch()
+    listed = replog("backup", "inspect", quick_path, "--json")
+    assert (listed.code, listed.fields["damaged"]) == (5, [f"{torn}.backup"])
+    (quick_path / "replica.toml.backup").write_text("a file of another kind")
+    done = replog("backup", "verify", quick_path, "--json")
+    assert (done.code, f"{torn}.backup" in done.out) == (code, True)
+
+
+def test_prune_keeps_and_names_the_backup_of_a_recreated_cluster(replog, quick_path):
+    paths = [place_of(quick_path, MADE_AT_MS + number * 1000, 4) for number in range(2)]
+    for number, path in enumerate(paths):
+        life = sample_history(quick_path / str(number), began_later_ms=number)
+        save(life, path)
+        life.store.close()
+    done = replog("backup", "prune", quick_path, "--keep", "1d", "--json")
+    (warning,) = done.fields["warnings"]
+    assert (done.code, done.fields["deleted"], warning in done.err) == (0, [], True)
+    assert [path.name in warning for path in paths] == [True, False]

@@ -1,7 +1,8 @@
 """Archive a cluster's log continuously for point-in-time recovery.
 
 The archiver is an ordinary log reader that resumes where the archive ends. It reports a corrupt archive immediately,
-while the operator can still take a new backup. It never continues across a gap or with another cluster's log.
+while the operator can still take a new backup. It never continues across a gap or with another cluster's log. Only
+damage in the chain that it extends stops it: by beginning a new chain, the operator has accepted the older damage.
 
 The archiver keeps the open segment in memory. If a write fails, as on a full disk, it retries the whole segment, and
 stops reading once another segment's worth is waiting.
@@ -26,10 +27,9 @@ import attrs
 import trio
 
 from replog.apply.erasure_mark import holds_erase_entry
+from replog.backup.archive_listing import ArchiveListing, Flaw, list_archive
 from replog.backup.segment_file import Segment as Segment
-from replog.backup.segment_file import SegmentWriter, end_of, read_segment_header, scrub_archive
-from replog.backup.segment_file import chains as chains
-from replog.backup.segment_file import check_segment as check_segment
+from replog.backup.segment_file import SegmentWriter, damage_of, end_of, read_segment_header
 from replog.backup.shipping import run_shipping_command
 from replog.client import Client, LogEntry, connect
 from replog.client.admin.requests import ask_cluster, ask_position, ask_statuses, report_backup_progress
@@ -56,6 +56,7 @@ _TRANSIENT_ERRNOS: Final = frozenset(
     (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.ENOTCONN, errno.EHOSTDOWN)
 )
 """The errors of a full disk or an unreachable network share. At startup, any other error is a wrong setting."""
+_NOT_SHIPPED: Final = "It is not shipped, so take a new backup."
 
 _T = TypeVar("_T")
 
@@ -72,7 +73,7 @@ class ArchiveOptions:
             ``segment_s`` and at least 20 s, and it doubles after each timeout, so that a slow upload still finishes.
         segment_bytes: Close a segment when its slot values reach this size.
         segment_s: Close a segment at this age.
-        begins_anew: Start a new chain of segments, even if the log no longer has the slots after the archive's end.
+        begins_anew: Start a new chain of segments, even after damage, or if the log no longer has the next slot.
         look_every_s: The interval at which the archiver verifies one stored segment. It cycles through all, oldest
             first.
     """
@@ -144,6 +145,7 @@ class Archiver:
         """The newest digest that a quorum of voters reported for one slot."""
         self._agreed_through = 0
         """A quorum shares the reporting node's state up to this slot. Digests above it are not archived."""
+        self._reported: set[str] = set()
         self._unsent: list[Segment] = []
         self._sent: Segment | None = None
         self._has_unsent = trio.Event()
@@ -171,7 +173,8 @@ class Archiver:
         async with connect(self._answering, name="archive") as client, trio.open_nursery() as nursery:
             nursery.start_soon(self._close_in_time, client)
             nursery.start_soon(self._send_forever)
-            nursery.start_soon(self._scrub_forever)
+            if not self._words:  # otherwise each segment is verified before it is shipped
+                nursery.start_soon(self._scrub_forever)
             nursery.start_soon(self._compare_forever)
             try:
                 await self._read(client, first)
@@ -292,34 +295,73 @@ class Archiver:
                 (status.compacted_through for status in statuses.values() if status.chosen_through), default=0
             )
         )
-        found = await self._retrying(partial(chains, self._folder), is_starting=True)
-        if found and found[-1][-1].facts.cluster_id != self._cluster_id:
+        listing = await self._retrying(partial(_list_readable, self._folder), is_starting=True)
+        segments = sorted(listing.segments, key=lambda segment: (segment.facts.last_slot, segment.facts.first_slot))
+        if segments and segments[-1].facts.cluster_id != self._cluster_id:
             raise Refused(
-                f"{self._folder} is the archive of cluster {found[-1][-1].facts.cluster_id}, not of "
+                f"{self._folder} is the archive of cluster {segments[-1].facts.cluster_id}, not of "
                 f"{self._cluster_id}; use another directory. A restored cluster needs its own archive."
             )
-        self._through = Slot(log_begins - 1)
-        if not found:
-            return log_begins
-        last = found[-1][-1]
-        self._through = max(self._through, last.facts.last_slot)
-        with suppress(*[Damaged] * self._options.begins_anew):  # corruption may be the reason for the new chain
-            end = await self._retrying(partial(end_of, found[-1]), is_starting=True)
-            self._end = {slot: value for slot, value in end.items() if slot >= log_begins}
-        if not self._options.begins_anew:
-            self._last = last
-            self._unsent = list(found[-1]) if self._words else []
-            self._shipped_through = Slot(0) if self._words else last.facts.last_slot
-            if last.facts.last_slot + 1 < log_begins:
+        chain = listing.chain_to(segments[-1] if segments else None)
+        end = chain[-1].facts.last_slot if chain else 0
+        for flaw in listing.flaws:
+            if not self._options.begins_anew and flaw.last_slot > end:
+                raise _stopping(flaw.error)
+        self._through = Slot(max(log_begins - 1, end))
+        while chain and (damage := await self._retrying(partial(damage_of, chain[-1]), is_starting=True)):
+            if not self._options.begins_anew:
+                raise _stopping(damage)
+            self._report_once(damage)
+            segments.remove(chain[-1])
+            end = chain.pop().facts.first_slot - 1  # archive those slots again, if the log still has them
+        with suppress(Damaged):  # in an earlier segment, which is reported when it is scrubbed or shipped
+            values = await self._retrying(partial(end_of, chain), is_starting=True)
+            self._end = {slot: value for slot, value in values.items() if slot >= log_begins}
+        if chain and not self._options.begins_anew:
+            self._last = chain[-1]
+            self._shipped_through = Slot(0 if self._words else end)
+            if end + 1 < log_begins:
                 raise self._gap(f"the next slot to archive is gone (the cluster's log begins at slot {log_begins:,})")
-        return Slot(max(log_begins, last.facts.last_slot + 1))
+        if self._words:
+            await self._queue_unsent(listing, segments)
+        else:
+            self._judge_flaws(listing.flaws, listing.chain_to(self._last))
+        return Slot(max(log_begins, end + 1))
+
+    async def _queue_unsent(self, listing: ArchiveListing, segments: list[Segment]) -> None:
+        """Queue the intact segments of every chain for shipping, and report the others, which stay in the directory."""
+        damaged = list(listing.unreadable)
+        for segment in segments:
+            if damage := await self._retrying(partial(damage_of, segment), is_starting=True):
+                damaged.append(Flaw(segment.facts.first_slot, segment.facts.last_slot, Damaged(damage)))
+            else:
+                self._unsent.append(segment)
+        for flaw in damaged:
+            self._report_once(f"{flaw.error} {_NOT_SHIPPED}")
+        # Shipped segments are deleted, so only a missing segment after an intact one is a hole.
+        waiting = ArchiveListing(self._folder, self._unsent, damaged)
+        self._judge_flaws(waiting.holes, waiting.chain_to(self._last))
+
+    def _judge_flaws(self, flaws: Sequence[Flaw], chain: Sequence[Segment]) -> None:
+        """Raise ``Damaged`` for a flaw that breaks the chain that the archiver extends. Report the others."""
+        for flaw in flaws:
+            if isinstance(flaw.error, FileNotFoundError):  # deleted meanwhile; the next pass finds any hole
+                continue
+            if chain and chain[0].facts.previous and flaw.last_slot + 1 == chain[0].facts.first_slot:
+                raise flaw.error if isinstance(flaw.error, OSError) else _stopping(flaw.error)
+            self._report_once(str(flaw.error))
+
+    def _report_once(self, trouble: str) -> None:
+        if trouble not in self._reported:
+            self._reported.add(trouble)
+            self._on_trouble(trouble)
 
     def _gap(self, why: str) -> Refused:
         if self._last is None:
             return Refused(f"the log was compacted while the archiver started ({why}); run the command again.")
         return Refused(
             f"{self._folder} ends at slot {self._last.facts.last_slot:,}, but {why}: every node has compacted the "
-            "slots in between. Take a new backup and continue with --begin-anew. Point-in-time recovery then works "
+            "slots in between. Continue with --begin-anew, and take a new backup. Point-in-time recovery then works "
             "from that backup on."
         )
 
@@ -392,7 +434,7 @@ class Archiver:
             self._last.path.exists() and read_segment_header(self._last.path) == self._last
         ):
             self._is_broken = True
-            raise Damaged(
+            raise _stopping(
                 f"{self._last.path}, the archive's last segment, is missing or was replaced; put the original back."
             )
         writer = SegmentWriter(self._folder, self._cluster_id, self._last)
@@ -412,15 +454,24 @@ class Archiver:
     async def _scrub_forever(self) -> None:
         """Scrub old segments, so that corruption is reported while the operator can still take a new backup."""
         while True:
-            looks, is_more = scrub_archive(self._folder), True
-            while is_more:
-                await trio.sleep(self._options.look_every_s)
-                try:
-                    is_more = await trio.to_thread.run_sync(next, looks, False)
-                except OSError as error:
-                    self._on_trouble(f"cannot verify the archive: {self._describe(error)}; retrying")
-                    await trio.sleep(_REPEAT_TROUBLE_S)
-                    break
+            try:
+                await self._scrub()
+            except OSError as error:
+                self._on_trouble(f"cannot verify the archive: {self._describe(error)}; retrying")
+                await trio.sleep(_REPEAT_TROUBLE_S)
+
+    async def _scrub(self) -> None:
+        await trio.sleep(self._options.look_every_s)
+        last = self._last  # the listing may miss a newer one
+        listing = await trio.to_thread.run_sync(list_archive, self._folder)
+        chain = listing.chain_to(last)
+        self._judge_flaws(listing.flaws, chain)
+        for segment in listing.segments:
+            if (damage := await trio.to_thread.run_sync(damage_of, segment)) and segment.path.exists():
+                if segment in chain:
+                    raise _stopping(damage)
+                self._report_once(damage)
+            await trio.sleep(self._options.look_every_s)
 
     # --- shipping ---
 
@@ -438,33 +489,41 @@ class Archiver:
         while self._unsent:
             segment = self._unsent[0]
             if self._words:
-                await self._send(segment)
-                if self._sent is not None:  # the newest segment stays, because the next links to it
+                if not await self._send(segment):
+                    self._unsent.remove(segment)
+                    continue
+                # The newest segment stays, because the next links to it.
+                if self._sent is not None and self._sent.path != segment.path:
                     await self._retrying(partial(self._sent.path.unlink, missing_ok=True))
                 self._sent = segment
             self._unsent.remove(segment)
             self._on_segment(segment)
-            self._shipped_through = segment.facts.last_slot
-            await self._report_progress()
+            if segment.facts.cluster_id == self._cluster_id:
+                self._shipped_through = segment.facts.last_slot
+                await self._report_progress()
 
     async def _report_progress(self) -> None:
         if self._is_same_log:
             with suppress(ReplogError):
                 await report_backup_progress(self._members, self._cluster_id, archived_through=self._shipped_through)
 
-    async def _send(self, segment: Segment) -> None:
-        """Run the shipping command for ``segment`` until it succeeds."""
+    async def _send(self, segment: Segment) -> bool:
+        """Run the shipping command until it succeeds. Return False for a damaged file, which must not be shipped."""
         path, options = str(segment.path), self._options
         words = [word.replace("{}", path) for word in self._words]
         timeout_s = options.command_timeout_s or max(
             COMMAND_TIMEOUT_S_MIN, _COMMAND_TIMEOUT_SEGMENTS * options.segment_s
         )
         timeout_s_max = options.command_timeout_s or _TIMEOUT_GROWTH_MAX * timeout_s
-        while failure := await run_shipping_command(words, timeout_s):
+        while not (damage := await self._retrying(partial(damage_of, segment))):
+            if not (failure := await run_shipping_command(words, timeout_s)):
+                return True
             self._on_trouble(f"{path}: {words[0]} {failure.reason}; retrying")
             if failure.is_timeout:
                 timeout_s = min(2 * timeout_s, timeout_s_max)
             await trio.sleep(_SEND_AGAIN_S)
+        self._on_trouble(f"{damage} {_NOT_SHIPPED}")
+        return False
 
 
 class StallDetector:
@@ -484,6 +543,23 @@ class StallDetector:
         if is_standing:
             self._reported_through = through
         return is_standing
+
+
+def _list_readable(folder: Path) -> ArchiveListing:
+    """List an archive. Raise an ``OSError`` of its newest chain, so that a disk's outage is not taken for damage."""
+    listing = list_archive(folder)
+    begun = max((segment.facts.first_slot for segment in listing.segments if not segment.facts.previous), default=0)
+    for flaw in listing.unreadable:
+        if isinstance(flaw.error, OSError) and flaw.last_slot >= begun:
+            raise flaw.error
+    return listing
+
+
+def _stopping(damage: object) -> Damaged:
+    """Return the error for damage that stops the archiver."""
+    error = Damaged(str(damage))
+    error.add_note("unless you can repair the archive, continue with --begin-anew, and then take a new backup")
+    return error
 
 
 def _split_command(command: str) -> list[str]:

@@ -55,6 +55,8 @@ async def with_cluster_log(source: ReplaySource, endpoints: Sequence[str], folde
         ) from None
     reported = {Slot(node.checkpoint_slot): node.checkpoint_digest, last: node.digest}
     digests = {**source.digests, **{slot: digest for slot, digest in reported.items() if digest}}
+    if source.obstacle is not None:
+        source = attrs.evolve(source, obstacle=None, warnings=(*source.warnings, str(source.obstacle)))
     return attrs.evolve(source, segments=(*source.segments, *segments), digests=digests, gap=gap)
 
 

@@ -17,13 +17,16 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+import attrs
 import msgspec
 
 from replog.apply.applier import Applier
 from replog.apply.metadata import Meta, begin_new_timeline, read_meta, read_restored
 from replog.apply.offline_replay import Replayed, refuse_other_python, replay
 from replog.apply.sessions.session_table import SessionOptions
-from replog.backup.segment_file import chains, digests_of
+from replog.backup.archive_listing import list_archive
+from replog.backup.archive_resolver import ArchiveResolver
+from replog.backup.segment_file import digests_of
 from replog.backup.surviving_data_scan import ProgressCallback, Survey, survey, values_left
 from replog.errors import ConfigError, Damaged, Refused
 from replog.paxos.ballot import NodeId, Slot, node_name
@@ -84,6 +87,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
         is_complete: True if no acknowledged command is lost. Otherwise commands above ``chosen_through`` may be lost.
         open_slots: The slots above ``chosen_through``.
         left_out: Surviving slots that cannot be used because an earlier slot is lost.
+        warnings: The files that the survey has left out. ``says`` repeats them.
     """
 
     says: list[str]
@@ -99,6 +103,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
     open_slots: list[OpenSlot]
     left_out: list[Slot]
     schema: int = 1
+    warnings: tuple[str, ...] = ()
 
 
 def write_plan(path: Path, plan: RecoveryPlan) -> None:
@@ -180,12 +185,13 @@ def _plan(found: Survey) -> RecoveryPlan:
         is_complete=judgement.is_complete and found.through == judgement.through,
         open_slots=open_slots,
         left_out=list(judgement.left_out),
+        warnings=found.warnings,
     )
 
 
 def _sentences(found: Survey, voter_count: int, lost: list[str]) -> list[str]:
     judgement = found.judgement
-    sentences = []
+    sentences = list(found.warnings)
     if lost:
         sentences.append(
             f"{len(lost)} of {voter_count} voters are lost: {', '.join(lost)}. They must never run again: "
@@ -249,6 +255,7 @@ def recover(
     node: NodeId | None = None,
     cluster: bytes = b"",
     tell: ProgressCallback = _ignore,
+    warn: ProgressCallback = _ignore,
 ) -> tuple[Identity, Meta, Replayed]:
     """Format ``directory`` for a founder of a new cluster that starts with the state that the plan describes.
 
@@ -262,6 +269,7 @@ def recover(
         node: The founder that will use the directory. None means the node that supplies the state.
         cluster: As for ``restore_backup``.
         tell: As for ``make_plan``.
+        warn: Called with each warning about the archive.
 
     Returns:
         The directory's identity, the position of the recovered state, and the counts of replayed commands.
@@ -269,7 +277,6 @@ def recover(
     Raises:
         Refused: A surviving directory changed after the survey, ``directory`` is not empty, or the state machine or
             Python version differs from the lost cluster's.
-        Damaged: The archive is corrupt.
         StorageError, OSError: A file cannot be read or written.
     """
     with _held(plan, tell) as found:
@@ -279,7 +286,7 @@ def recover(
         def bring_in(folder: Path) -> bytes:
             nonlocal stood, replayed
             tell(f"replaying the log up to slot {plan.through:,}")
-            store, replayed = _rebuilt(plan, found, folder, make_machine, sessions, archive)
+            store, replayed = _rebuilt(plan, found, folder, make_machine, sessions, archive, warn)
             try:
                 stood = read_meta(store)
                 begin_new_timeline(store, bytes.fromhex(plan.cluster_id))
@@ -300,6 +307,7 @@ def verify_recovered(
     sessions: SessionOptions,
     archive: Path | None = None,
     tell: ProgressCallback = _ignore,
+    warn: ProgressCallback = _ignore,
 ) -> tuple[Meta, Replayed]:
     """Repeat the recovery in a temporary directory, and compare the result with the state in ``directory``.
 
@@ -313,7 +321,7 @@ def verify_recovered(
         if not (directory / STATE_FOLDER).is_dir():
             raise Refused(f"{directory} holds no recovered state; run `replog recover apply` first.")
         tell(f"replaying the log up to slot {plan.through:,} again")
-        store, replayed = _rebuilt(plan, found, Path(folder) / STATE_FOLDER, make_machine, sessions, archive)
+        store, replayed = _rebuilt(plan, found, Path(folder) / STATE_FOLDER, make_machine, sessions, archive, warn)
         expected = read_meta(store)
         store.close()
         lock = DirectoryLock(directory)
@@ -343,17 +351,24 @@ def _surveyed(paths: Sequence[Path], backup: Path | None, tell: ProgressCallback
         return
     with BackupFile(backup) as saved:
         tell(f"reading {backup}")
-        saved.check()
-        found = survey(paths, tell, saved)
-        _check_same_log(saved, found)
+        try:
+            saved.check()
+        except Damaged:
+            found = survey(paths, tell)
+            if saved.facts.slot > min(found.judgement.chosen_through, found.through):
+                raise
+            found = attrs.evolve(found, warnings=(*found.warnings, f"{backup} is corrupt, but is not needed."))
+        else:
+            found = survey(paths, tell, saved)
+            _check_same_log(saved, found)
         yield found
 
 
 def _check_same_log(backup: BackupFile, found: Survey) -> None:
     """Raise ``Refused`` unless the backup is known to be from the same log as the surviving directories."""
     genesis = next((one.genesis for one in found.remnants if one.genesis), b"")
-    answers = set()
-    for remnant in found.remnants:
+    answers = {genesis.hex() == backup.facts.genesis if genesis and backup.facts.genesis else None}
+    for remnant in (one for one in found.remnants if one.has_log):
         with open_pinned_log(remnant.path / LOG_FOLDER) as log:
             answers.add(is_same_log(backup.facts, log, genesis))
     if False in answers or found.remnants[0].identity.cluster.hex() != backup.facts.cluster_id:
@@ -374,8 +389,9 @@ def _held(plan: RecoveryPlan, tell: ProgressCallback) -> Iterator[Survey]:
     paths = [Path(one.path) for one in plan.directories]
     begins_with = Path(plan.begins_with) if plan.begins_with else None
     with _surveyed(paths, None if begins_with in paths else begins_with, tell) as found, ExitStack() as stack:
-        for before, remnant in zip(plan.directories, found.remnants, strict=True):
-            if remnant.mark != before.mark:
+        marks = {remnant.path: remnant.mark for remnant in found.remnants}
+        for before in plan.directories:
+            if marks.get(Path(before.path)) != before.mark:
                 raise Refused(
                     f"{before.path} has changed since the plan was made, perhaps because its node ran. Run "
                     "`replog recover survey` again."
@@ -390,12 +406,30 @@ def _held(plan: RecoveryPlan, tell: ProgressCallback) -> Iterator[Survey]:
         yield found
 
 
-def _known_digests(archive: Path, cluster_id: str) -> dict[Slot, str]:
-    """Return the archive's state digests by slot. Raises ``Refused`` if the archive is from another cluster."""
-    segments = [segment for chain in chains(archive) for segment in chain if segment.facts.cluster_id == cluster_id]
+def _known_digests(
+    archive: Path, plan: RecoveryPlan, slot: Slot, time_ms: int, warn: ProgressCallback
+) -> dict[Slot, str]:
+    """Return the archive's state digests by slot, for the log that has the log time ``time_ms`` at ``slot``.
+
+    Raises ``Refused`` if the archive is from another cluster.
+    """
+    resolver = ArchiveResolver(list_archive(archive), plan.cluster_id, slot, time_ms)
+    route, segments = resolver.resolve(), resolver.usable_segments()
     if not segments:
-        raise Refused(f"the archive {archive} has no segment of cluster {cluster_id}; use another directory.")
-    return digests_of(segments)
+        raise Refused(
+            f"the archive {archive} has no segment of cluster {plan.cluster_id}, or only of another with the same "
+            "name; use another directory, or omit --archive."
+        )
+    if route.obstacle and (route.segments or not isinstance(route.obstacle, Refused)):
+        route.warnings.append(str(route.obstacle))
+    if (last := max(segment.facts.last_slot for segment in segments)) > plan.through:
+        route.warnings.append(
+            f"the archive reaches slot {last:,}, but the plan ends at slot {plan.through:,}, so the later commands are "
+            "NOT recovered. To keep them, restore a backup with `replog restore --archive` instead."
+        )
+    for warning in route.warnings:
+        warn(warning)
+    return digests_of(segments) | route.digests
 
 
 def _rebuilt(
@@ -405,11 +439,11 @@ def _rebuilt(
     make_machine: Callable[[], Any],
     sessions: SessionOptions,
     archive: Path | None,
+    warn: ProgressCallback,
 ) -> tuple[LmdbStateStore, Replayed]:
     """Copy the newest surviving state or load the backup, then replay the surviving logs on it."""
     if found.backup is not None:
         refuse_other_python(found.backup.facts.terms)
-    digests = _known_digests(archive, plan.cluster_id) if archive else {}
     folder.mkdir(mode=0o700)
     if found.base is not None and found.backup is None:
         shutil.copyfile(found.base.path / STATE_FOLDER / _DATA_FILE, folder / _DATA_FILE)
@@ -420,6 +454,10 @@ def _rebuilt(
         durable_through = store.durable_through  # opening the store completes a flush whose last step failed
         slots = ((slot, value) for slot, value in values_left(found) if slot > durable_through)
         applier = Applier(make_machine(), store, sessions)
+        anchor = durable_through, applier.log_time_ms
+        if not applier.log_time_ms:  # an empty state fits every log
+            anchor = next(((slot, stamp_of(value)) for slot, value in values_left(found) if stamp_of(value)), anchor)
+        digests = _known_digests(archive, plan, *anchor, warn) if archive else {}
         replayed = replay(applier, slots, through=plan.through, digests=digests)
     except BaseException:
         store.close()

@@ -18,8 +18,10 @@ from replog.storage.state.backup_file import BackupFile, Progress
 from replog.storage.state.interface import StateStore
 from replog.storage.state.lmdb_store import LmdbStateStore
 
-from .restore import archived_slots, load_into, segments_after, session_options
-from .segment_file import Segment, chains, digests_of
+from .archive_listing import list_archive
+from .archive_resolver import ArchiveResolver
+from .restore import archived_slots, load_into, session_options
+from .segment_file import Segment
 
 
 @attrs.frozen(kw_only=True)
@@ -34,6 +36,8 @@ class ReplaySource:
         segments: The slots.
         digests: The replicas' state digests after some of them, in hex.
         gap: Why later slots exist but cannot be replayed; empty if that is not so.
+        obstacle: The error for a replay that goes beyond the segments.
+        warnings: What else is wrong with the archive.
     """
 
     backup: Path | None = None
@@ -44,6 +48,8 @@ class ReplaySource:
     segments: tuple[Segment, ...] = ()
     digests: Mapping[Slot, str] = attrs.field(factory=dict)
     gap: str = ""
+    obstacle: Exception | None = None
+    warnings: tuple[str, ...] = ()
 
     @property
     def last_slot(self) -> Slot:
@@ -66,42 +72,40 @@ class ReplaySource:
         return Replay(Applier(machine, store, session_options(self.terms)), self.digests)
 
     def slots(self, progress: Progress) -> Iterator[tuple[Slot, bytes]]:
-        return archived_slots(self.segments, self.began_after, progress)
+        yield from archived_slots(self.segments, self.began_after, progress)
+        if self.obstacle is not None:
+            raise self.obstacle
 
 
 def stored_source(backup: Path | None, archive: Path | None) -> ReplaySource:
     """Return a backup, or else the empty state, with the slots of ``archive`` that continue it.
 
     Raises:
-        Refused: The archive does not continue that state.
-        Damaged: A file is corrupt, or a segment is missing.
+        Refused: There is no backup, and the archive does not begin at slot 1.
+        Damaged: The backup is corrupt.
         OSError: A file cannot be read.
     """
-    source, segments = ReplaySource(), []
+    source, time_ms = ReplaySource(), 0
     if backup is not None:
         with BackupFile(backup) as opened:
             facts = opened.facts
         source = ReplaySource(
             backup=backup, began_after=facts.slot, cluster_id=facts.cluster_id, genesis=facts.genesis, terms=facts.terms
         )
-        segments = [] if archive is None else segments_after(archive, facts)
+        time_ms = facts.log_time_ms
     if archive is None:
         return source
-    found = chains(archive)
+    listing = list_archive(archive)
     if backup is None:
-        if not found or found[0][0].facts.first_slot != 1:
-            start = f"begins at slot {found[0][0].facts.first_slot:,}" if found else "is empty"
-            raise Refused(f"the archive {archive} {start}; add --backup with a backup that it continues.")
-        source = attrs.evolve(source, cluster_id=found[0][0].facts.cluster_id)
-    source = attrs.evolve(source, segments=tuple(segments))
-    for chain in found:  # `replog archive --begin-anew` starts a chain, with or without a gap
-        first = chain[0].facts
-        if first.cluster_id != source.cluster_id or first.first_slot <= source.last_slot or source.gap:
-            continue
-        if first.first_slot == source.last_slot + 1:
-            source = attrs.evolve(source, segments=(*source.segments, *chain))
-        else:
-            missing = f"slots {source.last_slot + 1:,} to {first.first_slot - 1:,}"
-            gap = f"the archive lacks {missing}; the later slots need a backup from after slot {first.first_slot - 2:,}"
-            source = attrs.evolve(source, gap=gap)
-    return attrs.evolve(source, digests=digests_of(source.segments))
+        first = listing.segments[0].facts if listing.segments else None
+        if first is None or first.first_slot != 1:
+            start = f"begins at slot {first.first_slot:,}" if first else "is empty"
+            refusal = Refused(f"the archive {archive} {start}; add --backup with a backup that it continues.")
+            raise next((flaw.error for flaw in listing.unreadable if flaw.first_slot == 1), refusal)
+        source = attrs.evolve(source, cluster_id=first.cluster_id)
+    route = ArchiveResolver(listing, source.cluster_id, source.began_after, time_ms).resolve()
+    segments = tuple(one for one in route.segments if one.facts.last_slot <= route.last_slot)  # none with a fork
+    digests = {slot: digest for slot, digest in route.digests.items() if slot <= route.last_slot}
+    return attrs.evolve(
+        source, segments=segments, digests=digests, gap=route.gap, obstacle=route.obstacle, warnings=(*route.warnings,)
+    )

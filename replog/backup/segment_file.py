@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import re
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -28,7 +27,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from replog.errors import Damaged, Refused
+from replog.errors import Damaged
 from replog.paxos.ballot import Slot
 from replog.paxos.values import stamp_of
 from replog.process.operating_system import fsync
@@ -38,7 +37,6 @@ from replog.storage.files.header import PAGE_BYTES, encode_page, read_page
 _ENDING: Final = ".segment"
 _KIND: Final = "segment"
 _VERSION: Final = 1
-_NAME: Final = re.compile(r"(\d{20})-(\d{20})\.segment")
 _LEVEL: Final = 1
 _READ_BYTES: Final = 2**20
 
@@ -68,13 +66,23 @@ class SegmentFacts(msgspec.Struct, frozen=True, kw_only=True):
     digest: str = ""
 
 
-@attrs.frozen
+@attrs.define(unsafe_hash=True)
 class Segment:
-    """A stored segment. ``link`` is the hash of its header, which the next segment records as ``previous``."""
+    """A stored segment.
+
+    Attributes:
+        link: The hash of its header, which the next segment records as ``previous``.
+        is_verified: Whether its contents matched their hash when they were last checked.
+    """
 
     path: Path
     facts: SegmentFacts
     link: str
+    is_verified: bool = attrs.field(default=False, eq=False)
+
+
+def segment_name(facts: SegmentFacts) -> str:
+    return f"{facts.first_slot:020}-{facts.last_slot:020}{_ENDING}"
 
 
 class SegmentWriter:
@@ -133,7 +141,7 @@ class SegmentWriter:
         write_at(self._descriptor, self._partial, encode_page(_KIND, _VERSION, facts), 0)
         fsync(self._descriptor, self._partial)
         self._close()
-        path = self._folder / f"{self._first:020}-{self._last:020}{_ENDING}"
+        path = self._folder / segment_name(facts)
         self._partial.rename(path)
         fsync_directory(self._folder)
         return read_segment_header(path)
@@ -174,7 +182,10 @@ def read_segment(segment: Segment) -> Iterator[tuple[Slot, bytes]]:
         Damaged: The contents do not match their checksum. No slot is yielded.
         OSError: The file cannot be read.
     """
-    unpacked = zlib.decompress(_contents(segment))
+    try:
+        unpacked = zlib.decompress(_contents(segment))
+    except zlib.error:
+        raise _corrupt(segment) from None
     decoder = msgspec.msgpack.Decoder(list[tuple[Slot, bytes]])
     count = segment.facts.last_slot - segment.facts.first_slot + 1
     yield from decoder.decode(b"\xdd" + count.to_bytes(4, "big") + unpacked)
@@ -198,81 +209,45 @@ def end_of(chain: Sequence[Segment]) -> dict[Slot, bytes]:
 
 def check_segment(segment: Segment) -> None:
     """Verify the checksum of a segment's contents. Raises ``Damaged`` on a mismatch, or ``OSError``."""
+    segment.is_verified = False
     _contents(segment)
 
 
+def damage_of(segment: Segment) -> str:
+    """Describe a corrupt or deleted segment, or return "" for an intact one. Raises any other ``OSError``."""
+    try:
+        check_segment(segment)
+    except (Damaged, FileNotFoundError) as error:
+        return str(error)
+    return ""
+
+
 def _contents(segment: Segment) -> bytes:
-    packed = segment.path.read_bytes()[PAGE_BYTES:]
-    if hashlib.sha256(packed).hexdigest() != segment.facts.sha256:
-        raise Damaged(
-            f"{segment.path} is corrupt: its contents do not match its checksum, so slots "
-            f"{segment.facts.first_slot:,} to {segment.facts.last_slot:,} cannot be read from this archive. Restore "
-            "the file from a copy, or take a new backup."
-        )
+    """Return the compressed slots. After they were hashed once, the header and zlib's checksum reveal a change."""
+    with segment.path.open("rb") as file:
+        page, packed = file.read(PAGE_BYTES), file.read()
+    is_intact = segment.is_verified or hashlib.sha256(packed).hexdigest() == segment.facts.sha256
+    if not is_intact or segment.link.encode() not in page:
+        raise _corrupt(segment)
+    segment.is_verified = True
     return packed
 
 
-def chains(folder: Path) -> list[list[Segment]]:
-    """Return the chains of segments in an archive, oldest first. Most archives have one. Only headers are read.
-
-    Raises:
-        Damaged: A header is corrupt, or a segment is missing or was replaced. The message names the slots.
-        OSError: The archive cannot be read.
-    """
-    found: list[list[Segment]] = []
-    for path in sorted(path for path in folder.iterdir() if _NAME.fullmatch(path.name)):
-        segment = read_segment_header(path)
-        previous = found[-1][-1] if found else None
-        if not segment.facts.previous:
-            found.append([segment])
-        elif previous is None:
-            found.append([segment])  # the operator may delete old segments
-        elif previous.link != segment.facts.previous:
-            raise Damaged(
-                f"the archive {folder} is broken between slots {previous.facts.last_slot:,} and "
-                f"{segment.facts.first_slot:,}: a segment is missing or was replaced, so later slots cannot be "
-                "restored. Put the segment back if you have it. Otherwise take a new backup and archive to a new "
-                "directory."
-            )
-        else:
-            found[-1].append(segment)
-    return found
-
-
-def scrub_archive(folder: Path) -> Iterator[bool]:
-    """Verify an archive that may be growing, and yield True after each segment. Raises ``Damaged`` or ``OSError``."""
-    with suppress(FileNotFoundError):  # deleted meanwhile; the next pass finds any gap
-        for chain in chains(folder):
-            for segment in chain:
-                check_segment(segment)
-                yield True
+def _corrupt(segment: Segment) -> Damaged:
+    return Damaged(
+        f"{segment.path} is corrupt: slots {segment.facts.first_slot:,} to {segment.facts.last_slot:,} do not match "
+        "their checksum. Restore the file from a copy if you have one."
+    )
 
 
 def slots_after(segments: Sequence[Segment], slot: Slot) -> Iterator[tuple[Slot, bytes]]:
-    """Yield the slots after ``slot`` from consecutive archive segments. Raises ``Damaged`` or ``OSError``."""
+    """Yield the slots after ``slot`` from consecutive or overlapping segments. Raises ``Damaged`` or ``OSError``."""
     for segment in segments:
         if segment.facts.last_slot > slot:
             yield from ((number, value) for number, value in read_segment(segment) if number > slot)
+            slot = segment.facts.last_slot
 
 
 def digests_of(segments: Iterable[Segment]) -> dict[Slot, str]:
     """Return the state digests that the segments record, in hex, by slot."""
     return {segment.facts.digest_slot: segment.facts.digest for segment in segments if segment.facts.digest}
-
-
-def chain_from(folder: Path, cluster_id: str, slot: Slot) -> list[Segment]:
-    """Return the consecutive archive segments (a chain) that continue this cluster's log after ``slot``.
-
-    Raises:
-        Refused: The archive has no such segments.
-        Damaged: A header is corrupt, or a segment is missing or was replaced.
-        OSError: The archive cannot be read.
-    """
-    for chain in chains(folder):
-        first, last = chain[0].facts, chain[-1].facts
-        if first.cluster_id == cluster_id and first.first_slot <= slot + 1 and last.last_slot >= slot:
-            return chain
-    raise Refused(
-        f"the archive {folder} has no segments of cluster {cluster_id} that continue from slot {slot:,}; use another "
-        "directory or a newer backup."
-    )

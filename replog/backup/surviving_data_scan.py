@@ -26,6 +26,7 @@ from replog.paxos.values import NO_OP, STAMPS_SLOTS, decode_membership, stamp_of
 from replog.storage.datadir.cluster_fingerprint_file import read_genesis_file
 from replog.storage.datadir.first_release_migration import refuse_first_release
 from replog.storage.datadir.layout import LOG_FOLDER, STATE_FOLDER, holder_of, read_identity, refuse_unformatted
+from replog.storage.log.environment import UNUSABLE_LOG_ADVICE
 from replog.storage.log.interface import Identity
 from replog.storage.log.read_only import PinnedLog, open_pinned_log
 from replog.storage.state.backup_file import BackupFile
@@ -45,6 +46,7 @@ class SurvivingDirectory:
         state_through: The last slot of its state, or None if it has no intact state.
         genesis: Identifies the cluster's first batch. Empty if the directory does not record it.
         mark: A fingerprint that changes with every write to the directory's log or state.
+        has_log: Whether its log is readable. Otherwise only its state counts.
     """
 
     path: Path
@@ -55,6 +57,7 @@ class SurvivingDirectory:
     problem: str
     genesis: bytes
     mark: str
+    has_log: bool = True
 
 
 @attrs.frozen(kw_only=True)
@@ -68,6 +71,7 @@ class Survey:
         through: The last recoverable slot. If a chosen slot is missing from every log, recovery stops before it.
         lost_through: The last chosen slot that is missing from every log, or ``through`` if none is. With a state at
             this slot, the logs could supply the rest.
+        warnings: The directories, logs and backup that are left out, with the reasons.
     """
 
     remnants: tuple[SurvivingDirectory, ...]
@@ -77,6 +81,7 @@ class Survey:
     through: Slot
     lost_through: Slot
     backup: BackupFile | None
+    warnings: tuple[str, ...] = ()
 
     @property
     def base_through(self) -> Slot:
@@ -97,9 +102,9 @@ def survey(paths: Sequence[Path], tell: ProgressCallback, backup: BackupFile | N
     Raises:
         Refused: The directories are from different clusters, even of the same name; one is in use or is not a data
             directory; or they form a quorum that has every chosen slot.
-        StorageError: No log is readable.
+        StorageError: No directory has a readable log or an intact state.
     """
-    remnants = tuple(_inspect(path, tell) for path in paths)
+    remnants, warnings = _inspect_all(paths, tell)
     clusters = {remnant.identity.cluster for remnant in remnants}
     if len(clusters) > 1:
         raise Refused(
@@ -108,6 +113,7 @@ def survey(paths: Sequence[Path], tell: ProgressCallback, backup: BackupFile | N
         )
     if len({remnant.identity.node for remnant in remnants}) < len(remnants):
         raise Refused("two of these directories belong to the same node; leave out the older copy.")
+    _refuse_two({one.genesis: one.path for one in remnants if one.genesis}.values(), "begin with different commands")
     with _Logs(remnants) as logs:
         logs.check_agreement()
         found = logs.reached(_judged(remnants))
@@ -116,7 +122,7 @@ def survey(paths: Sequence[Path], tell: ProgressCallback, backup: BackupFile | N
             _refuse_quorum(found)  # a quorum that misses chosen slots cannot continue
         if saved_through > min(found.judgement.chosen_through, found.through):
             found = logs.reached(_judged(remnants, backup))
-    return found
+    return attrs.evolve(found, warnings=warnings)
 
 
 def _judged(remnants: tuple[SurvivingDirectory, ...], backup: BackupFile | None = None) -> Survey:
@@ -142,12 +148,58 @@ def _judged(remnants: tuple[SurvivingDirectory, ...], backup: BackupFile | None 
 
 def _refuse_quorum(found: Survey) -> None:
     """Raise ``Refused`` if the surviving nodes form a quorum and so need no recovery."""
-    remains = [remnant.remains for remnant in found.remnants]
+    remains = [remnant.remains for remnant in found.remnants if remnant.has_log]
     if has_quorum(found.judgement.memberships, remains):
         raise Refused(
             f"recovery refused: the surviving nodes {', '.join(node_name(one.node) for one in remains)} are a quorum "
             f"of {len(found.membership.voters)} voters: nothing is lost. Start these nodes; they need no recovery."
         )
+
+
+def _inspect_all(
+    paths: Sequence[Path], tell: ProgressCallback
+) -> tuple[tuple[SurvivingDirectory, ...], tuple[str, ...]]:
+    """Return the directories that have something to give, and a warning for each unreadable log."""
+    found: dict[Path, SurvivingDirectory] = {}
+    unreadable, warnings = {}, []
+    for path in paths:
+        try:
+            found[path] = _inspect(path, tell)
+        except StorageError as error:
+            unreadable[path] = str(error).replace(UNUSABLE_LOG_ADVICE, "").rstrip(" .;:")  # that advice needs a quorum
+    for path, problem in unreadable.items():
+        remnant, outcome = _inspect_state(path), "Its state counts"
+        if remnant is None:
+            outcome = "It has no usable state either"
+        elif found and not (remnant.genesis and any(one.genesis for one in found.values())):
+            outcome = (
+                f"Its state at slot {remnant.state_through:,} is left out too, because it may be from another cluster "
+                "with the same name. To use it, survey that directory alone"
+            )
+        else:
+            found[path] = remnant
+        warnings.append(f"The log of {path} is left out: {problem}. {outcome}.")
+    if not found:
+        raise Damaged(f"{' '.join(warnings)} Add another directory, or restore a backup (`replog restore`).")
+    return tuple(found[path] for path in paths if path in found), tuple(warnings)
+
+
+def _inspect_state(path: Path) -> SurvivingDirectory | None:
+    """Inspect a directory without its log. Return None unless its identity and its state are intact."""
+    identity, (state_through, _, mark, _) = read_identity(path), _state(path)
+    if identity is None or not state_through:
+        return None
+    return SurvivingDirectory(
+        path=path,
+        identity=identity,
+        membership=newest(identity.membership, read_members(path / STATE_FOLDER)),
+        remains=SurvivingLog(node=identity.node, is_trusted=False, chosen_through=state_through, accepted=()),
+        state_through=state_through,
+        problem="its log is unreadable",
+        genesis=read_genesis(path / STATE_FOLDER) or read_genesis_file(path),
+        mark=hashlib.sha256(mark.encode()).hexdigest(),
+        has_log=False,
+    )
 
 
 def _inspect(path: Path, tell: ProgressCallback) -> SurvivingDirectory:
@@ -226,7 +278,7 @@ class _Logs:
     """A context manager that keeps the logs of all surviving directories open for reading."""
 
     def __init__(self, remnants: Sequence[SurvivingDirectory]) -> None:
-        self._remnants = remnants
+        self._remnants = [remnant for remnant in remnants if remnant.has_log]
         self._stack = ExitStack()
         self._logs: list[PinnedLog] = []
 
@@ -243,8 +295,6 @@ class _Logs:
 
         The cluster id cannot show this, because a cluster that was recreated under the same name has the same id.
         """
-        begun = {remnant.genesis: remnant.path for remnant in self._remnants if remnant.genesis}
-        _refuse_two(begun.values(), "begin with different commands")
         for last in {log.chosen_through for log in self._logs}:
             for slot in range(last, max(0, last - STAMPS_SLOTS), -1):
                 known = self._chosen_at(slot, last)

@@ -126,6 +126,7 @@ class Rehearsal:
         compared_through: The last slot up to which the new code is known to give the same results.
         difference: The first difference, or None.
         gap: Why the replay ended before the archive did; empty if it did not.
+        warnings: What else is wrong with the archive.
         version: The state machine version in force after the replay.
         activation: What activating the new version did, or None if that was not rehearsed.
     """
@@ -136,6 +137,7 @@ class Rehearsal:
     compared_through: Slot
     difference: Difference | None
     gap: str = ""
+    warnings: tuple[str, ...] = ()
     version: int = 1
     activation: Activation | None = None
 
@@ -164,6 +166,8 @@ def rehearse(
     """
     source = stored_source(backup, archive)
     after = source.began_after
+    if not source.segments and source.obstacle is not None:
+        raise source.obstacle
     if not source.segments and not is_activated:
         raise Refused(f"the archive {archive} has no slot after the backup's slot {after:,}; use an older backup.")
     with source.temporary_state(progress) as store, ExitStack() as stack:
@@ -172,7 +176,7 @@ def rehearse(
             olds = stack.enter_context(closing(_trace_in_child(backup, archive, old)))
         result = _compare(trace_replay(source, store, machine, progress), olds, machine, after)
         stack.close()
-        result = attrs.evolve(result, gap=source.gap, version=read_versions(store).machine)
+        result = attrs.evolve(result, gap=source.gap, warnings=source.warnings, version=read_versions(store).machine)
         if result.difference is not None:
             return result
         if is_activated:

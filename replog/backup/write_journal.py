@@ -88,6 +88,7 @@ class Span:
         verified_through: The last slot after which the replayed state is known to be the replicas'.
         last_slot: The last slot that was replayed.
         gap: Why the replay could not reach the end of the log; empty if it could.
+        warnings: What else is wrong with the archive.
     """
 
     began_after: Slot
@@ -95,6 +96,7 @@ class Span:
     verified_through: Slot
     last_slot: Slot
     gap: str
+    warnings: tuple[str, ...] = ()
 
 
 class _Recorder:
@@ -182,6 +184,7 @@ def journaled_replay(
                 verified_through=verified,
                 last_slot=last,
                 gap=source.gap,
+                warnings=source.warnings,
             ),
         )
 

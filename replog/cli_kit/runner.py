@@ -222,6 +222,7 @@ def trouble_of(error: BaseException) -> tuple[str, str, ExitCode]:
     if not remedy and error.errno is not None:
         text += "" if " (in " in text else f" (in {_failed_call(error)})"
         step = "check the device, and that its file system supports this call." if name else ""
+    step = "\n".join(filter(None, [step, *getattr(error, "__notes__", [])]))
     return (text if name is None else f"{name}: {text}"), step, code
 
 

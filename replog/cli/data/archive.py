@@ -10,9 +10,9 @@ from cyclopts import Parameter
 
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Seconds
-from replog.cli_kit.printing import done, note, print_json, print_line, print_text
+from replog.cli_kit.printing import done, note, print_json, print_line, print_text, warn
 from replog.cli_kit.signals import stopped_by_signals
-from replog.errors import Damaged, Refused
+from replog.errors import Refused
 from replog.wire.status import format_moment
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ def archive(
         command_timeout: Kill a command that runs for this long, with its process group, and retry it. By default, the
             limit is five times `--every` and at least 20 s, and it doubles after each timeout.
         every: Close a segment at this age, or at 32 MiB. This bounds the data lost if the whole cluster is lost.
-        begin_anew: Continue even if there is a gap after the archive's last slot. Take a new backup afterwards.
+        begin_anew: Start a new chain of segments, after a gap or a damaged segment. Take a new backup afterwards.
         check: Verify all existing segments and exit, with code 5 if the archive is corrupt.
     """
     import trio
@@ -80,29 +80,29 @@ async def _run_until_signal(work: Callable[[], Awaitable[None]]) -> None:
 
 
 def _check(folder: Path, *, is_json: bool) -> int:
-    from replog.backup.archiver import chains, check_segment
+    from replog.backup.archive_listing import list_archive
+    from replog.backup.archive_resolver import check_archive
 
-    problem = ""
-    found: list[Segment] = []
-    try:
-        for chain in chains(folder):
-            for segment in chain:
-                check_segment(segment)
-                found.append(segment)
-    except Damaged as error:
-        problem = str(error)
-    if not (found or problem):
+    listing = list_archive(folder)
+    problems, warnings = check_archive(listing)
+    found = [segment for segment in listing.segments if segment.is_verified]
+    warn(*warnings)
+    if not (found or problems):
         raise Refused(
             f"{folder} has no segments; give a directory that `replog archive` has written to. A running archiver "
             "writes its first segment after --every seconds, or when it stops."
         )
     if is_json:
-        print_json({"is_intact": not problem, "problem": problem, "segments": [_fields(segment) for segment in found]})
+        verdict = {"is_intact": not problems, "problem": " ".join(problems), "warnings": warnings}
+        print_json(verdict | {"segments": [_fields(segment) for segment in found]})
     else:
         for segment in found:
             print_line(_line(segment))
-        print_text(("damaged", "bold red"), f"  {problem}") if problem else print_text(("intact", "bold"))
-    return ExitCode.DAMAGED if problem else ExitCode.OK
+        for problem in problems:
+            print_text(("damaged", "bold red"), f"  {problem}")
+        if not problems:
+            print_text(("intact", "bold"))
+    return ExitCode.DAMAGED if problems else ExitCode.OK
 
 
 def _fields(segment: Segment) -> dict[str, Any]:

@@ -71,7 +71,7 @@ def bisect(
     with opened_source(backup, archive, endpoints) as source, ExitStack() as stack:
         first = Slot(source.began_after if good is None else good)
         if not source.began_after <= first <= (source.last_slot if bad is None else bad) <= source.last_slot:
-            raise ConfigError(
+            raise source.obstacle or ConfigError(
                 f"--good and --bad must be in that order, from slot {source.began_after:,} to {source.last_slot:,}"
                 f"{f' ({source.gap})' if source.gap else ''}."
             )

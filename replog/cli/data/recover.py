@@ -10,7 +10,7 @@ from cyclopts import Parameter
 from replog.cli.node.init import keep_addresses
 from replog.cli.support.machine_loader import machine_maker, print_replayed
 from replog.cli_kit.options import AsJson
-from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text, typed
+from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text, typed, warn
 from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
@@ -96,7 +96,9 @@ def apply(
     from replog.backup.disaster_recovery import read_plan, recover
 
     planned, (loaded, machine) = read_plan(plan), _load(config)
-    identity, stood, replayed = recover(planned, directory, archive=archive, tell=note, **machine)
+    warnings = list(planned.warnings)
+    identity, stood, replayed = recover(planned, directory, archive=archive, tell=note, warn=warnings.append, **machine)
+    warn(*warnings)
     with done("the directory was created"):
         name = node_name(NodeId(identity.node))
         if address := loaded.members.get(identity.node):
@@ -111,6 +113,7 @@ def apply(
                     "log_time_ms": stood.log_time_ms,
                     "digest": stood.digest,
                     "replayed": replayed,
+                    "warnings": warnings,
                 }
             )
             return
@@ -150,9 +153,12 @@ def verify(
     from replog.backup.disaster_recovery import read_plan, verify_recovered
 
     planned, (_, machine) = read_plan(plan), _load(config)
-    stood, replayed = verify_recovered(planned, directory, archive=archive, tell=note, **machine)
+    warnings = list(planned.warnings)
+    stood, replayed = verify_recovered(planned, directory, archive=archive, tell=note, warn=warnings.append, **machine)
+    warn(*warnings)
     if json:
-        print_json({"is_right": True, "slot": stood.applied_through, "digest": stood.digest, "replayed": replayed})
+        verdict = {"is_right": True, "slot": stood.applied_through, "digest": stood.digest}
+        print_json(verdict | {"replayed": replayed, "warnings": warnings})
     else:
         print_text(f"{directory} begins with slot {stood.applied_through:,} of the old cluster, as the plan says")
         print_replayed(replayed)

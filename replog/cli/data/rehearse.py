@@ -12,7 +12,7 @@ from replog.cli.support.machine_loader import load_machine
 from replog.cli.support.progress import bytes_progress, count_progress
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson, Seconds
-from replog.cli_kit.printing import note, print_json, print_line
+from replog.cli_kit.printing import note, print_json, print_line, warn
 from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError
 
@@ -91,6 +91,7 @@ def rehearse(
             note(("next:", "bold"), f"  version {newest} was not rehearsed; add --activate to run its migration")
     for warning in activation.warnings if activation else ():
         note(f"warning: {warning}.")
+    warn(*result.warnings)
     if result.gap:
         note(f"warning: the replay ended early: {result.gap}.")
     return ExitCode.BUG if result.difference or (activation and activation.problems) else ExitCode.OK

@@ -14,7 +14,7 @@ from replog.cli.support.backup_streams import PathOrDash, readable_backup
 from replog.cli.support.machine_loader import machine_maker, print_replayed
 from replog.cli.support.progress import bytes_progress
 from replog.cli_kit.options import AsJson, WholeNumber
-from replog.cli_kit.printing import done, note, print_json, print_text
+from replog.cli_kit.printing import done, note, print_json, print_text, warn
 from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
@@ -78,8 +78,9 @@ def restore(
         )
     with done("the directory was created"):
         keep_addresses(directory, members)
-        _print(directory, restored, members, is_json=json)
-        _warn_if_archive_ends_early(restored, point)
+        warnings = [*restored.warnings, *_explain_early_end(restored, point)]
+        _print(directory, restored, members, warnings, is_json=json)
+        warn(*warnings)
         asked = {"--archive": archive, "--slot": slot, "--time": time, "--state-machine": state_machine}
         _print_next_steps(["replog", "restore", str(backup), str(directory)], restored, members, asked)
 
@@ -140,7 +141,9 @@ def parse_moment(text: str) -> int:
     return int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1000)
 
 
-def _print(directory: Path, restored: Restored, members: dict[NodeId, str], *, is_json: bool) -> None:
+def _print(
+    directory: Path, restored: Restored, members: dict[NodeId, str], warnings: list[str], *, is_json: bool
+) -> None:
     identity, stood = restored.identity, restored.stood
     if is_json:
         print_json(
@@ -154,6 +157,8 @@ def _print(directory: Path, restored: Restored, members: dict[NodeId, str], *, i
                 "log_time_ms": stood.log_time_ms,
                 "digest": stood.digest,
                 "replayed": restored.replayed,
+                "gap": restored.gap,
+                "warnings": warnings,
             }
         )
         return
@@ -165,11 +170,14 @@ def _print(directory: Path, restored: Restored, members: dict[NodeId, str], *, i
     print_text(f"cluster      {identity.cluster.hex()}, a new one: clients of the old one are refused")
 
 
-def _warn_if_archive_ends_early(restored: Restored, point: RestoreTarget | None) -> None:
-    """Warn if the archive ends before the requested point in time."""
-    if point is not None and point.time_ms is not None and restored.archived_ms < point.time_ms:
-        end = format_moment(restored.archived_ms)
-        note(f"warning: the archive ends at {end}, before the requested time; later commands are not included.")
+def _explain_early_end(restored: Restored, point: RestoreTarget | None) -> list[str]:
+    """Return a warning if the replay ended before the archive did, or before the requested point in time."""
+    if restored.gap:
+        return [f"the slots after {restored.stood.applied_through:,} are NOT restored: {restored.gap}."]
+    if point is None or point.time_ms is None or point.slot is not None or restored.archived_ms >= point.time_ms:
+        return []
+    end = format_moment(restored.archived_ms)
+    return [f"the archive ends at {end}, before the requested time; later commands are not included."]
 
 
 def _print_next_steps(

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 from cyclopts import Parameter
 
 from replog.cli_kit.options import DEV_ENDPOINTS, Endpoints
-from replog.cli_kit.printing import note, print_line
+from replog.cli_kit.printing import note, print_line, warn
 from replog.errors import Refused, Unavailable
 
 from .backup_streams import PathOrDash, needing_space, readable_backup
@@ -64,6 +64,7 @@ def opened_source(backup: Path | None, archive: Path | None, endpoints: tuple[st
                 if archive is None:
                     raise
                 source = attrs.evolve(source, gap=source.gap or str(error).removesuffix("."))
+        warn(*source.warnings)
         yield source
 
 

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
+from itertools import product
 from pathlib import Path
 
 import pytest
 import trio
 
 from replog import Client, LocalCluster, ask_status, local_cluster
+from replog.backup.archive_listing import list_archive
 from replog.backup.archiver import ArchiveOptions, Archiver, Segment, StallDetector
 from replog.backup.create import take_backup
 from replog.backup.restore import RestoreTarget, restore_backup
-from replog.backup.segment_file import scrub_archive
+from replog.backup.segment_file import damage_of
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
@@ -26,6 +30,7 @@ from replog.storage.datadir.layout import format_directory
 from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.polling import eventually
 from tests.unit.backup.sample_backups import CLUSTER
+from tests.unit.backup.untidy_archives import tear
 from tests.unit.node.machines import Ledger
 
 pytestmark = pytest.mark.processes
@@ -42,10 +47,13 @@ class ChangedReplyLedger(Ledger):
 
 
 @asynccontextmanager
-async def archived(cluster: LocalCluster, folder: Path, **options: object) -> AsyncIterator[list[Segment]]:
+async def archived(
+    cluster: LocalCluster, folder: Path, troubles: list[str] | None = None, **options: object
+) -> AsyncIterator[list[Segment]]:
     """Run an archiver during the block. On exit, wait until it has archived every applied slot."""
     found: list[Segment] = []
-    troubles: list[str] = []
+    unexpected: list[str] = []
+    troubles = unexpected if troubles is None else troubles
     settings = ArchiveOptions(**{"segment_bytes": 2_000, "segment_s": 0.5, **options})  # type: ignore[arg-type]
     archiver = Archiver(cluster.endpoints, folder, settings, found.append, troubles.append)
     async with trio.open_nursery() as nursery:
@@ -60,7 +68,7 @@ async def archived(cluster: LocalCluster, folder: Path, **options: object) -> As
                     break
                 await trio.sleep(0.02)
         nursery.cancel_scope.cancel()
-    assert not troubles
+    assert not unexpected
 
 
 def counted(directory: Path) -> int:
@@ -187,9 +195,10 @@ async def test_an_idle_archiver_detects_corruption_in_an_old_segment(
     """An idle archiver finds a flipped bit in an old segment, although its first scrub found that segment intact."""
     scrubbed: list[Path] = []
 
-    def scrub_and_record(folder: Path) -> Iterator[bool]:
-        yield from scrub_archive(folder)
-        scrubbed.append(folder)
+    def check_and_record(segment: Segment) -> str:
+        damage = damage_of(segment)
+        scrubbed.append(segment.path)
+        return damage
 
     folder = tmp_path / "archive"
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
@@ -197,10 +206,10 @@ async def test_an_idle_archiver_detects_corruption_in_an_old_segment(
             for _ in range(100):
                 await client.submit(b"a" * 100)
         old = segments[1].path
-        monkeypatch.setattr("replog.backup.archiver.scrub_archive", scrub_and_record)
+        monkeypatch.setattr("replog.backup.archiver.damage_of", check_and_record)
         with pytest.RaisesGroup(pytest.RaisesExc(Damaged, match=old.name), flatten_subgroups=True):
             async with archived(cluster, folder, look_every_s=0.01):
-                await eventually(lambda: scrubbed)
+                await eventually(lambda: old in scrubbed)
                 last = old.read_bytes()[-1]
                 with old.open("r+b") as file:  # in place: the archiver may read it at any moment
                     file.seek(-1, os.SEEK_END)
@@ -284,3 +293,39 @@ def test_a_stalled_archive_is_reported_once() -> None:
     standstill = StallDetector()
     looks = [(7, 7), (7, 7), (7, 9), (8, 12), (8, 12), (8, 13), (13, 13), (13, 20), (13, 13), (13, 20), (13, 20)]
     assert [standstill.is_new(*look) for look in looks] == [False] * 4 + [True] + [False] * 5 + [True]
+
+
+@pytest.mark.slow
+async def test_beginning_anew_after_damage_keeps_archiving_and_ships_every_intact_segment(tmp_path: Path) -> None:
+    harms = {"torn": tear, "empty": lambda one: one.path.write_bytes(b""), "deleted": lambda one: one.path.unlink()}
+    async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
+        oldest, _ = await take_backup(cluster.endpoints, tmp_path / "oldest.backup")
+        async with archived(cluster, tmp_path / "sound"):
+            for _ in range(4):
+                await client.submit(b"a" * 3_000)
+        newer, _ = await take_backup(cluster.endpoints, tmp_path / "newer.backup")
+        for harm, place, ships in product(harms, (1, -1), (False, True)):
+            folder = store = shutil.copytree(tmp_path / "sound", tmp_path / f"{harm}{place}{ships}")
+            segments, troubles = list_archive(folder).segments, []
+            harms[harm](damaged := segments.pop(place))
+            options = {"look_every_s": 0.001, "segment_bytes": 10**6, "segment_s": 0.0}
+            if ships:
+                (store := folder.with_suffix(".store")).mkdir()
+                options["command"] = f"cp {{}} {store}"
+            for begins_anew in (True, False):
+                last = (await client.submit(b"a")).slot
+                async with archived(cluster, folder, troubles, begins_anew=begins_anew, **options):
+                    if harm != "deleted":
+                        await eventually(partial(is_named, damaged, troubles))
+                troubles.clear()
+            assert all((store / segment.path.name).exists() for segment in segments)
+            assert damaged.path.exists() == (harm != "deleted")
+            assert not (ships and (store / damaged.path.name).exists())
+            # The cluster still had the slots of a damaged last segment, so even the oldest backup stays usable.
+            point = RestoreTarget(archive=store, make_machine=Ledger, slot=last)
+            backup, new = oldest if place == -1 else newer, folder.with_suffix(".new")
+            assert restore_backup(backup, new, node=1, founders=FOUNDERS, point=point).stood.applied_through == last
+
+
+def is_named(segment: Segment, troubles: list[str]) -> bool:
+    return any(segment.path.name in trouble for trouble in troubles)

@@ -9,13 +9,14 @@ from pathlib import Path
 import pytest
 
 from replog.backup.restore import restore_backup
-from replog.backup.segment_file import SegmentWriter, chains, read_segment
+from replog.backup.segment_file import SegmentWriter, read_segment
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId, Slot
 from replog.storage.datadir.layout import open_directory
 from replog.storage.state.backup_file import BackupFile
 from tests.unit.backup.interruption import killed_at_each_step
 from tests.unit.backup.sample_backups import sample_history, save
+from tests.unit.backup.test_segment_file import chains
 
 
 def refusal_of(directory: Path) -> str:
@@ -75,7 +76,7 @@ def test_a_killed_segment_write_is_atomic_and_can_be_retried(quick_path: Path) -
     """A segment is in the archive completely or not at all, and a retry overwrites the partial file."""
 
     def write() -> None:
-        if not chains(quick_path):
+        if not any(quick_path.glob("*.segment")):
             writer = SegmentWriter(quick_path, "ab" * 16, None)
             for slot in range(1, 11):
                 writer.add(Slot(slot), b"\x90")

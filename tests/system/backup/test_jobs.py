@@ -17,12 +17,13 @@ from replog import local_cluster
 from replog.backup import archiver as archiver_module
 from replog.backup import segment_file
 from replog.backup.archiver import ArchiveOptions, Archiver, Segment
-from replog.backup.segment_file import chains, read_segment
+from replog.backup.segment_file import read_segment
 from replog.cli.support import backup_streams
 from replog.errors import Lacking, Refused
 from replog.storage.state.backup_file import BackupFile
 from tests.polling import eventually
 from tests.unit.backup.sample_backups import sample_history, save
+from tests.unit.backup.test_segment_file import chains
 from tests.unit.cli.conftest import Replog, replog
 
 __all__ = ["replog"]

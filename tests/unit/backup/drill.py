@@ -1,7 +1,7 @@
 """The restore drill: back up a shop under load, destroy it, restore it to a point in time, and compare the totals.
 
 ``python -m tests.unit.backup.drill`` (``make drill``) uses 6,919 real orders, and the tests use a few. The drill runs
-the same commands as an operator.
+the same commands as an operator, on untidy files: two archivers have written them, and some uploads were cut off.
 """
 
 from __future__ import annotations
@@ -110,6 +110,15 @@ class Customers:
         await eventually(lambda: self.placed >= goal, deadline_s=DEADLINE_S, interval_s=0.002)
 
 
+def make_untidy(archive: Path, second: Path, last_slot: int) -> None:
+    """Add the segments of a second archiver, an upload that has only begun, a temporary copy and another file."""
+    shutil.copytree(second, archive, dirs_exist_ok=True)
+    first = min(archive.glob("*.segment"))
+    shutil.copy(first, first.with_suffix(".segment.tmp"))
+    (archive / f"{last_slot + 1:020}-{last_slot + 999:020}.segment").write_bytes(b"replog seg")
+    (archive / "notes.txt").write_text("moved the archiver")
+
+
 async def drill(folder: Path, *, orders: int | None = None, say: Callable[[str], None] = lambda _text: None) -> Counted:
     """Run the drill and return the totals. Raise ``AssertionError`` if the restored shop differs.
 
@@ -120,17 +129,21 @@ async def drill(folder: Path, *, orders: int | None = None, say: Callable[[str],
     """
     async with local_cluster(state_machine=MACHINE, data_dir=folder / "shop") as cluster:
         customers = Customers(cluster, orders)
-        async with archived(cluster, folder / "archive"), trio.open_nursery() as nursery:
+        async with trio.open_nursery() as nursery:
             nursery.start_soon(customers.buy)
-            await customers.wait_for_more_orders()
-            say(f"{customers.placed:,} orders placed so far; taking a backup")
-            backup = await replog("backup", "create", folder, "--endpoints", ",".join(cluster.endpoints))
+            async with archived(cluster, folder / "archive"):
+                await customers.wait_for_more_orders()
+                say(f"{customers.placed:,} orders placed so far; taking a backup")
+                backup = await replog("backup", "create", folder, "--endpoints", ",".join(cluster.endpoints))
+            say("the archiver's host is lost")
             await customers.wait_for_more_orders()
             expected = await count(cluster)
             say(f"counted the money at slot {expected.slot:,}; the backup is at slot {backup['slot']:,}")
             await customers.wait_for_more_orders()
             nursery.cancel_scope.cancel()
-        later = await count(cluster)
+        async with archived(cluster, folder / "other host"):
+            later = await count(cluster)
+    make_untidy(folder / "archive", folder / "other host", later.slot)
     shutil.rmtree(folder / "shop")
     say(f"{customers.placed:,} orders are placed, and every data directory is destroyed")
     assert later.totals != expected.totals, "no order was placed after the restored time"
@@ -139,6 +152,9 @@ async def drill(folder: Path, *, orders: int | None = None, say: Callable[[str],
     new = folder / "new"
     new.mkdir()
     restored = await replog("restore", backup["path"], new / "n1", *words, "--slot", expected.slot)
+    assert len(restored["warnings"]) == 2, restored["warnings"]
+    for warning in restored["warnings"]:
+        say(f"warning: {warning}")
     (new / CLUSTER_ID_FILE).write_text(restored["cluster_id"])
     async with local_cluster(state_machine=MACHINE, data_dir=new) as cluster:
         say(f"restored to slot {restored['slot']:,}; two more nodes join")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -140,3 +142,54 @@ def test_a_corrupt_backup_is_reported_during_planning(quick_path: Path, survivor
     backup.write_bytes(data)
     with pytest.raises(Damaged, match="take another backup"):
         make_plan([survivor], backup=backup)
+
+
+def test_a_corrupt_backup_that_is_not_needed_is_a_warning(quick_path: Path) -> None:
+    backup = write_sample_backup(quick_path / "one.backup", 8)
+    os.truncate(backup, backup.stat().st_size - 1)
+    plan = make_plan([logged(quick_path / "n3", membership=FIVE)], backup=backup)
+    assert (plan.through, backup.name in plan.warnings[0]) == (10, True)
+
+
+def test_recovery_warns_of_a_longer_archive_and_ignores_a_namesake(quick_path: Path) -> None:
+    plan, warnings = make_plan([logged(quick_path / "n3", membership=FIVE)]), []
+    for commands, later_ms in ((13, 0), (20, -3_600 * SECOND_MS)):
+        life = sample_history(quick_path / f"life{commands}", commands, later_ms)
+        write_archive(quick_path / "one", life.log, {Slot(8): "00"} if later_ms else {})
+        life.store.close()
+        shutil.copytree(quick_path / "one", quick_path / "log", dirs_exist_ok=True)
+        shutil.rmtree(quick_path / "one")
+    given = {"sessions": SessionOptions(), "archive": quick_path / "log", "warn": warnings.append}
+    recover(plan, quick_path / "new", make_machine=Ledger, **given)
+    assert ("another cluster" in warnings[0], "reaches slot 14" in warnings[1]) == (True, True)
+
+
+def without_log(path: Path, commands: int, size: int | None = 0, later_ms: int = 0) -> bytes:
+    """Create the directory of n2 with a state and a cut-off or missing log. Return the state's digest."""
+    life = sample_history(logged(path, membership=FIVE, node=2) / "state", commands, later_ms)
+    life.flush()
+    life.store.close()
+    shutil.rmtree(path / "log") if size is None else os.truncate(path / "log" / "data.mdb", size)
+    return life.applier.digest
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("size", "is_alone"), [(0, False), (8192, True), (None, False)])
+def test_a_directory_with_an_unreadable_log_gives_its_state(quick_path: Path, survivor: Path, size, is_alone) -> None:
+    digest = without_log(broken := quick_path / "n2", 12, size)
+    backup = write_sample_backup(quick_path / "one.backup", 4)
+    plan = make_plan([broken] if is_alone else [broken, survivor], backup=backup)
+    assert (plan.through, "n2" in plan.lost, plan.is_complete) == (13, True, False)
+    assert (str(broken) in plan.says[0], "--replace" in plan.says[0]) == (True, False)
+    assert recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())[1].digest == digest
+
+
+def test_a_state_without_its_log_must_be_of_the_same_cluster(quick_path: Path, survivor: Path) -> None:
+    without_log(broken := quick_path / "n2", 7, later_ms=SECOND_MS)
+    with pytest.raises(Refused, match="two clusters with the same name"):
+        make_plan([broken, survivor])
+    (survivor / GENESIS_FILE).unlink()
+    assert [one.node for one in make_plan([broken, survivor]).directories] == ["n3"]
+    shutil.rmtree(broken / "state")
+    with pytest.raises(Damaged, match="restore a backup"):
+        make_plan([broken])

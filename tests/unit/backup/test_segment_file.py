@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.segment_file import Segment, SegmentWriter, chain_from, chains, end_of, read_segment, slots_after
+from replog.backup.archive_listing import list_archive
+from replog.backup.archive_resolver import ArchiveResolver
+from replog.backup.segment_file import Segment, SegmentWriter, end_of, read_segment, slots_after
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP, Batch, encode_value
@@ -30,6 +32,22 @@ def written(folder: Path, first: int, count: int, *, size: int = 10, previous: S
             writer.add(Slot(slot), value(slot))
         found.append(writer.finish())
     return found
+
+
+def chains(folder: Path) -> list[list[Segment]]:
+    """Return the chains of an archive, or raise the error of its first flaw."""
+    listing = list_archive(folder)
+    for flaw in listing.flaws:
+        raise flaw.error
+    continued = {segment.facts.previous for segment in listing.segments}
+    return [listing.chain_to(segment) for segment in listing.segments if segment.link not in continued]
+
+
+def chain_from(folder: Path, cluster_id: str, slot: Slot) -> list[Segment]:
+    route = ArchiveResolver(list_archive(folder), cluster_id, slot, 1_000 * slot).resolve()
+    if route.obstacle:
+        raise route.obstacle
+    return route.segments
 
 
 def test_slots_are_read_in_order_across_segments(tmp_path: Path) -> None:

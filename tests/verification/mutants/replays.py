@@ -22,8 +22,8 @@ MUTANTS = (
     _mutant(
         "a replay passes over a gap in the archive in silence",
         "backup/replay_source.py",
-        "source = attrs.evolve(source, gap=gap)",
-        "pass",
+        "gap=route.gap",
+        'gap=""',
     ),
     _mutant(
         "bisect checks earlier states with the newest version in force",

@@ -1,0 +1,260 @@
+"""A restore uses every segment that it can, ignores those that it does not need, and says what it leaves out."""
+
+from __future__ import annotations
+
+import hashlib
+import random
+import re
+import shutil
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from replog.backup import segment_file
+from replog.backup.archive_listing import ArchiveListing, list_archive
+from replog.backup.archive_resolver import ArchiveResolver, check_archive
+from replog.backup.replay_source import stored_source
+from replog.backup.restore import RestoreTarget, restore_backup
+from replog.backup.segment_file import Segment, SegmentFacts
+from replog.errors import Damaged, Refused
+from tests.call_counts import count_lines
+from tests.unit.node.machines import Ledger
+
+from .untidy_archives import BACKUP_SLOTS, LAST, KnownLog, generate, tear
+
+
+@pytest.fixture(scope="module")
+def logs(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("logs")
+    return SimpleNamespace(
+        own=KnownLog(folder / "own"),
+        later=KnownLog(folder / "later", 10**6),
+        earlier=KnownLog(folder / "earlier", -(10**6)),
+        forked=KnownLog(folder / "forked", fork_slot=25),
+    )
+
+
+@pytest.fixture
+def folder(quick_path):
+    return quick_path / "archive"
+
+
+@pytest.fixture
+def restore(logs, folder):
+    def run(start=10, **target):
+        shutil.rmtree(directory := folder.with_name("restored"), ignore_errors=True)
+        point = RestoreTarget(archive=folder, make_machine=Ledger, **target)
+        return restore_backup(logs.own.backup(start), directory, node=1, founders=(1,), point=point)
+
+    return run
+
+
+def advised_slot(error):
+    found = re.search(r"--slot (\d+)", " ".join(getattr(error, "__notes__", [])))
+    return found and int(found[1])
+
+
+def check_seed(seed, logs, folder, restore):
+    draw, own = random.Random(seed), logs.own
+    shutil.rmtree(folder, ignore_errors=True)
+    files = generate(folder, draw, own, [logs.later, logs.earlier])
+    start = reachable = draw.choice(BACKUP_SLOTS)
+    wanted = draw.randint(start, LAST)
+    target = draw.choice([{}, {}, {"slot": wanted}, {"time_ms": own.times_ms[wanted]}])
+    if "slot" not in target:
+        wanted = max(slot for slot, time_ms in own.times_ms.items() if time_ms <= target.get("time_ms", time_ms))
+    intact = [file for file in files if (file.origin, file.fate) == ("own", "intact")]
+    while any(reachable + 1 in file.slots for file in intact):
+        reachable += 1
+    held = max((file.slots[-1] for file in files if file.origin == "own" and file.fate != "deleted"), default=0)
+    # Nothing tells such a file from the cluster's own at first, because no timestamp in it precedes the next slot.
+    has_lookalike = any(
+        file.origin == "recreated" and start <= file.slots[0] and reachable <= file.slots[-1] for file in files
+    )
+    try:
+        restored = restore(start, **target)
+    except (Damaged, Refused) as error:
+        assert reachable < wanted + ("slot" not in target), "every needed file is intact"
+        is_lost = any(file.fate != "intact" and file.slots[-1] >= reachable for file in files)
+        assert is_lost or target or reachable == start or has_lookalike
+        if (slot := advised_slot(error)) is None:
+            assert reachable == start
+            return "refused"
+        assert slot >= reachable or has_lookalike or not all(file.segment.facts.digest for file in intact)
+        again = restore(start, slot=slot)
+        assert again.stood.applied_through == slot
+        assert again.stood.digest.hex() == own.digests[slot] or "a new chain" in str(again.warnings)
+        return "advised"
+    slot = restored.stood.applied_through
+    if restored.stood.digest.hex() != own.digests[slot]:
+        assert "a new chain" in str(restored.warnings), "foreign slots were restored without a warning"
+        return "foreign"
+    assert slot <= wanted
+    if slot < min(wanted, reachable):
+        assert "a new chain" in restored.gap
+        assert not all(file.segment.facts.digest for file in intact), "a digest confirms every join"
+    elif slot < min(wanted, held):
+        later = [file for file in files if file.slots[-1] > slot and file.fate in ("torn", "renamed")]
+        assert restored.gap or any(file.segment.path.name in str(restored.warnings) for file in later)
+    return "early" if restored.gap else "complete"
+
+
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        range(30),
+        pytest.param(range(30, 300), marks=pytest.mark.slow),
+        pytest.param(range(300, 5000), marks=pytest.mark.long),
+    ],
+    ids=str,
+)
+def test_restores_of_generated_archives_match_the_true_log(logs, folder, restore, seeds):
+    outcomes = set()
+    for seed in seeds:
+        try:
+            outcomes.add(check_seed(seed, logs, folder, restore))
+        except Exception as error:
+            error.add_note(f"seed {seed}")
+            raise
+    assert outcomes >= {"complete", "early", "advised", "refused"}
+
+
+def test_an_overlap_joins_two_chains_without_a_digest(logs, folder, restore):
+    logs.own.write(folder, 1, 12, 20, has_digests=False)
+    logs.own.write(folder, 18, 25, 30, has_digests=False)
+    restored = restore()
+    assert (restored.stood.digest.hex(), restored.gap, restored.warnings) == (logs.own.digests[30], "", ())
+    assert check_archive(list_archive(folder)) == ([], [])
+
+
+def test_the_header_of_a_torn_segment_joins_two_chains_by_their_log_time(logs, folder, restore):
+    logs.own.write(folder, 1, 20, has_digests=False)
+    tear(logs.own.write(folder, 15, 20, 30, has_digests=False)[0])
+    assert restore().stood.applied_through == 30
+
+
+@pytest.mark.parametrize("first", [21, 22], ids=["a shared slot without a timestamp", "the next slot"])
+@pytest.mark.parametrize("has_digests", [True, False])
+@pytest.mark.parametrize("name", ["own", "later"])
+def test_only_a_digest_confirms_a_chain_that_merely_follows(logs, folder, restore, name, has_digests, first):
+    logs.own.write(folder, 1, 21)
+    getattr(logs, name).write(folder, first, 30, has_digests=has_digests)
+    restored = restore()
+    if name == "own" and has_digests:
+        assert (restored.stood.applied_through, restored.gap, restored.warnings) == (30, "", ())
+        return
+    assert restored.stood.digest.hex() == logs.own.digests[21]
+    assert re.search("other code.*another cluster.*--slot 30", restored.gap)
+    if has_digests:
+        with pytest.raises(Refused) as raised:
+            restore(slot=30)
+        assert advised_slot(raised.value) == 21
+    else:
+        assert "--slot 21" in restore(slot=30).warnings[0]
+    assert restore(slot=21).warnings == ()
+
+
+def test_the_first_chain_after_the_backup_needs_no_digest(logs, folder, restore):
+    logs.own.write(folder, 1, 10)
+    logs.own.write(folder, 11, 20, has_digests=False)
+    assert restore().stood.applied_through == 20
+    logs.later.write(folder, 11, 20)
+    assert restore().stood.digest.hex() == logs.own.digests[10]
+
+
+def test_damage_in_a_chain_of_another_cluster_refuses_nothing(logs, folder, restore):
+    logs.own.write(folder, 1, 20)
+    _, torn, empty = logs.later.write(folder, 12, 18, 30, 35)
+    tear(torn)
+    empty.path.write_bytes(b"")
+    restored = restore()
+    assert (restored.stood.digest.hex(), restored.gap) == (logs.own.digests[20], "")
+    assert "another cluster" in restored.warnings[0]
+
+
+def test_a_fork_is_refused_only_before_the_target(logs, folder, restore):
+    ours, theirs = logs.own.write(folder, 1, 20, 30)[1], logs.forked.write(folder, 15, 24, 33)[1]
+    for target in ({}, {"slot": 25}, {"time_ms": logs.own.times_ms[25]}):
+        with pytest.raises(Refused, match=f"{ours.path.name}.*{theirs.path.name}") as raised:
+            restore(**target)
+        assert advised_slot(raised.value) == 24
+    for target in ({"slot": 24}, {"time_ms": logs.own.times_ms[24]}):
+        assert restore(**target).stood.digest.hex() == logs.own.digests[24]
+    assert theirs.path.name in check_archive(list_archive(folder))[0][0]
+
+
+def test_a_gap_is_a_warning_unless_the_target_is_beyond_it(logs, folder, restore):
+    logs.own.write(folder, 1, 20)
+    logs.own.write(folder, 25, 30)
+    for target in ({}, {"time_ms": logs.own.times_ms[24]}):
+        assert "slots 21 to 24" in restore(**target).gap
+    for target in ({"slot": 21}, {"time_ms": logs.own.times_ms[25]}):
+        with pytest.raises(Refused, match="slots 21 to 24"):
+            restore(**target)
+    problems, (warning,) = check_archive(list_archive(folder))
+    assert (problems, "slots 21 to 24" in warning) == ([], True)
+
+
+@pytest.mark.parametrize("harm", [tear, lambda one: one.path.unlink(), lambda one: one.path.write_bytes(b"")])
+def test_damage_refuses_only_the_readers_that_need_its_slots(logs, folder, restore, harm):
+    harm(logs.own.write(folder, 1, 12, 18, 30)[1])
+    with pytest.raises(Damaged) as raised:
+        restore()
+    assert advised_slot(raised.value) == restore(slot=12).stood.applied_through == 12
+    assert restore(20).stood.applied_through == 30
+    slots = stored_source(logs.own.backup(10), folder).slots(lambda *_: None)
+    assert [next(slots)[0], next(slots)[0]] == [11, 12]
+    with pytest.raises(Damaged):
+        next(slots)
+    assert len(check_archive(list_archive(folder))[0]) == 1
+
+
+def test_the_oldest_segments_of_overlapping_chains_may_be_deleted(logs, folder):
+    segments = [*logs.own.write(folder, 1, 5, 12, 20, 26), *logs.own.write(folder, 1, 16, 23, 30)]
+    for segment in sorted(segments, key=lambda one: one.facts.last_slot):
+        assert check_archive(list_archive(folder)) == ([], [])
+        segment.path.unlink()
+
+
+def test_a_backup_after_the_archive_is_refused_with_advice(logs, folder, restore):
+    logs.own.write(folder, 1, 8)
+    with pytest.raises(Refused, match="omit --archive"):
+        restore()
+
+
+def test_a_restore_hashes_each_needed_segment_once(logs, folder, restore, monkeypatch):
+    segments, hashed = logs.own.write(folder, 1, 5, 12, 20, 30), []
+
+    def sha256(data):
+        hashed.append(hashlib.sha256(data))
+        return hashed[-1]
+
+    monkeypatch.setattr(segment_file, "hashlib", SimpleNamespace(sha256=sha256))
+    restore(slot=20)
+    assert [one.hexdigest() for one in hashed] == [segment.facts.sha256 for segment in segments[1:3]]
+
+
+def test_a_segment_that_changes_after_its_check_is_not_replayed(logs, folder):
+    for change in (tear, lambda _: logs.later.write(folder, 1, 20)):
+        (segment,) = logs.own.write(folder, 1, 20)
+        source = stored_source(logs.own.backup(10), folder)
+        change(segment)
+        with pytest.raises(Damaged):
+            next(source.slots(lambda *_: None))
+
+
+def resolve_headers(count):
+    """Resolve and sweep an archive in memory, in which every tenth segment begins a chain."""
+    segments = []
+    for slot in range(1, count + 1):
+        fields = {"first_slot": slot, "last_slot": slot, "time_ms": slot, "value_bytes": 1, "sha256": ""}
+        facts = SegmentFacts(cluster_id="c", previous=str(slot - 1) if slot % 10 else "", **fields)
+        segments.append(Segment(Path(str(slot)), facts, str(slot), is_verified=True))
+    listing = ArchiveListing(Path(), segments)
+    assert ArchiveResolver(listing, "c", 0, 0).resolve().last_slot == count
+    assert ArchiveResolver(listing, "c", 0, 0).sweep().last_slot == count
+
+
+def test_resolving_is_linear_in_the_number_of_segments():
+    assert count_lines(lambda: resolve_headers(800)) < 8.2 * count_lines(lambda: resolve_headers(100))

@@ -37,6 +37,7 @@ from replog.client.log_subscription import through_outages
 from replog.errors import ClusterReplaced, Compacted, ConfigError, Damaged, Refused, ReplogError
 from replog.paxos.ballot import Slot
 from replog.storage.datadir.layout import DirectoryLock
+from replog.wire.status import NodeStatus
 
 SEGMENT_BYTES: Final = 32 * 2**20
 SEGMENT_S: Final = 60.0
@@ -276,6 +277,10 @@ class Archiver:
                 await self._report_progress()
             await trio.sleep(_COMPARE_AGAIN_S)
 
+    def _learn_members(self, status: NodeStatus) -> None:
+        """Follow changes of address. The endpoints stay, because they may be forwarded ports."""
+        self._members = tuple(dict.fromkeys([*self._endpoints, *filter(None, status.members.values())]))
+
     def _other_log(self, how: str) -> Refused:
         self._is_same_log = False
         return Refused(
@@ -287,7 +292,8 @@ class Archiver:
         """Check the existing archive against the cluster, and return the first slot to archive."""
         statuses = await ask_cluster(self._endpoints)
         newest = max(statuses.values(), key=lambda status: status.applied_through)
-        self._cluster_id, self._members = newest.cluster_id, tuple(filter(None, newest.members.values()))
+        self._cluster_id = newest.cluster_id
+        self._learn_members(newest)
         self._answering = tuple(statuses)
         log_begins = Slot(
             1
@@ -394,7 +400,7 @@ class Archiver:
             if status.node != self._reporting_node:
                 self._digests.clear()
                 self._reporting_node = status.node
-            self._members = tuple(filter(None, status.members.values()))  # the members' addresses may have changed
+            self._learn_members(status)
             self._agreed_through = status.agreed_through if len(status.voters) > 1 else status.applied_through
             self._digests[Slot(status.checkpoint_slot)] = status.checkpoint_digest
             self._digests[Slot(status.applied_through)] = status.digest

@@ -37,9 +37,9 @@ async def with_cluster_log(source: ReplaySource, endpoints: Sequence[str], folde
             f"the cluster at {address} is not the one that was backed up or archived: it is another cluster, or was "
             "restored or recreated since. Use a backup of this cluster."
         )
-    acknowledged = await ask_acknowledged([address], node.cluster_id)
+    acknowledged = await ask_acknowledged([address, *endpoints], node.cluster_id)
     if acknowledged is None or acknowledged > node.applied_through:
-        address, node = _newest(await ask_cluster([address]))
+        address, node = _newest(await ask_cluster([address, *endpoints]))
     gap = "" if acknowledged is not None else "the cluster has no leader, so its newest slots may be missing"
     first, last = Slot(source.last_slot + 1), Slot(node.applied_through)
     try:

@@ -69,8 +69,7 @@ async def _gather(endpoints: tuple[str, ...], timeout_s: float) -> tuple[Cluster
     from replog.client.admin.status_poll import ask_part, poll_cluster
 
     observation = answered(await poll_cluster(endpoints, timeout_s=timeout_s))
-    addresses = [member.address for member in observation.report.members if member.up]
-    return observation, await ask_part(addresses, "debug", timeout_s=timeout_s)
+    return observation, await ask_part(observation.addresses.values(), "debug", timeout_s=timeout_s)
 
 
 def _report(observation: ClusterObservation) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from replog.paxos.ballot import NodeId, node_name
 
 if TYPE_CHECKING:
     from replog.client.admin.cluster_report import ClusterReport, MemberReport
+    from replog.client.admin.status_poll import ClusterObservation
 
 POLL_INTERVAL_S = 0.02
 ANSWER_S = 1.0
@@ -44,19 +45,20 @@ def transfer(
 async def _transfer(endpoints: tuple[str, ...], target: str | None, timeout_s: float, is_json: bool) -> None:
     import trio
 
-    from replog.client.admin.status_poll import survey
+    from replog.client.admin.status_poll import poll_cluster
 
     began_s = trio.current_time()
-    report = await survey(endpoints, timeout_s=min(timeout_s, 2.0))
-    deadline_s = trio.current_time() + timeout_s  # from far away, the survey alone takes seconds
+    observation = await poll_cluster(endpoints, timeout_s=min(timeout_s, 2.0))
+    report = observation.report
+    deadline_s = trio.current_time() + timeout_s  # from far away, the poll alone takes seconds
     old = _leader(report)
     number = _target_number(report, target)
     if old.node == _name(number):
         if not is_json:
             note(f"{old.node} leads already.")
     else:
-        await _hand_over(report, old, number, timeout_s)
-    new = await _wait_for_leader(report, old, _name(number), deadline_s)
+        await _hand_over(observation, old, number, timeout_s)
+    new = await _wait_for_leader(observation, old, _name(number), deadline_s)
     seconds = trio.current_time() - began_s
     with done():
         _print_change(old, new, seconds, is_json=is_json)
@@ -101,7 +103,7 @@ def _is_requested_leader(node: str, old: str, target: str) -> bool:
     return node == target if target else node not in ("", old)
 
 
-async def _hand_over(report: ClusterReport, leader: MemberReport, target: int, timeout_s: float) -> None:
+async def _hand_over(observation: ClusterObservation, leader: MemberReport, target: int, timeout_s: float) -> None:
     """Send the transfer request to the leader, following redirects. Raise ``Refused`` if the leader rejects it.
 
     Return early if a redirect shows that the requested node already leads. Without a target, any new leader counts,
@@ -112,7 +114,7 @@ async def _hand_over(report: ClusterReport, leader: MemberReport, target: int, t
     from replog.net.rpc import ask
     from replog.wire.client_messages import NotLeader, TransferAnswer, TransferRequest
 
-    name, address = leader.node, leader.address
+    name, address = leader.node, observation.addresses[leader.node]
     refused: Refused | None = None
     deadline_s = trio.current_time() + timeout_s
     while trio.current_time() < deadline_s:
@@ -131,7 +133,7 @@ async def _hand_over(report: ClusterReport, leader: MemberReport, target: int, t
                 if _is_requested_leader(_name(number), leader.node, _name(target)):
                     return
                 if hint:
-                    name, address = _name(number), hint
+                    name, address = _name(number), observation.addresses.get(_name(number), hint)
             case _:
                 raise OutcomeUnknown.of_request(
                     f"{name} at {address} did not reply to the leadership transfer request: {answer.problem}."
@@ -140,14 +142,15 @@ async def _hand_over(report: ClusterReport, leader: MemberReport, target: int, t
     raise refused or Unavailable(f"the leader changed during the request, and {name} is not the leader; try again.")
 
 
-async def _wait_for_leader(report: ClusterReport, old: MemberReport, target: str, deadline_s: float) -> MemberReport:
+async def _wait_for_leader(
+    observation: ClusterObservation, old: MemberReport, target: str, deadline_s: float
+) -> MemberReport:
     """Poll until ``target`` leads, or any node but ``old`` if there is no target, and return the new leader."""
     import trio
 
     from replog.client.admin.status_poll import survey
 
-    addresses = [member.address for member in report.members if member.up]
-    seen = report
+    addresses, seen = list(observation.addresses.values()), observation.report
     while True:
         for member in seen.members:
             if member.node == seen.leader and _is_requested_leader(member.node, old.node, target):

@@ -11,7 +11,7 @@ from cyclopts import Parameter
 from replog.cli_kit.console import shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.cli_kit.printing import note, print_json, print_text
+from replog.cli_kit.printing import note, print_json, print_text, warn
 from replog.errors import ConfigError, Refused
 
 if TYPE_CHECKING:
@@ -66,7 +66,9 @@ def compact(
         raise ConfigError("specify either a data directory or --node, not both.")
     else:
         from replog.backup.offline_compaction import compact_directory
+        from replog.storage.datadir.ownership import ownership_warnings
 
+        warn(*ownership_warnings(directory))
         with bytes_progress("compacting") as progress:
             results = [compact_directory(directory, progress)]
         report(results[0])

@@ -53,10 +53,12 @@ def archive(
     import trio
 
     from replog.backup.archiver import ArchiveOptions, Archiver
+    from replog.storage.datadir.ownership import ownership_warnings
 
     if check:
         return _check(folder, is_json=json)
 
+    warn(*ownership_warnings(folder))
     options = ArchiveOptions(
         command=command, command_timeout_s=command_timeout, segment_s=every, begins_anew=begin_anew
     )

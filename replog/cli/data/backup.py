@@ -60,6 +60,9 @@ def create(
     import trio
 
     from replog.backup.create import take_backup
+    from replog.storage.datadir.ownership import ownership_warnings
+
+    warn(*ownership_warnings(target))
 
     async def take(place: Path, deliver: Callable[[Path], None] = lambda _path: None) -> tuple[Path, BackupFacts]:
         with bytes_progress("reading the state") as progress:
@@ -191,7 +194,9 @@ def install(path: PathOrDash, directory: Path, /, *, json: AsJson = False) -> No
         directory: The node's data directory.
     """
     from replog.backup.node_state_restore import install_backup
+    from replog.storage.datadir.ownership import ownership_warnings
 
+    warn(*ownership_warnings(directory))
     with readable_backup(path) as file, bytes_progress("installing the state") as progress:
         facts = install_backup(file, directory, progress=progress)
     with done("the state was installed"):

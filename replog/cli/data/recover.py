@@ -94,7 +94,9 @@ def apply(
         directory: The new data directory. It must be empty or absent.
     """
     from replog.backup.disaster_recovery import read_plan, recover
+    from replog.storage.datadir.ownership import ownership_warnings
 
+    warn(*ownership_warnings(directory))
     planned, (loaded, machine) = read_plan(plan), _load(config)
     warnings = list(planned.warnings)
     identity, stood, replayed = recover(planned, directory, archive=archive, tell=note, warn=warnings.append, **machine)

@@ -63,7 +63,9 @@ def restore(
         state_machine: The state machine that the cluster ran. Required with `--archive`.
     """
     from replog.backup.restore import restore_backup
+    from replog.storage.datadir.ownership import ownership_warnings
 
+    warn(*ownership_warnings(directory))
     point, cluster_id = _point(archive, slot, time, state_machine), _cluster(cluster)
     with readable_backup(backup) as file, bytes_progress("restoring") as progress:
         members = _founders(file, member)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 from cyclopts import Parameter
 
 from replog.cli_kit.options import AsJson
-from replog.cli_kit.printing import done, note, print_json, print_text
+from replog.cli_kit.printing import done, note, print_json, print_text, warn
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.wire.addresses import check_member_address
@@ -57,7 +57,9 @@ def init(
     from replog.paxos.membership import Membership
     from replog.storage.datadir.create import CLUSTER_BYTES, FOUNDING_VERSION, cluster_bytes
     from replog.storage.datadir.layout import format_directory
+    from replog.storage.datadir.ownership import ownership_warnings
 
+    warn(*ownership_warnings(directory))
     cluster_id = cluster_bytes(cluster) if cluster is not None else secrets.token_bytes(CLUSTER_BYTES)
     membership = Membership(version=1, voters=tuple(members))
     identity = format_directory(

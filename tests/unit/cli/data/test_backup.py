@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from replog.backup.retention import place_of
 from replog.storage.datadir.layout import read_identity
 from tests.system.faults.directories import quick_path
 from tests.unit.backup.sample_backups import MADE_AT_MS, sample_history, save
+from tests.unit.backup.test_install import logged
 from tests.unit.cli.conftest import Replog
 
 __all__ = ["quick_path"]
@@ -152,3 +154,15 @@ def test_prune_keeps_and_names_the_backup_of_a_recreated_cluster(replog, quick_p
     (warning,) = done.fields["warnings"]
     assert (done.code, done.fields["deleted"], warning in done.err) == (0, [], True)
     assert [path.name in warning for path in paths] == [True, False]
+
+
+def test_root_is_told_how_to_return_the_files_to_their_owner(replog, backup, quick_path, monkeypatch):
+    directory, owner = logged(quick_path / "my data"), os.geteuid() or 4321
+    assert "chown" not in replog("backup", "install", backup, directory).err
+    subprocess.run(["chown", "-R", str(owner), directory], check=True)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    for words in (("backup", "install", backup), ("compact",)):
+        done = replog(*words, directory)
+        assert done.code == 0
+        subprocess.run(["sh", "-c", done.err.splitlines()[0].partition("run: ")[2] or "false"], check=True)
+        assert {path.stat().st_uid for path in directory.rglob("*")} == {owner}

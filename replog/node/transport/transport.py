@@ -310,12 +310,19 @@ class Transport:
             hello = decode_payload(Kind.HELLO, frames[0][1], Hello)
             refusal = self._refusal_of_hello(link, hello)
             refusal = refusal or _wrong_node(self._node, hello.sought or self._node) or self._admit(link, hello)
-            link.write(encode_frame(Kind.WELCOME, self._handler.welcome(refusal, link.principal, hello.node)))
+            welcome = self._handler.welcome(refusal, link.principal, hello.node)
+            link.write(encode_frame(Kind.WELCOME, welcome))
             if refusal:
                 claims = {"claims": node_name(NodeId(hello.node))} if hello.node in self._dialer.routes else {}
                 self._connection_log.of_stranger("refused", link.peer_address, refusal, is_warning=True, **claims)
                 if claims and hello.node not in self._peers:
                     self._connection_log.problems[NodeId(hello.node)] = refusal
+                if (
+                    hello.node
+                    and welcome.lineage.founders == (hello.sought,)
+                    and not self.trust.refusal_of(link, hello)
+                ):
+                    await self._read_refusal(NodeId(hello.node), link)
             elif hello.node:
                 self.limiter.leave(link)
                 link.leave_budget()
@@ -333,6 +340,13 @@ class Transport:
         finally:
             if pending is not None:
                 self.limiter.leave(pending)
+
+    async def _read_refusal(self, peer: NodeId, link: Link) -> None:
+        """Read a refused peer's reply. A sole founder asks at the address in it whether its disk was wiped (P9)."""
+        link.expect(frozenset({Kind.WELCOME}), self._options.client_payload_bytes_max)
+        with trio.fail_after(self._options.greeting_timeout_s):
+            frames = await link.receive()
+        self._handler.on_peer_refusal(peer, decode_payload(Kind.WELCOME, frames[0][1], Welcome))
 
     def _admit(self, link: Link, hello: Hello) -> str:
         """Apply the connection limits to the sender of ``hello``. Return why it is refused, or an empty string."""

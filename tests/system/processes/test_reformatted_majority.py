@@ -9,14 +9,15 @@ from pathlib import Path
 import pytest
 import trio
 
-from replog import LocalCluster, local_cluster
+from replog import LocalCluster, connect, local_cluster
+from replog.backup.create import take_backup
 from replog.cli.cluster.status import exit_code
 from replog.client.admin.status_poll import poll_cluster, survey
 from replog.storage.datadir.inspection import is_sound
 from replog.storage.datadir.layout import format_directory, read_identity
 from replog.wire.status import NodeStatus
 
-from .load import DEADLINE_S, MACHINE, load
+from .load import DEADLINE_S, MACHINE, load, status_of
 
 pytestmark = pytest.mark.processes
 
@@ -89,3 +90,34 @@ async def test_a_reformatted_majority_never_votes(tmp_path: Path, wiped: list[st
         for name in wiped:
             await cluster.start(name)
         await abstaining(cluster, wiped)
+
+
+@pytest.mark.slow
+async def test_a_reformatted_sole_founder_stops_while_the_later_members_have_a_leader(tmp_path: Path) -> None:
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path / "data", replicas=1, tls=True) as cluster:
+        first = [cluster.endpoint("n1")]
+        others = [await cluster.join(), await cluster.join()]
+        await kill(cluster, ["n1"])
+        await cluster.leader()
+        for name in others:
+            cluster.kill(name, signal.SIGSTOP)
+        reformat(cluster.data_dir("n1"))
+
+        async def start_and_write() -> None:
+            await cluster.start("n1")
+            async with connect(first, tls=cluster.tls) as client:
+                await client.submit(b"a", timeout=DEADLINE_S)
+
+        await start_and_write()
+        for name in others:
+            cluster.kill(name, signal.SIGCONT)
+        with trio.fail_after(DEADLINE_S):
+            while (await status_of(cluster, "n1")).is_voting:  # noqa: ASYNC110 - another process
+                await trio.sleep(0.05)
+        for endpoints in (first, cluster.endpoints):
+            report = await survey(endpoints, timeout_s=DEADLINE_S, tls=cluster.tls)
+            assert report.verdict != "healthy"
+            assert "stop them and restart n1" in report.next_steps[0], report
+        await take_backup(first, tmp_path / "second.backup", is_compared=False, tls=cluster.tls)
+        await kill(cluster, ["n1", *others])
+        await start_and_write()

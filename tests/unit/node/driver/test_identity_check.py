@@ -32,8 +32,8 @@ FOUNDERS = Membership(1, (N1, N2, N3))
 class Founder:
     """Node n2, started at time 0."""
 
-    def __init__(self, *, has_voted: bool = False) -> None:
-        self.log = SimLogStore(bytes(16), N2, b"new", FOUNDERS)
+    def __init__(self, *, has_voted: bool = False, founders: Membership = FOUNDERS) -> None:
+        self.log, self.founders = SimLogStore(bytes(16), N2, b"new", founders), founders
         if has_voted:
             self.log.write([LogWrite(Ballot(1, N1), (), None)])
         self.genesis = b"ours" if has_voted else b""
@@ -49,7 +49,7 @@ class Founder:
             now_s=0.0,
             time_ms=0,
         )
-        reach = AddressBook(N2, {node: f"n{node}:1" for node in FOUNDERS.voters}, FOUNDERS)
+        reach = AddressBook(N2, {node: f"n{node}:1" for node in self.founders.voters}, self.founders)
         self.check = WipedDiskDetector(self.replica, reach, self.log, structlog.get_logger(), lambda: self.genesis, 0.0)
 
     def hears(self, peer: NodeId, **facts: Any) -> None:
@@ -107,7 +107,7 @@ def test_a_refusal_that_the_peer_does_not_confirm_changes_nothing() -> None:
 def test_only_a_peer_with_the_same_history_stops_a_node_with_data(genesis: bytes, votes: bool) -> None:
     node = Founder(has_voted=True)
     node.is_refused_by(N1)
-    node.hears(N1, incarnation=b"old", genesis=genesis, uptime_s=100.0)
+    node.hears(N1, incarnation=b"old", genesis=genesis, uptime_s=100.0, has_leader=True)
     assert node.replica.status().is_voting is votes
 
 
@@ -158,4 +158,20 @@ def test_an_omission_counts_only_from_a_listed_member_before_the_first_promise(h
     node.hears(N3)
     node.is_refused_by(peer)
     node.hears(peer, **absence_from(Membership(1, (peer,)), N2))
+    assert node.replica.status().is_voting
+
+
+@pytest.mark.parametrize("has_voted", [False, True])
+@pytest.mark.parametrize(
+    ("incarnation", "has_leader", "votes"), [(b"old", True, False), (b"old", False, True), (b"", True, True)]
+)
+def test_a_sole_founder_stops_until_its_restart_for_a_member_with_a_leader(has_voted, incarnation, has_leader, votes):
+    node = Founder(has_voted=has_voted, founders=Membership(1, (N2,)))
+    node.genesis = b"ours"
+    node.check.on_refused(RefusedByPeer(N3, "elsewhere:1", is_about_incarnation=False), 2.0)
+    assert node.replica.status().is_voting
+    facts = {"genesis": b"theirs", "uptime_s": 100.0, "is_authenticated": True}
+    node.hears(N3, incarnation=incarnation, has_leader=has_leader, **facts)
+    assert node.replica.status().is_voting is votes
+    node.start()
     assert node.replica.status().is_voting

@@ -107,6 +107,10 @@ class Notation:
             if len(readings) == 1:
                 self._orders.update(readings)
 
+    def number(self, field: str, cell: str) -> Decimal:
+        """Read a number, whatever its unit is."""
+        return self._choose_number(field, cell, _number(cell)[0])
+
     def count(self, field: str, cell: str) -> int:
         """Read a whole number."""
         readings, units = _number(cell)

@@ -212,6 +212,16 @@ class Reader:
             return with_digest(sku, sku)
         return sku
 
+    def quiet_sku(self, cell: str) -> str:
+        """Read a SKU ahead of its row. Its notes and errors are left to the later call of ``sku``."""
+        findings, self.findings = self.findings, Findings()
+        try:
+            return self.sku(cell)
+        except ValueError:
+            return cell
+        finally:
+            self.findings = findings
+
     def name(self, cell: str) -> str:
         name = read_text(cell)
         if len(name.encode()) > NAME_BYTES_MAX:

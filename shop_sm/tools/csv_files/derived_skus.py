@@ -1,0 +1,179 @@
+"""Derive SKUs for rows that have none of their own, and find the SKUs that earlier imports gave them.
+
+A row that gets another SKU than before becomes a second product, which doubles its stock. The shop does not store
+where a product came from, so the only evidence is the catalogue's SKUs and names.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+
+import attrs
+
+from shop_sm.answers import ProductAnswer
+from shop_sm.limits import NAME_BYTES_MAX
+
+from .formula_escaping import derived_id, keyword, read_text, shortened, with_digest, without_zero_fraction
+from .reader import Reader
+from .table import Row
+
+Rows = list[tuple[int, Row]]
+Catalogue = Mapping[str, ProductAnswer]
+"""The products of the shop, by SKU."""
+
+TOTAL = r"\b((sub ?|grand )?tota(l|ls|le|al|ux)|sum|(zwischen|gesamt)?summe|gesamt|somme|suma|jumlah)\b"
+TOTAL_LABEL = re.compile(rf"\W*{TOTAL}([\W\d]|general|items|listings|products|stock|value)*")
+ASK_FOR_SKUS = "fill in the SKU that it has in the shop, or a new one if it is a new product"
+
+
+@attrs.define
+class Variant:
+    """A row of a Shopify export.
+
+    Attributes:
+        stated: The file's SKU, which may be empty or shared.
+        source: The handle and the options, from which a SKU is derived.
+        options: The end of the name that a new title leaves alone, such as `` - S / Red``.
+        sku: The SKU that the variant gets.
+    """
+
+    line: int
+    row: Row
+    stated: str
+    source: str
+    options: str
+    sku: str = ""
+
+
+def is_named(product: ProductAnswer, row: Row) -> bool:
+    return product.name == shortened(read_text(row["name"]), NAME_BYTES_MAX)
+
+
+def option_values(row: Row, reader: Reader, catalogue: Catalogue) -> list[str]:
+    """Read a variant's options. A data frame writes the size 40 as 40.0, which must not make a second product."""
+    cells = (read_text(row.get(f"option{number}", "")) for number in (1, 2, 3))
+    written = [value for value in cells if value.casefold() not in ("", "default title")]
+    whole = list(map(without_zero_fraction, written))
+    if whole == written:
+        return written
+    stated = catalogue.get(reader.quiet_sku(row.get("sku", "")))
+    for values in (written, whole):
+        is_stated = stated and stated.name.endswith(f" - {' / '.join(values)}")
+        if is_stated or derived_id(" ".join([row["handle"], *values])) in catalogue:
+            return values
+    return whole if row.get("stock", "").endswith(".0") else written
+
+
+def with_variant_skus(variants: list[Variant], reader: Reader, catalogue: Catalogue) -> Iterator[tuple[int, Row]]:
+    """Give each variant the SKU that it has in the shop. Of new variants that share a SKU, the first gets it."""
+    in_file = {sku for one in variants for sku in (one.stated, derived_id(one.source))}
+    others = {known.name: known for known in catalogue.values() if known.sku not in in_file}
+    choices = [(one, earlier_products(one, catalogue, others)) for one in variants]
+    taken: set[str] = set()
+    match(choices, taken, lambda one, known: known.name.endswith(one.options))
+    match(choices, taken, lambda one, known: is_named(known, one.row))
+    match(choices, taken, lambda one, known: True)
+    match(choices, taken, lambda one, known: not known.is_withdrawn and (known.on_hand > 0 or known.sku == one.stated))
+    sources = Counter(one.source for one in variants)  # only their order distinguishes rows with one source
+    for one, products in choices:
+        with reader.reading(one.line):
+            unclear = " or ".join(known.sku for known in products if not (known.sku in taken or known.is_withdrawn))
+            if unclear and not one.sku and sources[one.source] == 1:
+                raise ValueError(f"this variant may be the shop's {unclear}; {ASK_FOR_SKUS}, and withdraw a duplicate")
+            if not one.sku:
+                slug = derived_id(one.source)  # options such as A+ and A- have the same one
+                free = (sku for sku in (one.stated, slug) if sku and sku not in taken)
+                one.sku = next(free, with_digest(slug, one.source))
+                taken.add(one.sku)
+            if one.sku != one.stated:
+                why = "this variant has shared or lacked its SKU" if one.stated else "no SKU"
+                reader.note(f"{why}, so one is derived from the handle and the options")
+            yield one.line, one.row if one.sku == one.stated else one.row | {"sku": one.sku}
+
+
+def earlier_products(one: Variant, catalogue: Catalogue, others: Mapping[str, ProductAnswer]) -> list[ProductAnswer]:
+    """Return the products that earlier imports may have made of a variant. ``others`` has those of no row, by name."""
+    slug, stated = derived_id(one.source), catalogue.get(one.stated)
+    derived = catalogue.get(with_digest(slug, one.source)) or catalogue.get(slug)
+    if stated and one.options and not (derived or stated.name.endswith(one.options)):  # the handle may have changed
+        derived = others.get(stated.name.rpartition(" - ")[0] + one.options)
+    if derived and one.stated and not stated:  # a new SKU means a new product, unless the name says otherwise
+        is_same = derived.name.endswith(one.options) if one.options else is_named(derived, one.row)
+        return [derived] if is_same and not derived.is_withdrawn else []
+    return [known for known in dict.fromkeys((stated, derived)) if known]
+
+
+def match(
+    choices: list[tuple[Variant, list[ProductAnswer]]], taken: set[str], fits: Callable[[Variant, ProductAnswer], bool]
+) -> None:
+    """Match by elimination: a variant gets the only free product that fits it, unless another variant needs it too."""
+    while True:
+        claims: dict[str, list[Variant]] = {}
+        for one, products in choices:
+            free = [known.sku for known in products if not one.sku and known.sku not in taken and fits(one, known)]
+            if len(free) == 1:
+                claims.setdefault(free[0], []).append(one)
+        if not (certain := [sku for sku, rivals in claims.items() if len(rivals) == 1]):
+            return
+        for sku in certain:
+            claims[sku][0].sku = sku
+        taken.update(certain)
+
+
+def with_listing_skus(rows: Rows, reader: Reader, catalogue: Catalogue) -> Iterator[tuple[int, Row]]:
+    """Derive each missing SKU from the name. Refuse a row if its name does not identify one product."""
+    stated = {reader.quiet_sku(row["sku"]) for _, row in rows}
+    others = {known.name: known.sku for known in catalogue.values() if known.sku not in stated}
+    names = Counter(read_text(row["name"]) for _, row in rows if not row["sku"])
+    new_names = Counter(read_text(row["name"]) for _, row in rows if reader.quiet_sku(row["sku"]) not in catalogue)
+    slugs = Counter(map(derived_id, names))
+    for line, row in rows:
+        with reader.reading(line):
+            name = read_text(row["name"])
+            slug = derived_id(name)
+            forms = (with_digest(slug, name), slug)
+            known = [catalogue[sku] for sku in forms if sku in catalogue and sku not in stated]
+            own = next((one.sku for one in known if is_named(one, row) or one.sku != slug), "")
+            if row["sku"] or not name:
+                if own:
+                    reader.note(
+                        "the shop has this name under a derived SKU too; withdraw that product if it is the same"
+                    )
+                yield line, row
+                continue
+            if is_total(row, rows, reader):
+                raise ValueError("sku is empty, and the row looks like a total; delete it, or fill in a SKU")
+            if (new_names if own else names)[name] > 1:
+                raise ValueError(f"this row has no SKU, and another row has the name {name!r}; {ASK_FOR_SKUS}")
+            similar = others.get(name) or next((one.sku for one in known if one.name not in names), "")
+            if similar and not own:
+                raise ValueError(f"this row has no SKU, and may be the shop's {similar}; {ASK_FOR_SKUS}")
+            reader.note("no SKU, so one is derived from the name; put it in the file before you rename the product")
+            yield line, row | {"sku": own or (forms[0] if slugs[slug] > 1 or slug in stated else slug)}
+
+
+def is_total(row: Row, rows: Rows, reader: Reader) -> bool:
+    """Return whether a row is labelled as a total, or is the last one and adds up the others."""
+    name, is_sum = keyword(row["name"]), []
+    for field in ("price", "stock") if row is rows[-1][1] and len(rows) > 2 else ():
+        with suppress(ValueError):  # a missing or invalid number
+            parts = [reader.notation.number(field, one[field]) for _, one in rows[:-1] if one.get(field)]
+            is_sum.append(0 < reader.notation.number(field, row.get(field, "")) == sum(parts))
+    has_word = re.search(TOTAL, name) is not None
+    lacks_currency = not row.get("currency") and bool(rows[0][1].get("currency"))
+    return bool(TOTAL_LABEL.fullmatch(name)) or sum(is_sum) + has_word + lacks_currency > 1 + bool(row.get("currency"))
+
+
+def post_sku(name: str, post_id: str, similar: list[ProductAnswer], reader: Reader) -> str:
+    """Return the SKU of a WooCommerce row that has none. ``similar`` has the products whose SKU ends with its ID."""
+    sku = derived_id(f"{name} {post_id}")
+    if not similar or any(one.sku == sku for one in similar):
+        return sku
+    for one in similar:
+        if one.name == name or one.sku == derived_id(f"{one.name} {post_id}"):
+            return one.sku
+    reader.note(f"this may be the shop's {similar[0].sku} under a new name; if so, withdraw that product")
+    return sku

@@ -1,0 +1,107 @@
+"""A row without a SKU of its own stays one product. Each row's unique price identifies it for the tests."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from shop_sm import commands as c
+from shop_sm.queries import ProductsQuery
+
+from .memory_log import MemoryLog
+from .test_import_commands import Import, log, run_import
+
+__all__ = ["log", "run_import"]
+
+pytestmark = pytest.mark.slow
+
+SHOPIFY = "Handle,Title,Option1 Value,Variant SKU,Variant Price,Variant Inventory Qty\n"
+SHOES = SHOPIFY + "shoe,Shoe,40,S,1,5\nshoe,,41,S,2,5\n"
+ETSY = "TITLE,PRICE,CURRENCY_CODE,QUANTITY,SKU\n"
+PLAIN = "name,price,stock,sku\nMug,1,2,\nJug,2,3,\n"
+WOO = "ID,Name,Regular price\n7,{},1\n"
+SEEDS = [pytest.param(seed, marks=[pytest.mark.long] * (seed >= 8)) for seed in range(100)]
+
+
+def prices(log: MemoryLog) -> dict[str, int]:
+    return {one.sku: one.price_minor // 100 for one in log.shop.ask(ProductsQuery()).products}
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_variants_keep_their_skus_in_any_order_and_under_any_title(
+    log: MemoryLog, run_import: Import, seed: int
+) -> None:
+    rng = random.Random(seed)
+    options = ["40", "140", "A+", "A-", "A", "S - M", "M", "大"]
+    variants = [(handle, one) for handle in ("shoe", "boot") for one in rng.sample(options, 5)]
+    variants += [("mug", "Default Title"), ("jug", "Default Title")]
+    rows = [(*one, rng.choice(["", "S", "S", "'007", f"U{price}"]), price) for price, one in enumerate(variants)]
+    titles, first = {handle: handle for handle, _ in variants}, None
+    for turn in range(6):
+        if turn % 2:
+            titles = {handle: rng.choice([handle, f"New - {handle}{turn}"]) for handle in titles}
+        some = rng.sample(rows, 6 if turn == 2 else len(rows))
+        text = "".join(f"{handle},{titles[handle]},{option},{sku},{price},5\n" for handle, option, sku, price in some)
+        done = run_import("product", SHOPIFY + text, "--update")
+        first = first or prices(log)
+        assert (done.code, prices(log), len(first)) == (0, first, len(rows)), done.err
+        assert {log.shop.stock(sku)[0] for sku in first} == {5}
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_listings_keep_their_skus_in_any_order(log: MemoryLog, run_import: Import, seed: int) -> None:
+    rng = random.Random(seed)
+    names = ["Mug", "mug", "Mug!", "Müg", "杯", "碗", "☕", "x" * 200 + "a", "x" * 200 + "b", "Total eclipse", "12"]
+    rows = [f"{name},{price},USD,5,\n" for price, name in enumerate(rng.sample(names, len(names)))]
+    for size, count in ((3, 3), (7, 7), (11, 11), (11, 4), (11, 11)):
+        before = prices(log)
+        done = run_import("product", ETSY + "".join(rng.sample(rows[:size], count)))
+        assert (done.code, len(prices(log))) == (0, size), done.err
+        assert before.items() <= prices(log).items()
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [
+        (SHOES, SHOPIFY + "shoe,Boot,41,S,3,5", {"S": 1, "shoe-41": 3}),
+        (SHOES, SHOPIFY + "boot,Boot,41,S,3,5\nboot,,40,S,4,5", {"S": 4, "shoe-41": 3}),
+        (SHOES, SHOPIFY + "shoe,Boot,39,S,3,5\nshoe,,40,S,4,5", {"S": 4, "shoe-41": 2, "shoe-39": 3}),
+        (SHOES, SHOPIFY + "shoe,Shoe,41,OWN,3,5", {"S": 1, "shoe-41": 3}),
+        (SHOES, SHOPIFY + "shoe,Shoe,EU 40,S,3,5", {"S": 3, "shoe-41": 2}),
+        (SHOES, SHOPIFY + "shoe,Shoe,EU 41,S,2,5\nshoe,,EU 40,S,1,5", None),
+        (SHOES, SHOPIFY + "shoe,Shoe,41.0,S,3,5\nshoe,,40.0,S,4,5", {"S": 4, "shoe-41": 3}),
+        (SHOPIFY + "shoe,Shoe,41.0,,1,5.0", SHOPIFY + "shoe,Shoe,41,,2,5", {"shoe-41": 2}),
+        (SHOPIFY + "usb,USB,2.0,,1,5", SHOPIFY + "usb,USB,2.0,,2,5.0", {"usb-2-0": 2}),
+        (PLAIN, SHOPIFY + "mug,Beaker,,B,3,5", {"mug": 1, "jug": 2, "B": 3}),
+        (WOO.format("Mug"), WOO.format("Cup"), {"mug-7": 1}),
+        (PLAIN, ETSY + "Cup,1,USD,1,\nCup,2,USD,1,", None),
+        (PLAIN, ETSY + "Mug,1,USD,2,NEW\nMug,3,USD,1,", None),
+        (PLAIN, ETSY + "Mug,3,USD,1,NEW\nMug,1,USD,2,mug", {"mug": 1, "jug": 2, "NEW": 3}),
+        (PLAIN, ETSY + "Mug!,3,USD,1,", None),
+        (ETSY + "Mug,1,USD,1,M", ETSY + "Mug,1,USD,1,", None),
+        (PLAIN, PLAIN + "Grand Total:,8,,", None),
+        (PLAIN, PLAIN + "Razem,3,5,", None),
+        (PLAIN, PLAIN + "Total of March,8,5,", None),
+        (PLAIN, PLAIN + "Set,3,1,", {"mug": 1, "jug": 2, "set": 3}),
+    ],
+)
+def test_a_changed_file_is_matched_or_refused(
+    log: MemoryLog, run_import: Import, first: str, second: str, expected: dict[str, int] | None
+) -> None:
+    assert run_import("product", first).code == 0
+    outcome = (0, expected) if expected else (2, prices(log))
+    for _ in range(2):
+        assert (run_import("product", second, "--update").code, prices(log)) == outcome
+
+
+@pytest.mark.parametrize("repair", [c.WithdrawProduct("shoe-41"), c.AdjustStock("shoe-41", -5, "twin")])
+def test_a_variant_that_is_on_sale_twice_must_be_repaired_first(
+    log: MemoryLog, run_import: Import, repair: c.Command
+) -> None:
+    run_import("product", SHOES)
+    log.shop.do(c.PutProduct("S", "Shoe - 41", 200, "USD"))
+    file = SHOPIFY + "shoe,Shoe,41,S,3,5"
+    assert run_import("product", file, "--update").code == 2
+    log.shop.do(repair)
+    assert (run_import("product", file, "--update").code, prices(log)) == (0, {"S": 3, "shoe-41": 2})

@@ -324,6 +324,26 @@ class SpellingsAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, ta
     stored: dict[str, str]
 
 
+class Shelf(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The units of a product that have not left the warehouse.
+
+    Attributes:
+        on_hand: The units on sale, or 0 if the product does not exist.
+        open_units: The units of unpaid and unshipped orders, including imported ones.
+        booked_reason: The reason of the adjustment with the query's reference, or None if there is no such adjustment.
+    """
+
+    on_hand: int
+    open_units: int
+    booked_reason: str | None
+
+
+class ShelvesAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=20):
+    """One entry for each SKU of a ``ShelvesQuery``, all read at one slot."""
+
+    shelves: list[Shelf]
+
+
 Answer = (
     NotFound
     | InvalidQuery
@@ -344,6 +364,7 @@ Answer = (
     | CommandsAnswer
     | SpellingsAnswer
     | FullAudit
+    | ShelvesAnswer
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -185,6 +185,13 @@ class FullAuditQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     """Check all records of one snapshot. A node without long queries answers ``InvalidQuery`` and reads nothing."""
 
 
+class ShelvesQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=24):
+    """Get what the count ``reference`` should find of up to 10,000 products. This reads every open order."""
+
+    skus: list[str]
+    reference: str
+
+
 Query = (
     ProductQuery
     | ProductsQuery
@@ -209,6 +216,7 @@ Query = (
     | ProductSearchQuery
     | RefundsDueQuery
     | FullAuditQuery
+    | ShelvesQuery
 )
 
 _encoder = msgspec.msgpack.Encoder()

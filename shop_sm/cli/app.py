@@ -29,6 +29,7 @@ GROUPS = {
 }  # fmt: skip
 WORDS = {
     "totals": "Show orders, units and revenue, in total or by day.",
+    "sales": "Show sales, returns and tax by the day on which each happened.",
     "load": "Load CDNOW orders from a file; safe to interrupt and repeat.",
     "audit": "Check every record on every replica, and compare the replicas.",
     "dev": "Run a complete shop locally: replicas, web processes and a catalogue.",

@@ -20,6 +20,7 @@ from replog.errors import CommandFailed, ConfigError, Refused
 from shop_sm.answers import OrdersPage
 from shop_sm.client import ShopClient, page
 from shop_sm.model.currencies import DECIMALS
+from shop_sm.model.validation import identifier_refusal, is_identifier
 from shop_sm.queries import OrdersQuery
 from shop_sm.results import NeedsUpgrade
 from shop_sm.tools import cdnow_dataset
@@ -32,6 +33,7 @@ from shop_sm.tools.csv_files.table import Format
 from shop_sm.tools.lost_zeros import FileId, find_lost_zeros
 from shop_sm.tools.order_import import OrderImport, Tally, ids_of
 from shop_sm.tools.product_import import ProductImport, read_catalogue
+from shop_sm.tools.stock_count import StockCount
 
 from .connection import with_shop
 from .import_report import ProgressBar, Report, order_sums, other_orders, product_sums, reading
@@ -71,6 +73,7 @@ def import_product(
     decimal_mark: DecimalMark = None,
     date_order: DateOrder = None,
     update: bool = False,
+    counted_as: Annotated[str | None, Parameter(metavar="REFERENCE")] = None,
     keep_ids: KeepIds = False,
     dry_run: DryRun = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
@@ -88,37 +91,54 @@ def import_product(
     Args:
         update: Change the products that differ from the file. This replaces their stock too, unless you add
             `--column stock=`.
+        counted_as: Read the stock as a count of the shelves. Subtract the units of unpaid and unshipped orders, and
+            book the difference once under this reference. Import a count before you ship or receive more goods.
     """
+    if counted_as is not None and not is_identifier(counted_as):
+        raise ConfigError(str(identifier_refusal("--counted-as")))
     options = options_of(products.PRODUCT_TABLE, currency, column, decimal_mark, date_order)
     options = attrs.evolve(options, statuses=statuses_of(status, products.PRODUCT_STATUSES))
     load_catalogue = functools.cache(lambda: with_shop(endpoints, timeout, lambda shop: read_catalogue(Sender(shop))))
     with reading(file):
         found = products.read_products(file, options, load_catalogue)
+    if counted_as and all(one.stock is None for one in found.products):
+        raise ConfigError(f"--counted-as needs stock figures, but {file} has none; see --column stock=HEADER")
+    uncounted = [attrs.evolve(one, stock=None) for one in found.products] if counted_as else found.products
     before = load_catalogue()
     report = Report("product", found.format, found.notes, is_dry_run=dry_run)
 
     async def run(shop: ShopClient) -> None:
         with ProgressBar(len(found.products)) as bar:
             sender = Sender(shop)
-            job = ProductImport(sender, found.products, bar.advance)
+            job, count = ProductImport(sender, uncounted, bar.advance), StockCount(sender, counted_as or "")
             await job.check_price_limit()
             await job.compare(before)
-            report.new, report.changed = len(job.new), len(job.changed)
-            report.unchanged = len(found.products) - report.new - report.changed
             report.advice = "pass --update to change them" if job.changed and not update else ""
             if restocked := sum(one.stock is not None for one in job.changed.values()):
                 report.notes.append(
                     f"--update replaces the stock of {counted(restocked, 'product')} with the file's figure, so units "
-                    f"that were sold since the file was written go on sale again; {KEEP_STOCK}"
+                    f"that were sold since the file was written go on sale again; {KEEP_STOCK}, "
+                    "or `--counted-as REFERENCE` if the figures are a count of the shelves"
                 )
                 report.advice = report.advice and f"{report.advice}, and {KEEP_STOCK}"
             if not keep_ids:
                 skus: list[FileId] = [("sku", one.product.sku, one.line) for one in found.products]
                 await check_zeros(sender, report, (one for one in skus if one[2] in job.new), skus)
-            if (job.new or job.changed) and not (dry_run or report.is_refused):
+            if counted_as and not report.is_refused:
+                await count.compare(found.products)
+                deltas = [one.delta for one in count.pending.values()]
+                added, removed = sum(max(one, 0) for one in deltas), sum(max(-one, 0) for one in deltas)
+                effect = f"adds {counted(added, 'unit')} and removes {removed:,}" if deltas else "is already booked"
+                report.notes.append(f"the count {counted_as} {effect}")
+            recounted = {line for line, one in count.pending.items() if one.delta and line not in job.new}
+            report.new, report.changed = len(job.new), len(job.changed.keys() | recounted)
+            report.unchanged = len(found.products) - report.new - report.changed
+            if (job.new or job.changed or count.pending) and not (dry_run or report.is_refused):
                 async with writing(sender):
                     await job.write(job.new | job.changed)
-            report.written, report.differences, report.refusals = job.written, job.differences, job.refusals
+                    report.written = len(job.written_lines | await count.write(job.refusals))
+            report.notes += count.shortages.texts()
+            report.differences, report.refusals = job.differences, job.refusals
             if dry_run:
                 report.sums = product_sums((one.product, one.stock or 0) for one in found.products)
             else:

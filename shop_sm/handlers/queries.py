@@ -22,6 +22,8 @@ from shop_sm.answers import (
     OrdersPage,
     ProductAnswer,
     ProductsPage,
+    Shelf,
+    ShelvesAnswer,
     SpellingsAnswer,
     Totals,
 )
@@ -30,6 +32,7 @@ from shop_sm.limits import (
     EVENTS_KEPT,
     IDENTIFIER_CHARS_MAX,
     LOG_TIME_MS_MAX,
+    OPEN_ORDERS_READ_MAX,
     PAGE_MAX,
     SCANNED_PER_QUERY_MAX,
     SEARCHED_PER_QUERY_MAX,
@@ -37,9 +40,9 @@ from shop_sm.limits import (
 )
 from shop_sm.model import keys, records
 from shop_sm.model.context import load_context
-from shop_sm.model.pricing import owed_minor_of
+from shop_sm.model.pricing import owed_minor_of, units_left
 from shop_sm.model.records import ExplainedAdjustment, Product
-from shop_sm.model.validation import may_be_stored, short
+from shop_sm.model.validation import is_identifier, may_be_stored, short
 from shop_sm.order_status import Status
 from shop_sm.queries import (
     AdjustmentsQuery,
@@ -61,6 +64,7 @@ from shop_sm.queries import (
     ProductsQuery,
     Query,
     RefundsDueQuery,
+    ShelvesQuery,
     SpellingsQuery,
     StatusOrdersQuery,
     StockQuery,
@@ -126,6 +130,8 @@ def answer(view: StateView, query: Query) -> Answer:
             if not getattr(view, "long_queries", False):
                 return InvalidQuery("query", "would block this node, which has no long queries; use AuditQuery")
             return FullAudit(audit_all_records(view), totals(view))
+        case ShelvesQuery():
+            return shelves_answer(view, query)
         case TotalsQuery():
             return totals(view)
         case CartQuery():
@@ -329,6 +335,26 @@ def events_page(view: StateView, query: EventsQuery) -> Answer:
         number = int.from_bytes(key[1:], "big")
         events.append(EventAnswer(number, event.kind, event.subject, event.customer, event.at_ms))
     return EventsPage(events, max(1, next_event - EVENTS_KEPT) if next_event else 0, next_event)
+
+
+def shelves_answer(view: StateView, query: ShelvesQuery) -> Answer:
+    if len(query.skus) > SCANNED_PER_QUERY_MAX or not is_identifier(query.reference):
+        return InvalidQuery("skus, reference", f"must be at most {SCANNED_PER_QUERY_MAX} SKUs, and a valid reference")
+    open_units: dict[str, int] = {}
+    entries = (entry for prefix in (keys.UNPAID, keys.orders_at(Status.PAID)) for entry in view.scan(prefix))
+    for count, (_, order_id) in enumerate(entries):
+        if count == OPEN_ORDERS_READ_MAX and not getattr(view, "long_queries", False):
+            return InvalidQuery("query", f"over {count:,} open orders would block this node; set long_queries = True")
+        order = records.decode_order(view.get(keys.ORDER + order_id, b""))
+        for line, units in zip(order.lines, units_left(order), strict=True):
+            open_units[line.sku] = open_units.get(line.sku, 0) + max(units, 0)
+    shelves = []
+    for sku in query.skus:
+        product = find_product(view, sku)
+        booked = view.get(keys.adjustments(sku) + query.reference.encode()) if product else None
+        reason = getattr(records.decode_adjustment(booked), "reason", "") if booked else None
+        shelves.append(Shelf(product.on_hand if product else 0, open_units.get(sku, 0), reason))
+    return ShelvesAnswer(shelves)
 
 
 def adjustments_page(view: StateView, query: AdjustmentsQuery) -> Answer:

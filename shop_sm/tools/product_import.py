@@ -17,9 +17,10 @@ from shop_sm.queries import AdjustmentsQuery
 from shop_sm.results import InvalidField, Refusal
 
 from .concurrent_requests import Sender, batches, for_each
+from .csv_files.derived_skus import Catalogue
 from .csv_files.formula_escaping import clean
 from .csv_files.import_diagnostics import LineMessages
-from .csv_files.products import Catalogue, FileProduct
+from .csv_files.products import FileProduct
 from .csv_files.reader import Watch
 
 QUERIES_IN_FLIGHT = 32
@@ -37,7 +38,7 @@ class ProductImport:
 
     Attributes:
         new, changed: The commands for the products that ``compare`` found missing and different, by line number.
-        written: The number of products that ``write`` has stored.
+        written_lines: The lines that ``write`` has stored.
         differences, refusals: The lines that differ from the shop, and those that the shop refused.
     """
 
@@ -45,7 +46,7 @@ class ProductImport:
         self._sender, self._products, self._watch = sender, products, watch
         self.new: dict[int, ImportProduct] = {}
         self.changed: dict[int, ImportProduct] = {}
-        self.written = 0
+        self.written_lines: set[int] = set()
         self.differences, self.refusals = LineMessages(), LineMessages()
 
     async def check_price_limit(self) -> None:
@@ -94,7 +95,7 @@ class ProductImport:
                 if isinstance(result, Refusal):
                     self.refusals.add(line, str(result))
                 else:
-                    self.written += 1
+                    self.written_lines.add(line)
             self._watch("writing", len(lines))
 
         await for_each(batches(sorted(commands)), write_batch)

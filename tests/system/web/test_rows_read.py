@@ -71,6 +71,7 @@ QUERIES: dict[str, queries.Query] = {
     "days": queries.DaysQuery(),
     "audit page": queries.AuditQuery(b"o", 100),
     "full audit": queries.FullAuditQuery(),
+    "shelves": queries.ShelvesQuery([BEST_SELLER], "count"),
     "events": queries.EventsQuery(),
     "terms": queries.TermsQuery(CURRENCY),
     "commands": queries.CommandsQuery(),
@@ -193,6 +194,9 @@ GROWING = {
     ),
     (f"POST /desk/customers/{REGULAR}/forget", "commands"): Exemption(
         "Each of the customer's orders may have an address.", 3 * LARGE // 100
+    ),
+    ("shelves", "ShelvesQuery"): Exemption(
+        "A count reads two rows for each open order, which is one in nine.", LARGE // 4
     ),
     ("full audit", "FullAuditQuery"): Exemption("It checks every record and the records that it names.", 20 * LARGE),
 }

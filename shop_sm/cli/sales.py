@@ -1,0 +1,63 @@
+"""``shop sales``: show sales, returns and tax by the day on which each happened."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from datetime import UTC, datetime
+from zoneinfo import ZoneInfo
+
+from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, new_table, print_json, print_table
+from replog.errors import CommandFailed, ConfigError, Refused
+from shop_sm.client import ShopClient
+from shop_sm.model.bookings import bookings_of
+from shop_sm.model.money import format_money
+
+from .connection import with_shop
+from .import_report import ProgressBar
+from .output import day_text
+
+COLUMNS = ("SALES", "RETURNS", "NET", "TAX IN NET")
+
+
+def sales(
+    *, time_zone: str = "UTC", endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False
+) -> int:
+    """Show each day's sales, returns and tax. Only an import changes a day that is over.
+
+    A sale counts on the day of its payment. A later cancellation, return or refund of shipping counts on its own day.
+    Amounts include shipping and tax. The command reads every order.
+
+    Example: `shop sales --time-zone Asia/Jakarta`
+
+    Args:
+        time_zone: The time zone in which days begin. An imported order keeps the date that its file gave.
+    """
+    try:
+        zone = UTC if time_zone == "UTC" else ZoneInfo(time_zone)
+    except (LookupError, OSError, ValueError):
+        advice = "use a name like Europe/Berlin, and run `pip install tzdata` if this host has no time zones"
+        raise ConfigError(f"--time-zone {time_zone!r} is unknown; {advice}") from None
+    days: defaultdict[tuple[str, str], Counter[str]] = defaultdict(Counter)
+
+    async def read(shop: ShopClient) -> None:
+        with ProgressBar(sum(one.orders for one in (await shop.totals()).currencies)) as bar:
+            async for order in shop.orders(page_size=500):
+                bar.advance("reading orders", 1)
+                for at_ms, sold, returned, tax in bookings_of(order):
+                    day = datetime.fromtimestamp(at_ms // 1000, zone).date() if at_ms else day_text(order.booked_day)
+                    row = days[str(day), order.currency]
+                    row.update(sales_minor=sold, returns_minor=returned, net_minor=sold - returned, tax_minor=tax)
+
+    try:
+        with_shop(endpoints, timeout, read)
+    except CommandFailed as error:
+        raise Refused(f"the leader cannot list orders; start every replica with this release ({error})") from None
+    if json:
+        rows = [{"day": day, "currency": currency, **row} for (day, currency), row in sorted(days.items())]
+        print_json({"time_zone": time_zone, "days": rows})
+        return 0
+    table = new_table("DAY", *COLUMNS, right=COLUMNS)
+    for (day, currency), row in sorted(days.items()):
+        table.add_row(day, *(format_money(minor, currency) for minor in row.values()))
+    print_table(table)
+    return 0

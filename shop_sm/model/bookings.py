@@ -1,0 +1,49 @@
+"""Derive an order's sale and returns from the times and amounts that the order stores."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from shop_sm.answers import OrderAnswer
+from shop_sm.order_status import HOLDING, Holding, Status
+
+from .pricing import PPM, with_tax
+
+
+class Booking(NamedTuple):
+    """A sale or a return. Both include tax, and a return's ``tax_minor`` is negative.
+
+    ``at_ms`` is 0 for what happened before an import. That belongs to the order's own date, in every time zone.
+    """
+
+    at_ms: int
+    sales_minor: int
+    returns_minor: int
+    tax_minor: int
+
+
+def bookings_of(order: OrderAnswer) -> Iterator[Booking]:
+    """Yield each reduction since the order's payment, newest first, and then the sale as it was paid."""
+    if not order.paid_ms:
+        return
+    total_minor, tax_minor, left = order.total_minor, order.tax_minor, [units for _, units in order.lines_left]
+    if HOLDING[order.status] is not Holding.SOLD:
+        yield Booking(order.closed_ms, 0, total_minor, -tax_minor)
+    for part in reversed([one for one in order.cancellations if one.is_owed]):
+        total_minor += part.value_minor
+        left = [units + gone for units, gone in zip(left, part.units, strict=True)]
+        after_minor, tax_minor = tax_minor, tax_within(order, left, total_minor)
+        yield Booking(part.at_ms, 0, part.value_minor, after_minor - tax_minor)
+    is_history = order.is_imported and order.imported_status is not Status.PLACED
+    returns_minor = max(order.refunded_before_minor, -total_minor, 0)  # an imported refund or credit note
+    yield Booking(0 if is_history else order.paid_ms, total_minor + returns_minor, returns_minor, tax_minor)
+
+
+def tax_within(order: OrderAnswer, units: list[int], total_minor: int) -> int:
+    """Return the tax in an earlier total. The order lacks its earlier shipping charge, so this inverts ``with_tax``."""
+    goods = [line.price_minor * count for line, count in zip(order.lines, units, strict=True)]
+    gross_minor = total_minor - sum(with_tax(minor, order.tax_ppm) for minor in goods)
+    shipping_minor = gross_minor * PPM // (PPM + order.tax_ppm)
+    shipping_minor += with_tax(shipping_minor, order.tax_ppm) < gross_minor
+    return total_minor - sum(goods) - shipping_minor

@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
 NGINX = ROOT / ".venv" / "nginx"
-PAGES = ("docs/operate/proxy.md", "docs/reference/gateway-rules.md")
-EXAMPLES = {block.kind: block.text for page in PAGES for block in blocks((ROOT / page).read_text())}
+GATEWAY_RULES = ROOT / "docs/reference/gateway-rules.md"
+EXAMPLES = {block.kind: block.text for block in blocks(GATEWAY_RULES.read_text())}
 TOKEN = "0123456789abcdef"
 FLAGS = ["--no-proxy-server", "--host-resolver-rules=MAP *.example.com 127.0.0.1, MAP * ~NOTFOUND", "--disable-quic"]
 MAIN_CONFIG = """

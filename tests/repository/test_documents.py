@@ -88,12 +88,3 @@ def test_the_verification_page_lists_every_checker() -> None:
     table = (ROOT / "docs/internals/verification.md").read_text().partition("\n| checker |")[2].partition("\n\n")[0]
     documented = [name for cell in re.findall(r"^\| ([^|-]+) \|", table, re.MULTILINE) for name in cell.split(", ")]
     assert sorted(documented) == sorted(set(checkers()))
-
-
-@pytest.mark.parametrize("page", ["architecture", "verification"])
-def test_paths_relative_to_the_package_exist(page: str) -> None:
-    names = re.findall(
-        r"`((?!replog/|tests/|shop_sm/)\w+/[\w/]+\.py)`", (ROOT / f"docs/internals/{page}.md").read_text()
-    )
-    assert names
-    assert not [name for name in names if not (ROOT / "replog" / name).exists()]

@@ -62,6 +62,23 @@ def test_the_files_and_tests_that_a_page_names_exist(page: Path) -> None:
 
 
 @each_page
+def test_the_relative_paths_in_prose_exist(page: Path) -> None:
+    """A path starts at the repository or the package. A bare file name lies beside the previous path of its paragraph.
+
+    Without such a path, a bare name is one of the reader's own files.
+    """
+    missing = []
+    for paragraph in re.split(r"\n(?=[\n|-])", prose(page)):
+        folder = None
+        for name in re.findall(r"(?<!\[)`(\w[\w/]*\.py)`", paragraph):
+            if "/" in name:
+                folder = Path(name).parent
+            if folder and not any((base / folder / Path(name).name).exists() for base in (ROOT, ROOT / "replog")):
+                missing.append(name)
+    assert not missing
+
+
+@each_page
 def test_the_commands_and_flags_that_a_page_names_exist(page: Path) -> None:
     known = commands.commands()
     for text in re.findall(r"`(replog [a-z][^`\n]*)`", page.read_text()):

@@ -77,6 +77,7 @@ PRICES = {"tea": 250, "pot": 1_999, "cup": 499, "gift": 0}
 SKUS = list(PRICES)
 OPENING = 4
 PAY_WITHIN_MS = 1_500
+_RUSH_PERIOD = 16
 
 
 class ShopWorkload:
@@ -121,6 +122,18 @@ class ShopWorkload:
         if kind == 8:
             return of_version_4(random, client, number)
         return Batch([*steps, *goods(random.choice(SKUS), client, number)])
+
+
+class _WorkloadWithRushes(ShopWorkload):
+    """Regularly sends the whole setup as one command, and then consecutive orders that replicas can apply as a run."""
+
+    def choose(self, random: random_module.Random, client: int, number: int) -> Command:
+        if number % _RUSH_PERIOD == 1:
+            deliveries = [command for sku in SKUS for command in goods(sku, client, number, units=10)]
+            return Batch([*deliveries, *opening(client, number)])
+        if 1 < number % _RUSH_PERIOD <= OPENING:
+            return order_of(client, number)
+        return super().choose(random, client, number)
 
 
 def opening(client: int, number: int) -> list[SingleCommand]:
@@ -204,8 +217,8 @@ def of_version_4(random: random_module.Random, client: int, number: int) -> Comm
     return Batch(steps)
 
 
-def goods(sku: str, client: int, number: int) -> list[SingleCommand]:
-    return [PutProduct(sku, sku.title(), PRICES[sku], "USD"), AdjustStock(sku, 4, f"delivery-{client}-{number}")]
+def goods(sku: str, client: int, number: int, units: int = 4) -> list[SingleCommand]:
+    return [PutProduct(sku, sku.title(), PRICES[sku], "USD"), AdjustStock(sku, units, f"delivery-{client}-{number}")]
 
 
 def customer_of(client: int) -> str:
@@ -252,4 +265,4 @@ def some_query(random: random_module.Random, client: int) -> Query:
 
 def sim_workload() -> ShopWorkload:
     """Return the shop's simulator workload. ``replog sim`` looks up this function by name."""
-    return ShopWorkload()
+    return _WorkloadWithRushes()

@@ -24,23 +24,23 @@ class TimeSlice:
     The amount doubles while time remains, and drops to 1 when a time slice runs out.
     """
 
-    __slots__ = ("_single_steps_left", "_step", "is_time_over", "left", "step_max")
+    __slots__ = ("_single_steps_left", "is_time_over", "left", "step", "step_max")
 
     def __init__(self) -> None:
         self.is_time_over: Callable[[], bool] = never
         """The caller's check for the end of its time slice."""
         self.step_max = STEP_MAX
         self._single_steps_left = 0
-        self._step = self.left = 1
+        self.step = self.left = 1
         """The units of work left in this step. It can be negative, because a submission's first command always runs."""
 
     def begin_slot(self) -> None:
         """Refill the allowance of work that may be applied before the next clock check, because a new slot starts."""
-        self.left = self._step
+        self.left = self.step
 
     def expect_slow_work(self) -> None:
         """Take single steps for a while. Otherwise a few cheap commands would let several slow ones share a step."""
-        self._single_steps_left, self._step, self.left = SINGLE_STEPS, 1, min(self.left, 1)
+        self._single_steps_left, self.step, self.left = SINGLE_STEPS, 1, min(self.left, 1)
 
     def should_yield(self) -> bool:
         """Return whether the time slice has ended, so that the applier must yield to the event loop.
@@ -51,5 +51,5 @@ class TimeSlice:
             return False
         is_over = self.is_time_over()
         self._single_steps_left -= 1
-        self._step = self.left = 1 if is_over or self._single_steps_left > 0 else min(2 * self._step, self.step_max)
+        self.step = self.left = 1 if is_over or self._single_steps_left > 0 else min(2 * self.step, self.step_max)
         return is_over

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import accumulate
+
 import pytest
 
 from replog.sim import run_seed
+from shop_sm.handlers import order_runs
+from shop_sm.order_status import Status
 
 SEEDS = 20
 
@@ -19,6 +23,18 @@ def test_no_seed_breaks_an_invariant_of_the_shop(first: int) -> None:
         assert result.violation is None, f"replog sim --state-machine shop_sm:Shop --replay {seed}: {result.violation}"
         commands_applied += result.commands_applied
     assert commands_applied > 500
+
+
+@pytest.mark.slow
+def test_the_seeds_apply_runs() -> None:
+    counts = (run_seed(seed, state_machine="shop_sm:Shop").faults.get("command_in_run", 0) for seed in range(20))
+    assert any(total > 10 for total in accumulate(counts))
+
+
+@pytest.mark.slow
+def test_a_run_that_differs_from_apply_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(order_runs, "EVENTS", {Status.PLACED: "order.paid"})
+    assert any(run_seed(seed, state_machine="shop_sm:Shop").violation for seed in range(20))
 
 
 @pytest.mark.slow

@@ -161,13 +161,15 @@ def test_an_omission_counts_only_from_a_listed_member_before_the_first_promise(h
     assert node.replica.status().is_voting
 
 
-@pytest.mark.parametrize("has_voted", [False, True])
+@pytest.mark.parametrize(("has_voted", "genesis"), [(False, b""), (False, b"ours"), (True, b"ours")])
 @pytest.mark.parametrize(
     ("incarnation", "has_leader", "votes"), [(b"old", True, False), (b"old", False, True), (b"", True, True)]
 )
-def test_a_sole_founder_stops_until_its_restart_for_a_member_with_a_leader(has_voted, incarnation, has_leader, votes):
+def test_a_sole_founder_stops_until_its_restart_for_a_member_with_a_leader(
+    has_voted, genesis, incarnation, has_leader, votes
+):
     node = Founder(has_voted=has_voted, founders=Membership(1, (N2,)))
-    node.genesis = b"ours"
+    node.genesis = genesis
     node.check.on_refused(RefusedByPeer(N3, "elsewhere:1", is_about_incarnation=False), 2.0)
     assert node.replica.status().is_voting
     facts = {"genesis": b"theirs", "uptime_s": 100.0, "is_authenticated": True}

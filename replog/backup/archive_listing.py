@@ -13,7 +13,7 @@ import attrs
 from replog.errors import Damaged, Refused
 from replog.storage.files.header import PAGE_BYTES
 
-from .segment_file import Segment, read_segment_header, segment_name
+from .segment_file import Segment, damage_of, read_segment_header, segment_name
 
 _NAME: Final = re.compile(r"(\d{20})-(\d{20})\.segment")
 
@@ -97,10 +97,15 @@ def list_archive(folder: Path) -> ArchiveListing:
 def _describe_other_file(path: Path) -> list[str]:
     """Return a warning if a file without a segment's name may hold slots. The operator may have set it aside."""
     with suppress(Damaged, Refused, OSError):
-        if path.is_dir() and any(path.glob("*.segment")):
+        if path.is_dir() and any(path.rglob("*.segment")):
             return [f"the segments in {path} are ignored; to use them, move them to {path.parent}."]
         if path.stat().st_size >= PAGE_BYTES:  # opening a pipe would block
-            name = segment_name(read_segment_header(path).facts)
+            segment = read_segment_header(path)
+            name = segment_name(segment.facts)
+            if damage_of(segment):
+                return [f"{path} is ignored: it is a damaged copy of {name}."]
+            if path.with_name(name).exists():
+                return [f"{path} is ignored, because {name} has the same slots."]
             return [f"{path} is ignored because of its name; to use it, rename it to {name}."]
     if _NAME.search(path.name):
         return [f"{path} is ignored, because it is not a segment; unpack it if it is compressed or encrypted."]

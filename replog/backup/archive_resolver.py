@@ -10,6 +10,7 @@ the other segments that have the same slots with it. A segment inherits the verd
 |---|---|
 | The same timestamped value, or the same log time at a slot (P11) | The same log |
 | Another value or log time, before any agreement | Another log, which is ignored |
+| Later slots with an earlier log time | Another log |
 | Another value after an agreement | A fork, at which the route ends |
 | None: the chain merely starts at the next slot | A join, which only a later digest can confirm |
 """
@@ -17,7 +18,7 @@ the other segments that have the same slots with it. A segment inherits the verd
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import attrs
 
@@ -36,7 +37,7 @@ class Route:
     Attributes:
         last_slot, time_ms: The slot and the log time at which the route ends.
         digests: The replicas' state digests on the route, in hex.
-        joins: The slots after which the route takes a chain that may be of another log.
+        joins: The segments at which the route takes a chain that may be of another log, by the slot before.
         is_anchored: Whether a chain is known to have the state's own slot.
         gap: Which slots are missing before a later chain that was begun anew; empty if none, or the target was reached.
         obstacle: The error for a reader that needs the slot after ``last_slot``.
@@ -47,7 +48,7 @@ class Route:
     time_ms: int
     segments: list[Segment] = attrs.field(factory=list)
     digests: dict[Slot, str] = attrs.field(factory=dict)
-    joins: list[Slot] = attrs.field(factory=list)
+    joins: dict[Slot, Segment] = attrs.field(factory=dict)
     is_anchored: bool = False
     gap: str = ""
     obstacle: Exception | None = None
@@ -73,6 +74,11 @@ class ArchiveResolver:
         """The log time at the end of each segment according to its chain, by link."""
         for segment in self._segments:
             self._end_ms[segment.link] = max(segment.facts.time_ms, self._end_ms.get(segment.facts.previous, 0))
+        self._latest_ms = dict(self._end_ms)
+        """The log time at the end of each segment's whole chain, by link."""
+        for segment in reversed(self._segments):
+            previous = segment.facts.previous
+            self._latest_ms[previous] = max(self._latest_ms[segment.link], self._latest_ms.get(previous, 0))
 
     def resolve(self, through: Slot | None = None, until_ms: int | None = None) -> Route:
         """Return the route up to either limit, or as far as it leads."""
@@ -119,16 +125,16 @@ class ArchiveResolver:
             if best is None:
                 return
             if not self._verdict(best) and route.last_slot:
-                route.joins.append(route.last_slot)
+                route.joins[route.last_slot] = best
             self._is_same_log[best.link] = True
             route.segments.append(best)
             self._compare_with(best)
 
-    def _rank(self, segment: Segment) -> tuple[bool, bool, bool, int]:
+    def _rank(self, segment: Segment) -> tuple[bool, bool, float]:
         """Rank a segment that has the next slot; lower is better. Without evidence, the next in time comes first."""
-        route, time_ms = self._route, segment.facts.time_ms
+        route = self._route
         is_linked = bool(route.segments) and segment.facts.previous == route.segments[-1].link
-        return not is_linked, not self._verdict(segment), 0 < time_ms < route.time_ms, time_ms
+        return not is_linked, not self._verdict(segment), self._latest_ms[segment.link] or math.inf
 
     def _compare_with(self, taken: Segment | None) -> None:
         """Extend the route by ``taken``, and judge the other segments that have its slots or the next one."""
@@ -150,6 +156,7 @@ class ArchiveResolver:
                 route.digests[facts.digest_slot] = facts.digest
         if taken is not None and forks:
             self._end_at_fork(min(forks), taken, forks[min(forks)], before_ms)
+        self._ignore_earlier(one for one in self._current if one.facts.last_slot > route.last_slot)
         self._current = [
             one for one in self._current if one.facts.last_slot > route.last_slot and self._verdict(one) is not False
         ]
@@ -197,14 +204,11 @@ class ArchiveResolver:
     def _explain_end(self) -> Exception | None:
         """Return the error for a route that ends before its target, or None if no file is damaged or lost."""
         route, listing, end = self._route, self._listing, self._route.last_slot
-        for segment in reversed(self._waiting):  # a later slot cannot have an earlier log time
-            if self._verdict(segment) is not False and 0 < self._end_ms[segment.link] < route.time_ms:
-                self._ignore(segment)
+        self._ignore_earlier(reversed(self._waiting))
+        flaws = self._attribute_unreadable()
         usable = self.usable_segments()
         later = [segment for segment in usable if segment.facts.first_slot > end + 1]
-        foreign_ends = {one.facts.last_slot for one in set(listing.segments) - set(usable)} - {end}
-        flaws = [flaw for one, flaw in self._damaged.items() if self._verdict(one) is not False]
-        flaws += [flaw for flaw in listing.unreadable if flaw.first_slot - 1 not in foreign_ends]
+        flaws += [flaw for one, flaw in self._damaged.items() if self._verdict(one) is not False]
         following_slot = later[0].facts.first_slot if later else math.inf
         flaws = [flaw for flaw in flaws if flaw.last_slot > end and flaw.first_slot < following_slot]
         if flaws:
@@ -221,6 +225,21 @@ class ArchiveResolver:
             why = route.gap or f"the archive {listing.folder} ends at slot {end:,}"
             return Refused(f"cannot restore to slot {self._through:,}: {why}.")
         return None
+
+    def _attribute_unreadable(self) -> list[Flaw]:
+        """Return the unreadable files that may be of this log. Ignore what continues another log beyond the route."""
+        foreign = set(self._listing.segments) - set(self.usable_segments())
+        ends, flaws = {segment.facts.last_slot for segment in foreign} - {self._route.last_slot}, []
+        continued: set[int] = set()
+        for flaw in self._listing.unreadable:
+            if flaw.last_slot > self._route.last_slot and (flaw.first_slot - 1 in ends or flaw.first_slot in continued):
+                continued.add(flaw.last_slot + 1)
+            else:
+                flaws.append(flaw)
+        for segment in self._waiting:
+            if segment.facts.first_slot in continued and segment.facts.previous:
+                self._ignore(segment)
+        return flaws
 
     def _explain_start(self, later: list[Segment]) -> Exception:
         """Return the error for an archive that does not reach the state's slot."""
@@ -262,6 +281,12 @@ class ArchiveResolver:
             return verdicts.setdefault(segment.link, verdicts[segment.facts.previous])
         return verdicts.get(segment.link)
 
+    def _ignore_earlier(self, segments: Iterable[Segment]) -> None:
+        """Ignore the chains that reach beyond the route's last slot, and end before its log time."""
+        for segment in segments:
+            if self._verdict(segment) is None and 0 < self._latest_ms[segment.link] < self._route.time_ms:
+                self._ignore(segment)
+
     def _ignore(self, segment: Segment) -> None:
         self._is_same_log[segment.link] = False
         self._route.warnings.append(
@@ -291,7 +316,7 @@ def check_archive(listing: ArchiveListing) -> tuple[list[str], list[str]]:
     """Read every segment, and return the archive's damage and its warnings. Raises ``OSError``."""
     problems, warnings = [], list(listing.misnamed)
     for flaw in listing.flaws:
-        if isinstance(flaw.error, OSError):
+        if isinstance(flaw.error, PermissionError):
             raise flaw.error
         problems.append(str(flaw.error))
     problems += filter(None, map(damage_of, listing.segments))

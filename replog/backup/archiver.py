@@ -301,8 +301,9 @@ class Archiver:
                 (status.compacted_through for status in statuses.values() if status.chosen_through), default=0
             )
         )
-        listing = await self._retrying(partial(_list_readable, self._folder), is_starting=True)
-        segments = sorted(listing.segments, key=lambda segment: (segment.facts.last_slot, segment.facts.first_slot))
+        read = list_archive if self._options.begins_anew else _list_readable
+        listing = await self._retrying(partial(read, self._folder), is_starting=True)
+        segments = sorted(listing.segments, key=lambda segment: (segment.facts.last_slot, -segment.facts.first_slot))
         if segments and segments[-1].facts.cluster_id != self._cluster_id:
             raise Refused(
                 f"{self._folder} is the archive of cluster {segments[-1].facts.cluster_id}, not of "
@@ -314,7 +315,7 @@ class Archiver:
             if not self._options.begins_anew and flaw.last_slot > end:
                 raise _stopping(flaw.error)
         self._through = Slot(max(log_begins - 1, end))
-        while chain and (damage := await self._retrying(partial(damage_of, chain[-1]), is_starting=True)):
+        while chain and (damage := await self._retrying(partial(self._damage_of, chain[-1]), is_starting=True)):
             if not self._options.begins_anew:
                 raise _stopping(damage)
             self._report_once(damage)
@@ -338,7 +339,7 @@ class Archiver:
         """Queue the intact segments of every chain for shipping, and report the others, which stay in the directory."""
         damaged = list(listing.unreadable)
         for segment in segments:
-            if damage := await self._retrying(partial(damage_of, segment), is_starting=True):
+            if damage := await self._retrying(partial(self._damage_of, segment), is_starting=True):
                 damaged.append(Flaw(segment.facts.first_slot, segment.facts.last_slot, Damaged(damage)))
             else:
                 self._unsent.append(segment)
@@ -347,6 +348,15 @@ class Archiver:
         # Shipped segments are deleted, so only a missing segment after an intact one is a hole.
         waiting = ArchiveListing(self._folder, self._unsent, damaged)
         self._judge_flaws(waiting.holes, waiting.chain_to(self._last))
+
+    def _damage_of(self, segment: Segment) -> str:
+        """Verify a segment at startup. A new chain must be able to begin after a lasting read error too."""
+        try:
+            return damage_of(segment)
+        except OSError as error:
+            if not self._options.begins_anew:
+                raise
+            return f"{segment.path}: {error.strerror}."
 
     def _judge_flaws(self, flaws: Sequence[Flaw], chain: Sequence[Segment]) -> None:
         """Raise ``Damaged`` for a flaw that breaks the chain that the archiver extends. Report the others."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -145,7 +146,9 @@ def surplus(backups: Iterable[StoredBackup], keep: dict[str, int]) -> tuple[list
     """
     is_intact = cache(_is_intact)
     gone: list[StoredBackup] = []
-    backups = sorted((backup for backup in backups if not backup.is_named), reverse=True)
+    backups = sorted(backups, reverse=True)
+    named = {backup for backup in backups if backup.is_named}
+    backups = [backup for backup in backups if backup not in named]
     damaged = [backup for backup in backups if not backup.cluster_id]
     for (cluster_id, genesis), own in sorted(by_log(backups).items()):
         rivals = own if genesis else [backup for backup in backups if backup.cluster_id == cluster_id]
@@ -155,8 +158,8 @@ def surplus(backups: Iterable[StoredBackup], keep: dict[str, int]) -> tuple[list
             if kept.issuperset(own) or not (bad := sorted(backup for backup in kept if not is_intact(backup.path))):
                 break
             damaged += bad
-        linked = {backup.path.resolve() for backup in kept}  # a kept name may be a symbolic link
-        gone += [backup for backup in own if backup.path.resolve() not in linked]
+        linked = {os.path.realpath(backup.path) for backup in kept | named}  # a kept name may be a symbolic link
+        gone += [backup for backup in own if os.path.realpath(backup.path) not in linked]
     return gone, damaged
 
 

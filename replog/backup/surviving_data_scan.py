@@ -25,7 +25,14 @@ from replog.paxos.quorum_loss_recovery import RecoverableLog, SurvivingLog, has_
 from replog.paxos.values import NO_OP, STAMPS_SLOTS, decode_membership, stamp_of
 from replog.storage.datadir.cluster_fingerprint_file import read_genesis_file
 from replog.storage.datadir.first_release_migration import refuse_first_release
-from replog.storage.datadir.layout import LOG_FOLDER, STATE_FOLDER, holder_of, read_identity, refuse_unformatted
+from replog.storage.datadir.layout import (
+    IDENTITY_FILE,
+    LOG_FOLDER,
+    STATE_FOLDER,
+    holder_of,
+    read_identity,
+    refuse_unformatted,
+)
 from replog.storage.log.environment import UNUSABLE_LOG_ADVICE
 from replog.storage.log.interface import Identity
 from replog.storage.log.read_only import PinnedLog, open_pinned_log
@@ -170,7 +177,7 @@ def _inspect_all(
     for path, problem in unreadable.items():
         remnant, outcome = _inspect_state(path), "Its state counts"
         if remnant is None:
-            outcome = "It has no usable state either"
+            outcome = "Its state is left out too, because that or its identity file is missing or corrupt"
         elif found and not (remnant.genesis and any(one.genesis for one in found.values())):
             outcome = (
                 f"Its state at slot {remnant.state_through:,} is left out too, because it may be from another cluster "
@@ -186,7 +193,7 @@ def _inspect_all(
 
 def _inspect_state(path: Path) -> SurvivingDirectory | None:
     """Inspect a directory without its log. Return None unless its identity and its state are intact."""
-    identity, (state_through, _, mark, _) = read_identity(path), _state(path)
+    identity, (state_through, _, mark, _) = _identity(path), _state(path)
     if identity is None or not state_through:
         return None
     return SurvivingDirectory(
@@ -204,15 +211,18 @@ def _inspect_state(path: Path) -> SurvivingDirectory | None:
 
 def _inspect(path: Path, tell: ProgressCallback) -> SurvivingDirectory:
     tell(f"reading {path}")
-    refuse_unformatted(path)
+    if not any((path / name).is_dir() for name in (LOG_FOLDER, STATE_FOLDER)):
+        refuse_unformatted(path)
     if holder := holder_of(path):
         raise Refused(f"{path} is used by process {holder}: stop that node first.")
     refuse_first_release(path)
     problems: list[str] = []
     with open_pinned_log(path / LOG_FOLDER) as log:
-        identity = read_identity(path) or log.identity()
+        identity = _identity(path) or log.identity()
         scan = log.scan()
         distrust = _distrust(log) or scan.distrust()
+        if not (path / IDENTITY_FILE).exists():
+            distrust = distrust or "its identity file is missing"
         membership = newest(_membership(log, identity), read_members(path / STATE_FOLDER))
         chosen_through, last = log.chosen_through, log.last_slot() or BEFORE_LOG
         records = [record for _, record in log.slots(chosen_through + 1, last + 1)]
@@ -239,6 +249,10 @@ def _inspect(path: Path, tell: ProgressCallback) -> SurvivingDirectory:
         genesis=genesis,
         mark=hashlib.sha256((log_mark + state_mark).encode()).hexdigest(),
     )
+
+
+def _identity(path: Path) -> Identity | None:
+    return read_identity(path) if (path / IDENTITY_FILE).exists() else None
 
 
 def _distrust(log: PinnedLog) -> str:

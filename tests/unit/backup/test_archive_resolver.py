@@ -19,9 +19,12 @@ from replog.backup.restore import RestoreTarget, restore_backup
 from replog.backup.segment_file import Segment, SegmentFacts
 from replog.errors import Damaged, Refused
 from tests.call_counts import count_lines
+from tests.unit.cli.conftest import replog
 from tests.unit.node.machines import Ledger
 
 from .untidy_archives import BACKUP_SLOTS, LAST, KnownLog, generate, tear
+
+__all__ = ["replog"]
 
 
 @pytest.fixture(scope="module")
@@ -165,12 +168,57 @@ def test_the_first_chain_after_the_backup_needs_no_digest(logs, folder, restore)
 
 def test_damage_in_a_chain_of_another_cluster_refuses_nothing(logs, folder, restore):
     logs.own.write(folder, 1, 20)
-    _, torn, empty = logs.later.write(folder, 12, 18, 30, 35)
+    _, torn, *empty, _ = logs.later.write(folder, 12, 18, 30, 33, 35, 38)
     tear(torn)
-    empty.path.write_bytes(b"")
+    for segment in empty:
+        segment.path.write_bytes(b"")
     restored = restore()
     assert (restored.stood.digest.hex(), restored.gap) == (logs.own.digests[20], "")
     assert "another cluster" in restored.warnings[0]
+
+
+@pytest.mark.parametrize("first", [21, 25])
+def test_a_later_chain_with_an_earlier_log_time_is_ignored(logs, folder, restore, first):
+    logs.own.write(folder, 1, 20)
+    logs.earlier.write(folder, first, 30)
+    restored = restore(time_ms=logs.own.times_ms[20])
+    assert (restored.stood.digest.hex(), len(restored.warnings)) == (logs.own.digests[20], 1)
+
+
+def test_evidence_and_then_the_log_time_decide_between_two_chains(logs, folder, restore):
+    (first,) = logs.own.write(folder, 1, 20)
+    logs.own.write(folder, 21, 30)
+    logs.later.write(folder, 21, 21, 26)
+    assert restore().stood.digest.hex() == logs.own.digests[30]
+    logs.own.write(folder, 21, 30, previous=first)
+    logs.forked.write(folder, 25, 26)
+    logs.own.write(folder, 21, 24, has_digests=False)
+    assert restore().stood.digest.hex() == logs.own.digests[30]
+
+
+@pytest.mark.parametrize("name", ["{}.tmp", "copy", "2027/01/{}"])
+def test_a_misplaced_segment_is_named_and_never_advised_to_replace_a_good_one(logs, folder, restore, name):
+    path = logs.own.write(folder, 1, 20, 30)[1].path
+    (moved := folder / name.format(path.name)).parent.mkdir(parents=True, exist_ok=True)
+    path.rename(moved)
+    assert "to use" in restore().warnings[0]
+    shutil.copy(moved, path)
+    assert "rename" not in restore().warnings[0]
+
+
+def test_the_commands_print_the_warnings_and_the_slot_that_works(logs, folder, replog):
+    segments = [*logs.own.write(folder, 1, 3, 5, 15, 20), *logs.own.write(folder, 25, 30)]
+    segments[1].path.unlink()
+    words = ["--archive", folder, "--state-machine", "tests.unit.node.machines:Ledger", "--json"]
+    done = replog("restore", logs.own.backup(10), folder.with_name("one"), *words)
+    hole, gap = done.fields["warnings"]
+    assert (done.code, hole in done.err, gap in done.err, "21 to 24" in done.fields["gap"]) == (0, True, True, True)
+    segments[3].path.unlink()
+    segments[3].path.symlink_to("nowhere")
+    done = replog("restore", logs.own.backup(10), folder.with_name("two"), *words)
+    assert (done.code != 0, "--slot 15" in done.err) == (True, True)
+    done = replog("archive", folder, "--check", "--json")
+    assert (done.code, len(done.fields["warnings"]), len(done.fields["segments"])) == (5, 1, 3)
 
 
 def test_a_fork_is_refused_only_before_the_target(logs, folder, restore):
@@ -182,6 +230,7 @@ def test_a_fork_is_refused_only_before_the_target(logs, folder, restore):
     for target in ({"slot": 24}, {"time_ms": logs.own.times_ms[24]}):
         assert restore(**target).stood.digest.hex() == logs.own.digests[24]
     assert theirs.path.name in check_archive(list_archive(folder))[0][0]
+    assert stored_source(logs.own.backup(10), folder).last_slot < 25
 
 
 def test_a_gap_is_a_warning_unless_the_target_is_beyond_it(logs, folder, restore):

@@ -193,3 +193,9 @@ def test_a_state_without_its_log_must_be_of_the_same_cluster(quick_path: Path, s
     shutil.rmtree(broken / "state")
     with pytest.raises(Damaged, match="restore a backup"):
         make_plan([broken])
+
+
+def test_a_log_without_its_identity_file_gives_its_slots(quick_path: Path) -> None:
+    ((directory := logged(quick_path / "n3")) / "identity").unlink()
+    plan = make_plan([directory])
+    assert (plan.through, plan.lost) == (10, ["n3"])

@@ -134,6 +134,8 @@ def test_a_backup_with_a_custom_name_is_listed_but_never_pruned(tmp_path: Path) 
     assert named in [backup.path for backup in found]
     gone, damaged = surplus(found, parse_keep("1d"))
     assert (len(gone), named in [backup.path for backup in gone], damaged) == (2, False, [])
+    (tmp_path / "keep.backup").symlink_to(gone[0].path)
+    assert surplus(list_backups(tmp_path), parse_keep("1d"))[0] == gone[1:]
 
 
 def test_backups_are_listed_newest_first_by_file_name(tmp_path: Path) -> None:

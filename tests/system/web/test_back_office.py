@@ -203,9 +203,9 @@ async def test_prices_show_the_added_tax_and_shipping(site: ShopSite) -> None:
     ("url", "changes"),
     [
         ("/desk/terms", {"tax": "101"}),
-        ("/desk/terms", {"shipping": "99999999"}),
+        ("/desk/terms", {"shipping": "10000000000.01"}),
         ("/desk/terms", {"free_from": "9" * 15}),
-        ("/desk/products/sencha", {"price": "99999999"}),
+        ("/desk/products/sencha", {"price": "10000000000.01"}),
         ("/desk/products/sencha", {"picture_url": "x" * 501}),
     ],
 )

@@ -105,3 +105,11 @@ def test_a_variant_that_is_on_sale_twice_must_be_repaired_first(
     assert run_import("product", file, "--update").code == 2
     log.shop.do(repair)
     assert (run_import("product", file, "--update").code, prices(log)) == (0, {"S": 3, "shoe-41": 2})
+
+
+def test_a_withdrawn_variant_takes_its_new_sku(log: MemoryLog, run_import: Import) -> None:
+    run_import("product", SHOES)
+    log.shop.do(c.WithdrawProduct("shoe-41"))
+    for _ in range(2):
+        assert run_import("product", SHOES.replace("41,S", "41,OWN")).code == 0
+        assert (prices(log)["OWN"], log.shop.product("shoe-41").is_withdrawn) == (2, True)

@@ -11,6 +11,8 @@ elsewhere.
 For speed, ``LeafShapes`` caches the shapes of valid leaves. A shape is the offsets, sizes and flags of a leaf's
 records, and a log has few distinct shapes. For a leaf of a known shape, only the keys need checking. Any other leaf is
 checked record by record.
+
+The walks also tell the kernel which pages they will read next. ``prefetch`` uses that for scans with LMDB's cursor.
 """
 
 from __future__ import annotations
@@ -18,7 +20,8 @@ from __future__ import annotations
 import functools
 import operator
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from operator import itemgetter
 from typing import Any, Final
@@ -90,9 +93,13 @@ _BRANCH, _LEAF, _OVERFLOW = 0x01, 0x02, 0x04
 _BIG_DATA, _SUB_TREE = 0x01, 0x02
 _NO_PAGE: Final = 2**64 - 1
 
-_RUN_BYTES_MAX: Final = 256 * 1024
+_RUN_BYTES_MAX: Final = 128 * 1024
 """The most bytes to read at once, so that the pages are checked while they are still in the CPU cache."""
+READS_AHEAD: Final = 16
+"""The number of reads that a walk requests in advance. It is small, because the log's writes may queue behind them."""
 
+_LEAF_NODE = struct.Struct("<IHH")  # value size, flags, key size
+_FLAGS_AT: Final = 4
 _NODE = struct.Struct("<HHHH")  # size or page number, its upper half, flags (a branch: more page number), key size
 _PAGE_NUMBER = struct.Struct("<Q")
 
@@ -100,6 +107,10 @@ _Records = list[tuple[bytes, int, bytes]]
 """The (key, flags, data) of each record of one page, in key order."""
 _Bounds = Sequence[bytes | None]
 """The key bounds of a branch page's children: ``bounds[i] <= key < bounds[i + 1]``. None means unbounded."""
+_Extent = tuple[bytes, range]
+"""The lowest key that needs some consecutive pages, and their numbers."""
+Expect = Callable[[int, int], None]
+"""Receives the offset and the length of a read that will follow soon."""
 RecordProgress = Callable[[str, int, int], None]
 """Receives the description of a pass over a file, the number of records that it has read, and their total."""
 
@@ -140,13 +151,15 @@ class Layout:
     is_older_ours: bool
 
 
-def check_pages(read: Read, size: int, layout: Layout, progress: RecordProgress = no_progress) -> PageReport:
+def check_pages(
+    read: Read, size: int, layout: Layout, progress: RecordProgress = no_progress, expect: Expect | None = None
+) -> PageReport:
     """Check both root pages and every page of the newest tree.
 
     Raises:
         Damaged: A page is invalid. The message names the page.
     """
-    return _Check(read, size, layout, progress).run()
+    return _Check(read, size, layout, progress, expect).run()
 
 
 def check_roots(read: Read, size: int, layout: Layout) -> UnfinishedCommit | None:
@@ -169,13 +182,23 @@ def records_from(read: Read, size: int, layout: Layout, name: bytes, start: byte
     return _Check(read, size, layout).records_from(name, start)
 
 
-def free_page_runs(read: Read, size: int, layout: Layout, freed_before: int) -> list[range]:
+def free_page_runs(
+    read: Read, size: int, layout: Layout, freed_before: int, expect: Expect | None = None
+) -> list[range]:
     """Return the free pages that transactions older than ``freed_before`` released, as ranges of page numbers.
 
     Raises ``Damaged``.
     """
-    numbers = _Check(read, size, layout).free_pages(freed_before)
+    numbers = _Check(read, size, layout, expect=expect).free_pages(freed_before)
     return list(_runs(numbers, len(numbers))) if numbers else []
+
+
+def prefetch_steps(read: Read, size: int, layout: Layout, expect: Expect, tree: Tree, start: bytes) -> Iterator[bytes]:
+    """Pass the pages of ``tree`` from the key ``start`` on to ``expect``, ``READS_AHEAD`` reads ahead of a scan.
+
+    Yields the key at which the scan should take the next step. Raises ``Damaged``.
+    """
+    return _Check(read, size, layout, expect=expect).prefetch_steps(tree, start)
 
 
 @functools.cache
@@ -195,11 +218,34 @@ def _runs(numbers: Sequence[int], count_max: int) -> Iterator[range]:
     yield range(first, end)
 
 
+def _plain_keys(page: bytes, starts: Sequence[int]) -> list[bytes] | None:
+    """Return the keys of a leaf whose records have no flags and fill it exactly. None means that it needs a full check.
+
+    Each record ends after its start. So if the ends equal the starts, the records form one chain without gaps.
+    """
+    keys, ends, unpack = [], [PAGE_HEADER.unpack_from(page)[-1]], _LEAF_NODE.unpack_from
+    for start in starts:
+        value_size, flags, key_size = unpack(page, start)
+        if flags:
+            return None
+        key_at = start + NODE_HEADER_BYTES
+        keys.append(page[key_at : key_at + key_size])
+        ends.append((key_at + key_size + value_size + 1) & -2)
+    return keys if sorted(ends) == [*sorted(starts), len(page)] else None
+
+
 class _Check:
     """The state of one page-by-page corruption check of an LMDB file, including which pages were found in use."""
 
-    def __init__(self, read: Read, size: int, layout: Layout, progress: RecordProgress = no_progress) -> None:
-        self._read, self.progress = read, progress
+    def __init__(
+        self,
+        read: Read,
+        size: int,
+        layout: Layout,
+        progress: RecordProgress = no_progress,
+        expect: Expect | None = None,
+    ) -> None:
+        self._read, self.progress, self._expect = read, progress, expect
         self._layout = layout
         self._size = size
         self._newest, self._older = read_roots(read, size)
@@ -254,6 +300,15 @@ class _Check:
                 is_tree_checked = True
             if key >= start:
                 yield key, self._big_data(data, 0) if flags & _BIG_DATA else data
+
+    def prefetch_steps(self, tree: Tree, start: bytes) -> Iterator[bytes]:
+        """Request the leaves and the overflow pages of a tree in advance, and yield the lowest key of each read."""
+        self._used = bytearray(self._newest.last_page + 1)
+        walk = _Walk(self, tree, "scanned")
+        extents = self.ahead(walk.leaf_extents(start) if self._has_pages(tree, "scanned") else ())
+        if tree.overflow_pages:
+            extents = self.ahead(walk.value_extents(extents, start))
+        return (key for key, _pages in extents)
 
     def _walk_all(self, root: Root) -> tuple[int, int, int]:
         """Check all trees under an LMDB meta page for corruption, and count the records, live pages and free pages."""
@@ -386,6 +441,22 @@ class _Check:
 
     # --- page access for tree walks ---
 
+    def ahead(self, extents: Iterable[_Extent]) -> Iterator[_Extent]:
+        """Yield each extent once the kernel has been asked for it and for the ``READS_AHEAD`` next ones."""
+        waiting = deque[_Extent]()
+        for extent in extents:
+            if self._expect is not None and (pages := extent[1]):
+                self._expect(pages.start * self.page_size, min(len(pages) * self.page_size, _RUN_BYTES_MAX))
+            waiting.append(extent)
+            if len(waiting) > READS_AHEAD:
+                yield waiting.popleft()
+        yield from waiting
+
+    def value_pages(self, data: bytes) -> range:
+        """Return the overflow pages that a value needs."""
+        number, length = struct.unpack("<QI", data)
+        return range(number, number + (PAGE_HEADER.size - 1 + length) // self.page_size + 1)
+
     def page(self, number: int, name: str) -> bytes:
         """Read one tree page and mark it as used."""
         return self.pages(range(number, number + 1), name)
@@ -398,15 +469,14 @@ class _Check:
             raise Damaged(f"the LMDB file is truncated: page {run.start + len(data) // self.page_size} is incomplete")
         return data
 
-    def big_pages(self, data: bytes, name: str) -> int:
+    def big_pages(self, pages: range, name: str) -> int:
         """Check the header of a value's overflow pages, mark them as used, and return their count.
 
         The header may count more pages than the value needs. When a transaction overwrites a value that it wrote
         itself, LMDB keeps the pages if the new value fits (``mdb_cursor_put``). It also does so with its own free list
         records (``mdb_freelist_save``). ``_Walk.check_counts`` detects a count that is too high.
         """
-        number, length = struct.unpack("<QI", data)
-        needed = (PAGE_HEADER.size - 1 + length) // self.page_size + 1
+        number, needed = pages.start, len(pages)
         self._mark_used(number, needed, f"the {name} tree")
         header = self._read(number * self.page_size, PAGE_HEADER.size)
         found, _pad, flags, low, high = PAGE_HEADER.unpack(header)
@@ -471,15 +541,36 @@ class _Walk:
             numbers = struct.unpack(f"<{len(nodes)}Q", b"".join([data for _key, _flags, data in nodes]))
             yield from self._leaf_groups(numbers, [at_least, *separators, below], depth - 1, start)
 
+    def leaf_extents(self, start: bytes) -> Iterator[_Extent]:
+        """Yield the runs of consecutive leaves from the key ``start`` on, without reading them."""
+        for children, bounds in self.leaf_groups(start):
+            place = sum(below is not None and below <= start for below in bounds[1:-1])
+            for run in _runs(children[place:], _RUN_BYTES_MAX // self._check.page_size):
+                yield bounds[place] or b"", run
+                place += len(run)
+
+    def value_extents(self, leaves: Iterable[_Extent], start: bytes) -> Iterator[_Extent]:
+        """Read leaves, and yield the overflow pages of their values from the key ``start`` on."""
+        for least, run in leaves:
+            yield least, range(0)  # otherwise the search for the next large value could run far ahead of the scan
+            for number in run:
+                page = self._check.page(number, self._name)
+                if any(page[at + _FLAGS_AT] for at in self._offsets(number, page, _LEAF)):
+                    yield from (one for one in self._values(self._nodes(number, page, _LEAF)) if one[0] >= start)
+
+    def _values(self, nodes: _Records) -> list[_Extent]:
+        return [(key, self._check.value_pages(data)) for key, flags, data in nodes if flags & _BIG_DATA]
+
     def leaf(self, number: int, page: bytes, at_least: bytes | None, below: bytes | None) -> _Records:
         """Check a leaf page, whose keys must satisfy ``at_least <= key < below``, and return its records."""
         nodes = self._nodes(number, page, _LEAF)
         self._leaf_pages += 1
         self._entries += len(nodes)
         self._check_order(number, [node[0] for node in nodes], at_least, below)
-        for _key, flags, data in nodes:
-            if flags & _BIG_DATA:
-                self._overflow_pages += self._check.big_pages(data, self._name)
+        if values := self._values(nodes):
+            headers = self._check.ahead((key, pages[:1]) for key, pages in values)
+            for _header, (_key, pages) in zip(headers, values, strict=True):
+                self._overflow_pages += self._check.big_pages(pages, self._name)
         return nodes
 
     def check_counts(self) -> None:
@@ -492,11 +583,8 @@ class _Walk:
                 f"but the counts that LMDB stored are {expected}"
             )
 
-    def _nodes(self, number: int, page: bytes, kind: int) -> _Records:
-        """Parse the (key, flags, data) of each record in an LMDB page.
-
-        The records must exactly fill the page from the end of its free space (LMDB's ``upper``) to its last byte.
-        """
+    def _offsets(self, number: int, page: bytes, kind: int) -> tuple[int, ...]:
+        """Check the header of an LMDB page, and return the offsets of its records in key order."""
         size = len(page)
         found, _pad, flags, lower, upper = PAGE_HEADER.unpack_from(page)
         if found != number:
@@ -507,12 +595,22 @@ class _Walk:
                 "page with a valid header"
             )
         offsets = _numbers((lower - 16) // 2)(page, 16)
+        if not offsets or max(offsets) > size - NODE_HEADER_BYTES:
+            raise Damaged(f"page {number} of LMDB's {self._name} tree has invalid record offsets")
+        return offsets
+
+    def _nodes(self, number: int, page: bytes, kind: int) -> _Records:
+        """Parse the (key, flags, data) of each record in an LMDB page.
+
+        The records must exactly fill the page from the end of its free space (LMDB's ``upper``) to its last byte.
+        """
+        size, offsets = len(page), self._offsets(number, page, kind)
         unpack_node, node_bytes, is_leaf = _NODE.unpack_from, _NODE.size, kind == _LEAF
         nodes: dict[int, tuple[bytes, int, bytes]] = {}
-        expected = upper
+        expected = PAGE_HEADER.unpack_from(page)[-1]
         for offset in sorted(offsets):
             key_at = offset + node_bytes
-            if offset != expected or key_at > size:
+            if offset != expected:
                 break
             low, high, flags, key_size = unpack_node(page, offset)
             end = key_at + key_size
@@ -526,7 +624,7 @@ class _Walk:
                 start, end = end, end + (low | high << 16)
                 nodes[offset] = key, flags, page[start:end]
             expected = end + end % 2
-        if expected != size or len(nodes) != len(offsets) or not offsets:
+        if expected != size or len(nodes) != len(offsets):
             raise Damaged(f"page {number} of LMDB's {self._name} tree has invalid record offsets")
         return [nodes[offset] for offset in offsets]
 
@@ -549,6 +647,7 @@ class _KeyWalk(_Walk):
         super().__init__(check, tree, name)
         self._key_bytes = key_bytes
         self._shapes = LeafShapes()
+        self._last_starts: tuple[int, ...] = ()
 
     def run(self) -> None:
         """Check every leaf page of the sub-database for corruption.
@@ -559,10 +658,10 @@ class _KeyWalk(_Walk):
         keys_of, is_before, size = self._shapes.keys_of, operator.lt, self._check.page_size
         for children, bounds in self.leaf_groups():
             between = pairwise(bounds)
-            for run in _runs(children, _RUN_BYTES_MAX // size):
+            for _key, run in self._check.ahead((b"", run) for run in _runs(children, _RUN_BYTES_MAX // size)):
                 data = self._check.pages(run, self._name)
                 for number, at, (at_least, below) in zip(run, range(0, len(data), size), between, strict=False):
-                    keys = keys_of(data, at, number)
+                    keys = keys_of(data, at, number) or self._keys_of_new_shape(number, data[at : at + size])
                     if (
                         keys is not None
                         and (at_least is None or at_least <= keys[0])
@@ -575,10 +674,18 @@ class _KeyWalk(_Walk):
                         self._check_leaf_fully(number, data[at : at + size], at_least, below)
             self._check.progress(f"checking the pages of the {self._name} tree", self._entries, self._tree.entries)
 
+    def _keys_of_new_shape(self, number: int, page: bytes) -> Sequence[bytes] | None:
+        """Return the keys of a valid leaf without overflow values, or else None. Cache a shape that may recur."""
+        starts = self._offsets(number, page, _LEAF)
+        keys = _plain_keys(page, starts)
+        if keys is None or (self._key_bytes is not None and set(map(len, keys)) != {self._key_bytes}):
+            return None
+        if self._key_bytes is not None or starts == self._last_starts:  # most shapes of a state never recur
+            self._shapes.learn(page, starts, keys)
+        self._last_starts = starts
+        return keys
+
     def _check_leaf_fully(self, number: int, page: bytes, at_least: bytes | None, below: bytes | None) -> None:
-        nodes = self.leaf(number, page, at_least, below)
-        for key, flags, _data in nodes:
+        for key, flags, _data in self.leaf(number, page, at_least, below):
             if self._key_bytes not in (None, len(key)) or flags & ~_BIG_DATA:
                 raise Damaged(f"LMDB's {self._name} tree has an invalid key {key!r}")
-        if not any(flags for _key, flags, _data in nodes):
-            self._shapes.learn(page, _numbers(len(nodes))(page, PAGE_HEADER.size), [node[0] for node in nodes])

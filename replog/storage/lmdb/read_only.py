@@ -12,7 +12,6 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -25,6 +24,7 @@ from replog.process.resource_limits import lacking
 from .environment import DATA_FILE, begin_reading, locked_directory, open_environment
 from .meta_pages import Read, newest_transaction
 from .page_check import Layout, PageReport, RecordProgress, check_pages, check_roots, no_progress, records_from
+from .prefetch import Prefetcher
 
 _T = TypeVar("_T")
 
@@ -46,6 +46,7 @@ class PinnedEnvironment:
     """The handles of the sub-databases, in the order of ``Layout.trees``."""
     pages: PageReport
     file_bytes: int
+    prefetcher: Prefetcher
 
     def is_newest(self) -> bool:
         """Return whether no transaction has been committed since this view was opened."""
@@ -54,36 +55,45 @@ class PinnedEnvironment:
 
 @contextlib.contextmanager
 def pinned(
-    path: Path, layout: Layout, *, next_step: str, progress: RecordProgress = no_progress
+    path: Path, layout: Layout, *, next_step: str, progress: RecordProgress = no_progress, buffers: bool = True
 ) -> Iterator[PinnedEnvironment]:
     """Check the structure of the LMDB file in the directory ``path``, and yield a consistent read-only view.
 
     Args:
         next_step: The advice to append to error messages.
+        buffers: Whether reads return views of the map. Copies are faster for small rows.
 
     Raises:
         PermissionError: This user may not read the file.
         StorageError: The file is missing, unreadable, or changes too fast to get a consistent view.
         Damaged: The file is truncated or structurally corrupt. The message names it.
     """
+
+    def check(file: Prefetcher, size: int) -> tuple[PageReport, int, Prefetcher]:
+        return check_pages(file.read, size, layout, progress, file.expect), size, file
+
     with contextlib.ExitStack() as stack:
-        check = partial(check_pages, progress=progress)
-        transaction, env, trees, size, pages = _pin_and_check(path, layout, check, next_step, stack)
-        yield PinnedEnvironment(transaction, env, trees, pages, size)
+        transaction, env, trees, found = _pin_and_check(path, layout, check, next_step, stack, buffers=buffers)
+        yield PinnedEnvironment(transaction, env, trees, *found)
 
 
 @contextlib.contextmanager
 def pinned_rows(
     path: Path, layout: Layout, *, next_step: str
-) -> Iterator[tuple[lmdb.Transaction[bytes], tuple[Any, ...]]]:
-    """Yield a read transaction and its trees, for a caller that reads most rows and verifies their checksums.
+) -> Iterator[tuple[lmdb.Transaction[bytes], tuple[Any, ...], Prefetcher]]:
+    """Yield a read transaction, its trees and a prefetcher, for a caller that reads and verifies most rows.
 
     Unlike ``pinned``, this checks only LMDB's two meta pages for corruption, as the node itself does. Checking every
     page would double the time.
     """
+
+    def check(file: Prefetcher, size: int) -> Prefetcher:
+        check_roots(file.read, size, layout)
+        return file
+
     with contextlib.ExitStack() as stack:
-        transaction, _env, trees, *_ = _pin_and_check(path, layout, check_roots, next_step, stack, buffers=False)
-        yield transaction, trees
+        transaction, _env, trees, file = _pin_and_check(path, layout, check, next_step, stack, buffers=False)
+        yield transaction, trees, file
 
 
 @contextlib.contextmanager
@@ -93,11 +103,11 @@ def pinned_records(path: Path, layout: Layout, *, next_step: str) -> Iterator[Ca
     The lookups bypass LMDB, which would follow corrupt page numbers. Each lookup may raise ``Damaged``.
     """
 
-    def finder(read: Read, size: int, layout: Layout) -> Callable[[bytes, bytes], bytes | None]:
-        check_roots(read, size, layout)
+    def finder(file: Prefetcher, size: int) -> Callable[[bytes, bytes], bytes | None]:
+        check_roots(file.read, size, layout)
 
         def record(tree: bytes, key: bytes) -> bytes | None:
-            found, data = next(records_from(read, size, layout, tree, key), (None, b""))
+            found, data = next(records_from(file.read, size, layout, tree, key), (None, b""))
             return data if found == key else None
 
         return record
@@ -110,16 +120,16 @@ def pinned_records(path: Path, layout: Layout, *, next_step: str) -> Iterator[Ca
 def _pin_and_check(
     path: Path,
     layout: Layout,
-    check: Callable[[Read, int, Layout], _T],
+    check: Callable[[Prefetcher, int], _T],
     next_step: str,
     stack: contextlib.ExitStack,
     *,
     buffers: bool = True,
-) -> tuple[lmdb.Transaction[Any], lmdb.Environment, tuple[Any, ...], int, _T]:
+) -> tuple[lmdb.Transaction[Any], lmdb.Environment, tuple[Any, ...], _T]:
     data_path = path / DATA_FILE
     try:
-        transaction, env, read, size = _pin(path, stack, buffers=buffers)
-        found = check(read, size, layout)
+        transaction, env, descriptor, read, size = _pin(path, stack, buffers=buffers)
+        found = check(Prefetcher(descriptor, read, layout), size)
         trees = tuple(env.open_db(name, txn=transaction, create=False) for name in layout.trees)
     except PermissionError:
         raise  # not a sign of corruption
@@ -130,13 +140,13 @@ def _pin_and_check(
         raise lack or StorageError(f"{data_path} can't be read: {error}; {next_step}") from error
     except Damaged as error:
         raise Damaged(f"{data_path} is corrupt: {error}; {next_step}") from error
-    return transaction, env, trees, size, found
+    return transaction, env, trees, found
 
 
 def _pin(
     path: Path, stack: contextlib.ExitStack, *, buffers: bool
-) -> tuple[lmdb.Transaction[Any], lmdb.Environment, Read, int]:
-    """Begin an LMDB read transaction, and return it with a function that reads the file's bytes as it sees them."""
+) -> tuple[lmdb.Transaction[Any], lmdb.Environment, int, Read, int]:
+    """Begin an LMDB read transaction, and return it with the open file and a function that reads it as of then."""
     for _try in range(_TRIES):
         with locked_directory(path, is_shared=True), contextlib.ExitStack() as attempt:
             descriptor = os.open(path / DATA_FILE, os.O_RDONLY | os.O_CLOEXEC)
@@ -150,7 +160,7 @@ def _pin(
                 is_same_file = os.path.samestat(os.stat(path / DATA_FILE), os.fstat(descriptor))
                 if is_same_file and newest_transaction(read, size) == transaction.id():
                     stack.push(attempt.pop_all())
-                    return transaction, env, read, size
+                    return transaction, env, descriptor, read, size
             except (lmdb.MapResizedError, Damaged):
                 continue
     raise StorageError(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,12 +21,13 @@ from replog.paxos.membership import Membership
 from replog.paxos.values import decode_membership
 from replog.storage.lmdb.meta_pages import UnfinishedCommit
 from replog.storage.lmdb.page_check import RecordProgress, no_progress
+from replog.storage.lmdb.prefetch import Prefetcher
 from replog.storage.lmdb.read_only import PinnedEnvironment, pinned, pinned_records, pinned_rows
 
 from .environment import POSITION_KEY, STATE_LAYOUT, decode_position
 from .errors import StateFile, UnknownFormat, describe_damaged, rebuild, unknown_format
 from .interface import BARE_KEY, GENESIS_KEY, MEMBERSHIP_KEY, TIMER_COUNT_KEY
-from .row_checksums import RECORDS, SUM_BYTES, TREE_NAMES, is_sound
+from .row_checksums import RECORDS, SUM_BYTES, TREE_NAMES, damaged_keys, is_sound
 from .snapshot_stream import LmdbStateSnapshot
 
 DAMAGED_ROWS_SHOWN: Final = 20
@@ -81,7 +83,7 @@ def verify_state(path: Path, progress: RecordProgress = no_progress) -> tuple[St
 @contextmanager
 def _pinned_state(path: Path, progress: RecordProgress) -> Iterator[PinnedEnvironment]:
     try:
-        with pinned(path, STATE_LAYOUT, next_step=rebuild(path), progress=progress) as environment:
+        with pinned(path, STATE_LAYOUT, next_step=rebuild(path), progress=progress, buffers=False) as environment:
             yield environment
     except UnknownFormat as error:
         raise unknown_format(path, error) from error
@@ -92,14 +94,14 @@ def damaged_rows(environment: PinnedEnvironment, progress: RecordProgress = no_p
     found: list[str] = []
     count = done = 0
     for tree, handle in enumerate(environment.trees):
-        for key, stored in environment.transaction.cursor(handle):
-            if done % _ROWS_PER_REPORT == 0:
-                progress("verifying the checksums of the state", done, environment.pages.entries)
-            done += 1
-            if not is_sound(tree, bytes(key), bytes(stored)):
+        rows = environment.prefetcher.scan(environment.transaction, TREE_NAMES[tree], handle, b"")
+        for batch, first in enumerate(rows):
+            progress("verifying the checksums of the state", done + batch * _ROWS_PER_REPORT, environment.pages.entries)
+            for key in damaged_keys(tree, chain([first], islice(rows, _ROWS_PER_REPORT - 1))):
                 count += 1
                 if count <= DAMAGED_ROWS_SHOWN:
-                    found.append(describe_damaged(tree, bytes(key)))
+                    found.append(describe_damaged(tree, key))
+        done += environment.transaction.stat(handle)["entries"]
     if count > len(found):
         found.append(f"{count - len(found):,} more rows fail their checksums")
     return found
@@ -126,9 +128,11 @@ def _report(environment: PinnedEnvironment) -> StateReport:
 class _Pinned(StateFile):
     """A ``SnapshotSource`` for a single snapshot, over a read transaction that the caller owns and closes."""
 
-    def __init__(self, path: Path, transaction: lmdb.Transaction[bytes], trees: Sequence[Any]) -> None:
+    def __init__(
+        self, path: Path, transaction: lmdb.Transaction[bytes], trees: Sequence[Any], prefetcher: Prefetcher
+    ) -> None:
         super().__init__(path)
-        self.trees = trees
+        self.trees, self.prefetcher = trees, prefetcher
         self._transaction = transaction
 
     def begin_snapshot(self, _snapshot: object, _ahead_bytes: int) -> lmdb.Transaction[bytes]:
@@ -204,7 +208,7 @@ def open_snapshot_read_only(path: Path) -> Iterator[LmdbStateSnapshot]:
         Damaged: A part of the file that was read is corrupt.
     """
     try:
-        with pinned_rows(path, STATE_LAYOUT, next_step=rebuild(path)) as (transaction, trees):
-            yield LmdbStateSnapshot(_Pinned(path, transaction, trees), 0, lambda _snapshot: None)
+        with pinned_rows(path, STATE_LAYOUT, next_step=rebuild(path)) as opened:
+            yield LmdbStateSnapshot(_Pinned(path, *opened), 0, lambda _snapshot: None)
     except UnknownFormat as error:
         raise unknown_format(path, error) from error

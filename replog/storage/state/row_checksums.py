@@ -63,10 +63,14 @@ def are_sound(rows: list[Row]) -> bool:
     return crc32c(b"".join(parts), SOUND) == SOUND
 
 
-def first_damaged(tree: int, rows: Iterable[Row]) -> bytes | None:
+def first_damaged(tree: int, rows: list[Row]) -> bytes | None:
     """Return the key of the first row that fails its checksum, or None."""
-    seeds = SEEDS[tree]
-    for key, stored in rows:
-        if len(key) > ROW_KEY_BYTES_MAX or crc32c(key + stored, seeds[len(key)]) != SOUND:
-            return key
-    return None
+    return None if tree == DATA and are_sound(rows) else next(damaged_keys(tree, rows), None)
+
+
+def damaged_keys(tree: int, rows: Iterable[Row]) -> Iterator[bytes]:
+    """Yield the key of each row that fails its checksum. The rows may be views of LMDB's map."""
+    seeds, join = SEEDS[tree], b"".join
+    for row in rows:
+        if (length := len(row[0])) > ROW_KEY_BYTES_MAX or crc32c(join(row), seeds[length]) != SOUND:
+            yield bytes(row[0])

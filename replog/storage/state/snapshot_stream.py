@@ -20,7 +20,7 @@ import hashlib
 import struct
 import threading
 from bisect import bisect_right
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, Protocol
 
 import crc32c
@@ -29,6 +29,7 @@ import msgspec
 
 from replog.errors import Damaged, ReplogError, StorageError
 from replog.paxos.ballot import Slot
+from replog.storage.lmdb.prefetch import Prefetcher
 
 from .environment import POSITION_KEY, decode_position
 from .row_checksums import RECORDS, TREE_NAMES, first_damaged, seal
@@ -137,6 +138,9 @@ class SnapshotSource(Protocol):
         """The handles of the LMDB sub-databases, in the order of ``row_checksums.TREE_NAMES``."""
         ...
 
+    @property
+    def prefetcher(self) -> Prefetcher: ...
+
     def begin_snapshot(self, snapshot: object, ahead_bytes: int) -> lmdb.Transaction[bytes]: ...
 
     def end_snapshot(self, snapshot: object) -> None: ...
@@ -161,6 +165,10 @@ class LmdbStateSnapshot:
         self._lock = threading.Lock()
         self._transaction: lmdb.Transaction[bytes] | None = source.begin_snapshot(self, ahead_bytes)
         self._trees = list(source.trees)
+        self._partly_read: dict[int, bytes] = {}
+        """A cache of partly read frames, newest last, so that a large frame is generated only once."""
+        self._paused_scan: dict[tuple[int, bytes], Iterator[Row]] = {}
+        """The scan of the latest frame, under the tree and the key at which it continues."""
         try:
             position = decode_position(self._transaction.get(POSITION_KEY))
         except BaseException:
@@ -172,8 +180,6 @@ class LmdbStateSnapshot:
         self._frame_starts = [_FrameStart(0, self.name, 0, b"", (0, 0), is_begin=True)]
         self._starts = [0]
         self._end_bytes: int | None = None
-        self._partly_read: dict[int, bytes] = {}
-        """A cache of partly read frames, newest last, so that a large frame is generated only once."""
 
     def read(self, position: int, bytes_max: int) -> tuple[bytes, bool]:
         """Return a chunk and whether it is the last. Raises ``StorageError`` if closed, corrupt or unreadable."""
@@ -202,6 +208,7 @@ class LmdbStateSnapshot:
         with self._lock:
             if self._transaction is None:
                 return
+            self._paused_scan.clear()
             self._transaction.abort()
             self._transaction = None
             self._partly_read.clear()
@@ -249,15 +256,16 @@ class LmdbStateSnapshot:
                 "can't read this state snapshot because it is closed; the transfer continues from another one"
             )
         self._source.expect_scan()
-        cursor = self._transaction.cursor(self._trees[tree])
+        rows = self._paused_scan.pop((tree, start), None)
+        if rows is None:
+            rows = self._source.prefetcher.scan(self._transaction, TREE_NAMES[tree], self._trees[tree], start)
         pairs: list[Row] = []
-        if not (cursor.set_range(start) if start else cursor.first()):
-            return pairs
         size = 0
-        for pair in cursor.iternext():
+        for pair in rows:
             pairs.append(pair)
             size += len(pair[0]) + len(pair[1]) + _ROW_BYTES
             if size >= FRAME_BYTES:
+                self._paused_scan = {(tree, pair[0] + b"\0"): rows}
                 break
         damaged = first_damaged(tree, pairs)
         if damaged is not None:

@@ -16,8 +16,8 @@ import attrs
 from cyclopts import Parameter
 
 from replog.cli.node.init import keep_addresses
-from replog.cli.support.catch_up_wait import ASK_S, CATCH_UP_S, Deadline, ask_members, wait_until_near
-from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
+from replog.cli.support.catch_up_wait import ASK_S, CatchUpTimeout, Deadline, ask_members, wait_until_near
+from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints
 from replog.cli_kit.printing import done, note, print_json, print_text
 from replog.cli_kit.runner import cause_of
 from replog.cli_kit.signals import cleaning_up_on_termination
@@ -44,7 +44,7 @@ def join(
     learner: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     witness: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
-    timeout: Timeout = CATCH_UP_S,
+    timeout: CatchUpTimeout = None,
     json: AsJson = False,
 ) -> None:
     """Add a node to a running cluster: format its data directory, wait until it has caught up, and make it a voter.
@@ -86,7 +86,7 @@ def rejoin(
     learner: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     witness: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
-    timeout: Timeout = CATCH_UP_S,
+    timeout: CatchUpTimeout = None,
     json: AsJson = False,
 ) -> None:
     """Re-add a node whose log is corrupt or rolled back. It gets a new name and keeps its state.
@@ -173,7 +173,7 @@ class _JoinRequest:
     directory: Path
     address: str
     endpoints: tuple[str, ...]
-    timeout_s: float
+    timeout_s: float | None
     replaced: str = ""
     is_witness: bool = False
 
@@ -318,7 +318,7 @@ async def _promote(client: Client, joined: _Joined, wanted: _JoinRequest, deadli
 
     name, replaced = joined.name, wanted.replaced
     with _undoable(joined):
-        await wait_until_near(name, wanted.endpoints, deadline.left_s)
+        await wait_until_near(name, wanted.endpoints, deadline)
         if name in joined.members.voters and not replaced:
             return joined
         plan = replacing(replaced, name) if replaced else promoting(name)

@@ -13,7 +13,14 @@ from typing import TYPE_CHECKING, Annotated
 import attrs
 from cyclopts import Parameter
 
-from replog.cli.support.catch_up_wait import CATCH_UP_S, LOOK_S, Deadline, ask_members, look_timeout_s, wait_until_near
+from replog.cli.support.catch_up_wait import (
+    LOOK_S,
+    CatchUpTimeout,
+    Deadline,
+    ask_members,
+    look_timeout_s,
+    wait_until_near,
+)
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from replog.cli_kit.printing import done, note, print_json, print_text
 from replog.errors import ConfigError, Refused, ReplogError, Unavailable
@@ -126,7 +133,7 @@ def promote(
     dry_run: DryRun = False,
     if_version: IfVersion = None,
     endpoints: Endpoints = DEV_ENDPOINTS,
-    timeout: Timeout = CATCH_UP_S,
+    timeout: CatchUpTimeout = None,
     json: AsJson = False,
 ) -> None:
     """Wait until learners have caught up, then promote them all to voters in one membership change.
@@ -171,7 +178,7 @@ def replace(
     dry_run: DryRun = False,
     if_version: IfVersion = None,
     endpoints: Endpoints = DEV_ENDPOINTS,
-    timeout: Timeout = CATCH_UP_S,
+    timeout: CatchUpTimeout = None,
     json: AsJson = False,
 ) -> None:
     """Wait until a learner has caught up, then replace a node with it in one membership change.
@@ -234,7 +241,7 @@ def wait(
     /,
     *,
     endpoints: Endpoints = DEV_ENDPOINTS,
-    timeout: Timeout = CATCH_UP_S,
+    timeout: CatchUpTimeout = None,
     json: AsJson = False,
 ) -> None:
     """Wait until a member has caught up, and report its progress.
@@ -252,10 +259,10 @@ def wait(
 
     async def poll() -> MemberReport:
         deadline = Deadline.in_seconds(timeout)
-        report = await survey(endpoints, timeout_s=look_timeout_s(timeout))
+        report = await survey(endpoints, timeout_s=look_timeout_s(deadline.left_s))
         if report.leader and name not in (*report.membership.voters, *report.membership.learners):
             raise Refused(f"{name} is not a member; `replog member list` shows the members.")
-        return await wait_until_near(name, endpoints, deadline.left_s)
+        return await wait_until_near(name, endpoints, deadline)
 
     seen = trio.run(poll)
     with done():
@@ -277,7 +284,7 @@ def _client(endpoints: tuple[str, ...]) -> AbstractAsyncContextManager[Client]:
 def _run(
     plan: Planner,
     endpoints: tuple[str, ...],
-    timeout_s: float,
+    timeout_s: float | None,
     if_version: int | None,
     *,
     is_dry_run: bool,
@@ -304,7 +311,7 @@ def _run(
                 if node not in members.addresses:
                     await check_vacant(node, address, members, timeout_s=deadline.left_s)
             for newcomer in () if is_dry_run else awaited:
-                await wait_until_near(newcomer, endpoints, deadline.left_s)
+                await wait_until_near(newcomer, endpoints, deadline)
             changed = await submit_change(
                 client, plan, timeout_s=deadline.left_s, if_version=if_version, is_dry_run=is_dry_run
             )

@@ -6,16 +6,19 @@ find it within ``NEAR_SLOTS`` of the last committed slot. Zero lag is not requir
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 import attrs
 import trio
+from cyclopts import Parameter
 
+from replog.cli_kit.options import Seconds
 from replog.cli_kit.printing import note, stderr_console
 from replog.client.admin.cluster_report import is_catching_up, lag_of
-from replog.client.admin.status_poll import survey
+from replog.client.admin.status_poll import poll_cluster
 from replog.errors import Unavailable
 
 from .status_table import fetching_text
@@ -28,7 +31,14 @@ ASK_S = 5.0
 """The timeout of one request to the cluster. While there is no leader, the request is retried and the reason printed.
 """
 CATCH_UP_S = 600.0
-"""The default time limit for catching up. A new member may have to download a large snapshot."""
+"""By default, a command gives up after this long without progress. A large snapshot may take hours in all."""
+CatchUpTimeout = Annotated[
+    Seconds | None,
+    Parameter(
+        name="--timeout",
+        help=f"Give up after this many seconds in all. By default, give up after {CATCH_UP_S:.0f} s without progress.",
+    ),
+]
 POLL_S = 0.2
 LOOK_S = 2.0
 PROGRESS_INTERVAL_S = 5.0
@@ -42,20 +52,46 @@ def look_timeout_s(timeout_s: float) -> float:
     return min(LOOK_S, timeout_s / (3 * NEAR_POLLS))
 
 
-@attrs.frozen
+@attrs.define
 class Deadline:
     """The time on trio's clock at which a command gives up, shared by all of its steps."""
 
     at_s: float
+    is_fixed: bool = True
 
     @classmethod
-    def in_seconds(cls, timeout_s: float) -> Deadline:
-        return cls(trio.current_time() + timeout_s)
+    def in_seconds(cls, timeout_s: float | None) -> Deadline:
+        """Return a fixed deadline, or for None, one that lies ``CATCH_UP_S`` after the latest progress."""
+        return cls(trio.current_time() + (CATCH_UP_S if timeout_s is None else timeout_s), timeout_s is not None)
+
+    def on_progress(self) -> None:
+        """Postpone the deadline, unless it is fixed."""
+        if not self.is_fixed:
+            self.at_s = trio.current_time() + CATCH_UP_S
 
     @property
     def left_s(self) -> float:
         """The seconds until the deadline, or 0 if it has passed."""
         return max(0.0, self.at_s - trio.current_time())
+
+
+@attrs.define
+class _Progress:
+    """The furthest that a member has come. A transfer that keeps starting over therefore makes no progress."""
+
+    fetched_bytes: int = 0
+    lag_slots: float = math.inf
+
+    def advance(self, member: MemberReport, report: ClusterReport) -> bool:
+        """Record a poll, and return whether the member has more of a snapshot or a smaller lag than ever before."""
+        if member.fetched_bytes > self.fetched_bytes:
+            self.fetched_bytes, self.lag_slots = member.fetched_bytes, math.inf  # the lag grows during a transfer
+            return True
+        is_lag_known = member.up and any(one.up and one.node == report.leader for one in report.members)
+        if is_lag_known and not member.is_fetching and (lag := lag_of(member, report.members)) < self.lag_slots:
+            self.lag_slots = lag
+            return True
+        return False
 
 
 async def ask_members(client: Client, deadline: Deadline) -> Members:
@@ -70,19 +106,25 @@ async def ask_members(client: Client, deadline: Deadline) -> Members:
                 report_progress(str(error))
 
 
-async def wait_until_near(node: str, endpoints: tuple[str, ...], timeout_s: float) -> MemberReport:
+async def wait_until_near(node: str, endpoints: tuple[str, ...], deadline: Deadline) -> MemberReport:
     """Wait until ``node`` has nearly caught up, printing its progress. Raise ``Unavailable`` on timeout."""
     near_count, situation = 0, "no node has answered yet"
-    with progress_reporter(f"waiting for {node}: ") as report_progress, trio.move_on_after(timeout_s):
+    timeout_s, progress = deadline.left_s, _Progress()
+    with progress_reporter(f"waiting for {node}: ") as report_progress, trio.move_on_at(deadline.at_s) as scope:
         while True:
-            report = await survey(endpoints, timeout_s=look_timeout_s(timeout_s))
+            report = (await poll_cluster(endpoints, timeout_s=look_timeout_s(timeout_s))).report
             found = next((member for member in report.members if member.node == node and member.belongs), None)
+            if found is not None and progress.advance(found, report):
+                deadline.on_progress()
+                scope.deadline = deadline.at_s
             near_count = near_count + 1 if found is not None and is_near(found, report) else 0
             if found is not None and near_count == NEAR_POLLS:
                 return found
             situation = situation_of(node, found, report)
             report_progress(situation)
             await trio.sleep(POLL_S)
+    if not deadline.is_fixed:
+        raise Unavailable(f"{node} has not caught up, and has made no progress for {CATCH_UP_S:,.0f} s: {situation}.")
     raise Unavailable(f"{node} has not caught up in {timeout_s:,.0f} s: {situation}.")
 
 

@@ -51,7 +51,7 @@ class SendChunk(msgspec.Struct, frozen=True, gc=False):
     """A request that the driver read ``snapshot`` at byte ``position`` and send that chunk to the peer ``target``.
 
     ``is_witness`` says that the peer is a log-only member, according to its ``FetchSnapshot`` request. The driver
-    asks ``Replica.chunk_bytes`` for the size, and calls ``Replica.on_chunk_sent`` afterwards.
+    asks ``Replica.next_chunks`` how much to send, and calls ``Replica.on_chunk_sent`` afterwards.
     """
 
     target: NodeId
@@ -74,6 +74,8 @@ class ReceivedChunk(msgspec.Struct, frozen=True, gc=False):
     position: int
     is_last: bool
     data: bytes
+    count: int = 1
+    """The number of chunk messages that were joined into this one."""
 
 
 class Refusal(enum.Enum):

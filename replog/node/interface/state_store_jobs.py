@@ -59,15 +59,17 @@ class OpenSnapshot:
 
 @attrs.frozen
 class ReadChunk:
-    """Read a chunk of an open snapshot, and return its data and whether it is the last chunk."""
+    """Read ``count`` chunks of an open snapshot, and return their joined data and whether the snapshot ends there."""
 
     snapshot: StateSnapshot
     target: NodeId | ClientLink
     position: int
     bytes_max: int
+    """The size of one chunk."""
+    count: int = 1
 
     def perform(self, store: StateStore) -> tuple[bytes, bool]:
-        return self.snapshot.read(self.position, self.bytes_max)
+        return self.snapshot.read(self.position, self.count * self.bytes_max)
 
 
 @attrs.frozen

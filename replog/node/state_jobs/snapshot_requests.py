@@ -42,6 +42,11 @@ class SnapshotRequests:
             self.waiting[target] = more
         return request
 
+    def discard(self, request: SendChunk) -> None:
+        """Drop a peer's request if it is waiting."""
+        if self.waiting.get(request.target) == [request]:
+            del self.waiting[request.target]
+
     def put_off(self, target: NodeId | ClientLink, snapshot: bytes, position: int) -> None:
         """Move an unfinished chunk request to the back of the queue, unless a peer has replaced it with a newer
         request.

@@ -62,7 +62,9 @@ class CatchUpResponder:
         if stream and peer.window is not None and (peer.window.stream, peer.window.snapshot) == (stream, snapshot):
             peer.window.acknowledge(position, peer.asked_round)
         else:
-            peer.window = SendWindow(self._options, peer.link, stream, snapshot, position)
+            earlier, peer.window = peer.window, SendWindow(self._options, peer.link, stream, snapshot, position)
+            if earlier is not None:
+                peer.window.inherit_size(earlier)
         return peer.window
 
     def _read_slots(self, peer: Peer) -> None:
@@ -118,12 +120,13 @@ class CatchUpResponder:
                 SendChunk(peer.node, message.snapshot, window.position, message.is_witness)
             )
 
-    def on_chunk_sent(self, peer: Peer, chunk: SnapshotChunk) -> None:
+    def on_chunk_sent(self, peer: Peer, *chunks: SnapshotChunk) -> None:
         """Continue the peer's stream. After the first chunk of another snapshot, the peer decides where to go on."""
         window = peer.window
-        if window is None or (window.snapshot, window.position) != (chunk.snapshot, chunk.position):
+        if window is None or (window.snapshot, window.position) != (chunks[0].snapshot, chunks[0].position):
             return
-        window.on_sent(chunk.position + len(chunk.data), len(chunk.data))
+        for chunk in chunks:
+            window.on_sent(chunk.position + len(chunk.data), len(chunk.data))
         if chunk.is_last:
             window.end = window.position
         if window.has_room:

@@ -22,6 +22,10 @@ STREAM_PIECES_MAX: Final = 16
 """The most unacknowledged pieces, however small they are."""
 QUEUE_ROUNDS: Final = 0.75
 _PIECES_PER_WINDOW: Final = 8
+PIECES_PER_JOB: Final = _PIECES_PER_WINDOW // 2
+"""The most snapshot chunks that one background job reads or stores. A busy event loop starts few jobs a second.
+With half a window, the sender and the receiver still work at the same time.
+"""
 _SMALLEST_WINDOW_BYTES: Final = 128 * 1024
 _INITIAL_WINDOW_BYTES: Final = 256 * 1024
 
@@ -48,6 +52,14 @@ class SendWindow:
         self._unloaded_s = link.distance_s or math.inf
         """The round trip without this stream's own queueing. Until it is known, one piece at a time is sent."""
 
+    def inherit_size(self, earlier: SendWindow) -> None:
+        """Keep the size of the window that this one replaces, if the peer has received all of its snapshot chunks.
+
+        The peer then timed out because this node was busy, as with a long flush, and the link is as fast as before.
+        """
+        if self.snapshot and (earlier.snapshot, earlier.position) == (self.snapshot, self.position):
+            self._limit_bytes = earlier._limit_bytes
+
     @property
     def is_empty(self) -> bool:
         return not self._pieces
@@ -55,13 +67,23 @@ class SendWindow:
     @property
     def has_room(self) -> bool:
         """Whether there is a next piece, and it may be sent now."""
+        return self.position < self.end and self.free_pieces(1) > 0
+
+    def free_pieces(self, piece_bytes: int) -> int:
+        """Return how many more pieces of this size may be sent now."""
         pieces_max = STREAM_PIECES_MAX if self.stream and self._unloaded_s < math.inf else 1
-        return self.position < self.end and len(self._pieces) < pieces_max and self._in_flight_bytes < self._limit_bytes
+        fitting = math.ceil((self._limit_bytes - self._in_flight_bytes) / piece_bytes)
+        return max(0, min(pieces_max - len(self._pieces), fitting))
 
     def piece_bytes(self, bytes_max: int) -> int:
         """Return the size of the next piece, which is at most ``bytes_max``."""
         share = max(self._limit_bytes, _SMALLEST_WINDOW_BYTES) // _PIECES_PER_WINDOW
         return min(share, bytes_max) if self.stream else bytes_max
+
+    def next_batch(self, bytes_max: int) -> tuple[int, int]:
+        """Return the size and the number of the snapshot chunks to read in one job."""
+        size = self.piece_bytes(bytes_max)
+        return size, max(1, min(self.free_pieces(size), PIECES_PER_JOB))
 
     def on_sent(self, end: int, size: int) -> None:
         """Record a piece of ``size`` bytes that ends before position ``end``."""

@@ -605,9 +605,9 @@ MUTANTS = (
         (
             Change(
                 CATCH_UP,
-                "            if sources := [peer for peer in ahead if not peer.is_witness]:\n",
+                "            if not sources or self._awaits_follower(sources, now_s):\n",
                 "            sources = ahead\n"
-                "            if len(able) < len(ahead) and not any(slot in peer.lacks for peer in ahead):\n",
+                "            if len(able) == len(ahead) or any(slot in peer.lacks for peer in ahead):\n",
             ),
         ),
     ),

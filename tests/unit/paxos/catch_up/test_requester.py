@@ -7,7 +7,7 @@ from itertools import pairwise
 import msgspec
 import pytest
 
-from replog.paxos.ballot import Slot
+from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.catch_up.requester import EMPTY_LOG_LAG_SLOTS_MAX
 from replog.paxos.catch_up.responder import CatchUpResponder
 from replog.paxos.membership import Member, Membership
@@ -187,9 +187,10 @@ def test_a_full_sender_that_starts_over_is_left_for_a_peer_with_space(full, sour
     role = LearnerHarness()
     for node in (N2, N3):
         role.say(node, 60, 40)
+    role.ask(0.0)
+    for node in (N2, N3):
         positions = Slot(60), Slot(60), Slot(60), Slot(40)
         role.peers[node].reply = HeartbeatReply(1, ballot(1), False, True, True, *positions, is_unfit=node in full)
-    role.ask(0.0)
     for snapshot in (b"i", b"j"):
         assert role.turn.sends[-1].target == N3
         role.take_piece(N3, 0, snapshot=snapshot)
@@ -516,3 +517,46 @@ def test_a_voter_does_not_wait_for_a_long_poll_that_it_sent_before_it_could_vote
     assert role.local_state.is_voting
     role.ask(0.0)
     assert [outbound.target for outbound in role.turn.sends] == [N2, N3]
+
+
+def hear(role: LearnerHarness, node: NodeId, applied: int, distance_s: float = 0.001, **flags: bool) -> None:
+    """Let a peer with a compacted log answer a heartbeat. N3 leads."""
+    role.say(node, 1000, 500)
+    positions = Slot(1000), Slot(1000), Slot(applied), Slot(500)
+    reply = msgspec.structs.replace(HeartbeatReply(1, ballot(1), node == N3, True, True, *positions), **flags)
+    role.peers[node].hear(reply, 1, asked_at_s=0.0)
+    role.peers[node].link.on_reply(reply, 1, distance_s)
+
+
+@pytest.mark.parametrize("flaw", [{}, {"applied": 600}, {"distance_s": 0.1}, {"is_unfit": True}, {"is_slow": True}])
+def test_a_follower_sends_the_snapshot_unless_it_is_behind_distant_or_unhealthy(flaw) -> None:
+    role = LearnerHarness()
+    hear(role, N3, 1000)
+    hear(role, N2, **{"applied": 990} | flaw)
+    role.ask(0.0)
+    assert role.turn.sends[-1].target == (N3 if flaw else N2)
+
+
+@pytest.mark.parametrize("does_connect", [False, True])
+def test_a_new_member_waits_briefly_for_a_follower_to_connect(does_connect: bool) -> None:
+    role = LearnerHarness()
+    role.local_state.is_voting = False
+    hear(role, N3, 1000)
+    assert role.ask(7.0) == role.ask(7.1) == []
+    if does_connect:
+        hear(role, N2, 990)
+    role.ask(7.2 if does_connect else 7.5)
+    assert role.turn.sends[-1].target == (N2 if does_connect else N3)
+
+
+@pytest.mark.parametrize(("flaw", "joined"), [({}, b"bcde"), ({"crc": 0}, b"bc"), ({"position": 9}, b"bc")])
+def test_waiting_chunks_are_stored_together_up_to_a_corrupt_or_missing_one(flaw, joined: bytes) -> None:
+    role = LearnerHarness()
+    role.say(N2, 60, 50)
+    role.ask(0.0)
+    for position, data in enumerate(b"a b c d e f".split()):
+        chunk = SnapshotChunk(b"i", Slot(50), position, checksum(data), False, data)
+        chunk = msgspec.structs.replace(chunk, **flaw) if data == b"d" else chunk
+        role.catch_up.on_snapshot_chunk(role.peers[N2], chunk, 0.0)
+    role.catch_up.on_chunk_stored(b"i", 1, 0.0)
+    assert [(one.position, one.data) for one in role.turn.chunks_received] == [(0, b"a"), (1, joined)]

@@ -165,3 +165,31 @@ def test_an_empty_last_chunk_ends_a_transfer_that_resumes_with_every_byte_stored
         if data:
             role.catch_up.on_chunk_stored(b"i", SIZE, 0.0)
     assert [(chunk.position, chunk.is_last) for chunk in role.turn.chunks_received] == [(0, False), (SIZE, True)]
+
+
+@pytest.mark.parametrize("lost_bytes", [0, 1])
+def test_a_timeout_shrinks_the_window_of_a_snapshot_only_if_chunks_are_missing(lost_bytes: int) -> None:
+    """Each long flush of the sender causes a timeout, so a busy sender would otherwise never reach its full rate."""
+    source = Source(Random(0))
+    source.receive(FetchSnapshot(b"i", 0, stream=1))
+    assert (window := source.peer.window) is not None
+    initial = window.piece_bytes(2**20)
+    window.on_sent(2**23, 2**23)
+    source.receive(FetchSnapshot(b"i", 2**23, stream=1))
+    source.receive(FetchSnapshot(b"i", 2**23 - lost_bytes, stream=2))
+    assert source.peer.window.piece_bytes(2**20) == (initial if lost_bytes else 2**20)
+
+
+def test_a_batch_has_only_chunks_that_the_window_would_allow_one_by_one() -> None:
+    random, link = Random(1), LinkQuality()
+    link.round_trips_s.append(0.001)
+    window, counts = SendWindow(PaxosOptions(), link, 1, b"i", 0), set()
+    for _ in range(500):
+        while window.has_room:
+            size, count = window.next_batch(2 ** random.randint(14, 22))
+            counts.add(count)
+            for _ in range(count):
+                assert window.has_room
+                window.on_sent(window.position + size, size)
+        window.acknowledge(window.position - random.randrange(2**22), 0)
+    assert counts == {1, 2, 3, 4}

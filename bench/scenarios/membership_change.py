@@ -152,36 +152,47 @@ async def _fill_shop(folder: Path, orders: int) -> None:
         await fill_orders(cluster.endpoints, orders)
 
 
-async def measure_replacement(plan: LoadPlan, folder: Path) -> tuple[Replacement, Measurement]:
-    """Kill a follower of the cluster in ``folder`` under load, replace it with a new node, and time each step."""
+async def measure_replacements(plan: LoadPlan, folder: Path, orders: int, load_percent: int) -> list[dict[str, Any]]:
+    """Replace a follower of the cluster in ``folder``, first idle and then beside orders. Return a row for each.
+
+    Orders arrive at ``load_percent`` of the rate that ``plan`` reaches. With 100, its callers never pause.
+    """
     async with replog.local_cluster(state_machine="shop_sm:Shop", data_dir=folder) as cluster:
         async with cluster.client(name="before") as client:
             for name in (await client.members()).learners:
                 await cluster.remove(name)  # left over from an interrupted run
         await wait_until_healthy(cluster)
-        under_load = measured_by(cluster)
-        await wait_until_settled(under_load, 1.0)
-        found = Replacement()
+        await wait_until_settled(measured_by(cluster), 1.0)
+        idle, busy = Replacement(), Replacement()
+        await _replace(cluster, idle, 0.0)
+        under_load, plan = measured_by(cluster), attrs.evolve(plan, work="order", has_timeline=True)
+        if load_percent < 100:
+            capacity = await under_load.measure(attrs.evolve(plan, seconds=_BEFORE_S))
+            plan = attrs.evolve(plan, rate_per_s=capacity.per_s * load_percent / 100)
+        measured = await under_load.measure(plan, during=lambda: _replace(cluster, busy, _BEFORE_S))
+    return [_times(idle, orders, 0), _times(busy, orders, load_percent) | _effects(busy, measured)]
 
-        async def replace() -> None:
-            began_s = trio.current_time()
-            await trio.sleep(_BEFORE_S)
-            leader = await cluster.leader()
-            dead = next(name for name in cluster.nodes if name != leader)
-            cluster.kill(dead)
-            found.killed_s = trio.current_time() - began_s
-            new = await cluster.join(is_learner=True, timeout_s=_CATCH_UP_S)
-            found.answers_s = trio.current_time() - began_s
-            async with cluster.client(name="replacement") as client:
-                voters = (await client.members()).voters
-                await client.change_members([*(name for name in voters if name != dead), new], timeout=_CATCH_UP_S)
-                found.votes_s = trio.current_time() - began_s
-            await cluster.forget(dead)
-            found.state_mib = await wait_until_healthy(cluster)
-            found.healthy_s = trio.current_time() - began_s
 
-        measured = await under_load.measure(attrs.evolve(plan, work="order", has_timeline=True), during=replace)
-    return found, measured
+async def _replace(cluster: replog.LocalCluster, found: Replacement, after_s: float) -> None:
+    """Kill a follower, replace it with a new node, and record the time of each step in ``found``."""
+    began_s = trio.current_time()
+    await trio.sleep(after_s)
+    leader = await cluster.leader()
+    dead = next(name for name in cluster.nodes if name != leader)
+    cluster.kill(dead)
+    found.killed_s = trio.current_time() - began_s
+    new = await cluster.join(is_learner=True, timeout_s=_CATCH_UP_S)
+    found.answers_s = trio.current_time() - began_s
+    words = ["member", "replace", dead, new, "--endpoints", cluster.endpoint(leader)]
+    done = await trio.run_process(
+        python_command("replog", *words), capture_stdout=True, capture_stderr=True, check=False
+    )
+    if done.returncode:
+        raise BenchError(f"{new} did not replace {dead}: {done.stderr.decode().strip()}")
+    found.votes_s = trio.current_time() - began_s
+    await cluster.forget(dead)
+    found.state_mib = await wait_until_healthy(cluster)
+    found.healthy_s = trio.current_time() - began_s
 
 
 async def wait_until_healthy(cluster: replog.LocalCluster) -> float:
@@ -195,16 +206,23 @@ async def wait_until_healthy(cluster: replog.LocalCluster) -> float:
         await trio.sleep(_POLL_INTERVAL_S)
 
 
-def replacement_row(found: Replacement, measured: Measurement, orders: int) -> dict[str, Any]:
-    """Return the table row of a node replacement: times since the kill, and throughput before and during it."""
-    meanwhile = rate(measured, found.killed_s, found.healthy_s)
-    before = rate(measured, 0.0, found.killed_s)
+def _times(found: Replacement, orders: int, load_percent: int) -> dict[str, Any]:
+    """Return the table cells with a replacement's times since the kill."""
     return {
         "orders": orders,
+        "load_percent": load_percent,
         "disk_mib": round(found.state_mib),
         "starts_s": round(found.answers_s - found.killed_s, 1),
         "votes_s": round(found.votes_s - found.killed_s, 1),
         "healthy_s": round(found.healthy_s - found.killed_s, 1),
+    }
+
+
+def _effects(found: Replacement, measured: Measurement) -> dict[str, Any]:
+    """Return the table cells with the throughput before and during a replacement."""
+    meanwhile = rate(measured, found.killed_s, found.healthy_s)
+    before = rate(measured, 0.0, found.killed_s)
+    return {
         "before_per_s": round(before),
         "meanwhile_per_s": round(meanwhile),
         "kept_percent": round(100 * meanwhile / before) if before else 0,

@@ -72,7 +72,8 @@ async def test_the_default_timeout_counts_from_the_latest_progress(
 ) -> None:
     async def poll(*_: object, **__: object) -> ClusterObservation:
         state = state_at(round(trio.current_time()))
-        newcomer = up(2, role="learner", is_voter=False, applied_through=9000 - state.pop("lag", 9000), **state)
+        applied = 9000 - state.pop("lag", 9000)
+        newcomer = up(2, role="learner", is_voter=False, chosen_through=applied, applied_through=applied, **state)
         leader = up(1, chosen_through=9000, applied_through=9000)
         return ClusterObservation(judge([leader, newcomer], voter_count=1), {})
 

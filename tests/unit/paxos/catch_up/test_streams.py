@@ -172,7 +172,8 @@ def test_a_timeout_shrinks_the_window_of_a_snapshot_only_if_chunks_are_missing(l
     """Each long flush of the sender causes a timeout, so a busy sender would otherwise never reach its full rate."""
     source = Source(Random(0))
     source.receive(FetchSnapshot(b"i", 0, stream=1))
-    assert (window := source.peer.window) is not None
+    window = source.peer.window
+    assert window is not None
     initial = window.piece_bytes(2**20)
     window.on_sent(2**23, 2**23)
     source.receive(FetchSnapshot(b"i", 2**23, stream=1))

@@ -62,7 +62,7 @@ MUTANTS = (
     _mutant(
         IDENTITY,
         "a leftover node of another cluster makes a node abstain",
-        " and self._is_about_this_history(event, now_s)",
+        " and self._is_about_this_history(event, inquiry, now_s)",
         "",
     ),
     _mutant(SURVEY, "reformatted nodes outvote the node with the data", " if status.chosen_through]", "]"),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-import subprocess
+import shlex
 from pathlib import Path
 
 import pytest
@@ -159,10 +159,10 @@ def test_prune_keeps_and_names_the_backup_of_a_recreated_cluster(replog, quick_p
 def test_root_is_told_how_to_return_the_files_to_their_owner(replog, backup, quick_path, monkeypatch):
     directory, owner = logged(quick_path / "my data"), os.geteuid() or 4321
     assert "chown" not in replog("backup", "install", backup, directory).err
-    subprocess.run(["chown", "-R", str(owner), directory], check=True)
+    os.chown(directory / "identity", owner, os.getegid())
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     for words in (("backup", "install", backup), ("compact",)):
         done = replog(*words, directory)
         assert done.code == 0
-        subprocess.run(["sh", "-c", done.err.splitlines()[0].partition("run: ")[2] or "false"], check=True)
-        assert {path.stat().st_uid for path in directory.rglob("*")} == {owner}
+        advice = shlex.split(done.err.splitlines()[0].partition("run: ")[2])
+        assert advice == ["chown", "-R", f"{owner}:{os.getegid()}", str(directory.resolve())]

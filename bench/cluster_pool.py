@@ -14,6 +14,7 @@ from pathlib import Path
 import attrs
 import trio
 
+from .node_exits import checked
 from .systems import LOOPBACK, Cluster, Host, System
 
 _POLL_INTERVAL_S = 0.1
@@ -59,7 +60,7 @@ class ClusterPool:
         """Start and prepare a cluster, then suspend it. ``stack`` shuts the cluster down."""
         if setup.system.needs_fresh_cluster:
             return
-        cluster = await stack.enter_async_context(setup.system.running(self._fresh_folder(setup), setup.hosts))
+        cluster = await stack.enter_async_context(checked(setup.system.running(self._fresh_folder(setup), setup.hosts)))
         self._clusters[setup] = cluster
         stack.callback(_resume, cluster)
         await setup.prepare(cluster)
@@ -75,7 +76,7 @@ class ClusterPool:
     async def on(self, setup: Setup) -> AsyncIterator[Cluster]:
         """Provide a running cluster with a stable leader for one measurement window."""
         if setup.system.needs_fresh_cluster:
-            async with setup.system.running(self._fresh_folder(setup), setup.hosts) as cluster:
+            async with checked(setup.system.running(self._fresh_folder(setup), setup.hosts)) as cluster:
                 await setup.prepare(cluster)
                 yield cluster
             return

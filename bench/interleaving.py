@@ -30,6 +30,7 @@ from .confidence_intervals import throughput
 from .errors import ChildFailed
 from .load.burst_runner import SliceRunner, WriteCounter, open_slice_runner
 from .load.window_results import Measurement, Series
+from .node_exits import checked
 from .partial_results import keep_partial_results
 from .progress import Step, progress
 from .rounds import Cell, Outcome
@@ -168,7 +169,7 @@ class _Run:
         try:
             if setup.copy_of:
                 await trio.to_thread.run_sync(copy_cluster, setup.copy_of, folder / REPLICAS_FOLDER)
-            async with setup.system.running(folder, setup.hosts) as cluster:
+            async with checked(setup.system.running(folder, setup.hosts)) as cluster:
                 self._running[setup] = cluster, folder
                 await setup.prepare(cluster)
                 yield cluster

@@ -23,7 +23,7 @@ from .load.window_results import Measurement
 from .load.workloads import state_machine_for
 from .replog_system import Replog, generator_words
 from .report.system_info import git_commit
-from .systems import REPLICAS_FOLDER, Cluster, Host, System
+from .systems import REPLICAS_FOLDER, Cluster, Host, System, stopped_pids
 
 _START_S_MAX = 60.0
 
@@ -115,7 +115,8 @@ class CheckoutCluster(Cluster):
         endpoints = self._description["endpoints"]
         if plan.work in STORE_WORKS:
             endpoints = [str(self._folder / REPLICAS_FOLDER / "n3.toml")]
-            if self._description["pids"].pop("n3", None):
+            if pid := self._description["pids"].pop("n3", None):
+                stopped_pids.add(pid)
                 self._host.say("stop n3")
                 await self._host.read_line(_START_S_MAX)
         return GeneratorCommand(

@@ -17,6 +17,9 @@ from .load.generator_events import During
 from .load.plan import LoadPlan
 from .load.window_results import Measurement
 
+stopped_pids: set[int] = set()
+"""The servers that the benchmark has ended on purpose."""
+
 
 @attrs.frozen
 class Host:
@@ -72,7 +75,8 @@ class Cluster(abc.ABC):
 
     def kill(self, server: str) -> None:
         """Kill a server with SIGKILL, which closes its sockets."""
-        os.kill(self.servers[server], signal.SIGKILL)
+        stopped_pids.add(pid := self.servers[server])
+        os.kill(pid, signal.SIGKILL)
 
     def stop(self, server: str) -> None:
         """Suspend a server with SIGSTOP. Its sockets stay open, as with a stalled disk or a frozen host."""

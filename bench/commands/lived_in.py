@@ -23,6 +23,7 @@ from bench.child_process import python_command
 from bench.cluster_files import copy_cluster, sync_and_warm
 from bench.errors import BenchError
 from bench.load.shop_history import BEST_SELLER, MERCHANT, RARE_WORD, REGULAR, REGULAR_LOGIN
+from bench.node_exits import checked_cluster
 from bench.partial_results import exit_code
 from bench.report.result_file import result_file
 from bench.report.tables import print_facts
@@ -114,7 +115,7 @@ def lived_in(
 
 
 async def _measure(folder: Path, orders: int, rows: list[str], options: RunOptions) -> list[_Fact]:
-    async with replog.local_cluster(state_machine=SHOP_MACHINE, data_dir=folder) as cluster, cluster.client() as client:
+    async with checked_cluster(state_machine=SHOP_MACHINE, data_dir=folder) as cluster, cluster.client() as client:
         shop = _OpenShop(cluster, client, orders)
         await shop.sell()
         await trio.sleep(options.warmup)

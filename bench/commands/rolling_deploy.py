@@ -8,8 +8,8 @@ from pathlib import Path
 
 import trio
 
-import replog
 from bench.errors import ChildFailed
+from bench.node_exits import checked_cluster
 from bench.replog_system import Replog, ReplogCluster
 from bench.run_options import Count, RunOptions, with_own_defaults
 from bench.systems import Host
@@ -30,7 +30,7 @@ class _DifferentCode(Replog):
 
     @asynccontextmanager
     async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[ReplogCluster]:
-        async with replog.local_cluster(
+        async with checked_cluster(
             replicas=len(hosts), state_machine=self._state_machine, data_dir=folder / "replicas"
         ) as local:
             leader = await local.leader()

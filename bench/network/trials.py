@@ -244,6 +244,7 @@ async def _run(trial: Trial, system: str, folder: Path, budget: _Budget) -> dict
     await cluster.start()
     cluster.expected_term = await cluster.term()
     times = await trial.measure(cluster, budget)
+    await cluster.pause()  # fails if a node has ended
     return times._asdict() | {"elections": int(await cluster.term() != cluster.expected_term)}
 
 

@@ -22,6 +22,7 @@ from bench.cluster_pool import wait_until_settled
 from bench.load.migration_service import People
 from bench.load.plan import LoadPlan
 from bench.load.window_results import Measurement
+from bench.node_exits import checked_cluster
 
 from .membership_change import measured_by, rate, wait_until_healthy
 
@@ -77,7 +78,7 @@ async def measure_backup(plan: LoadPlan, shop: Path, folder: Path, *, is_asked: 
         is_asked: Fetch the state from a node over the network instead of reading its data directory.
     """
     found = Saving()
-    async with replog.local_cluster(state_machine="shop_sm:Shop", data_dir=shop) as cluster:
+    async with checked_cluster(state_machine="shop_sm:Shop", data_dir=shop) as cluster:
         await wait_until_healthy(cluster)
         under_load = measured_by(cluster)
         await wait_until_settled(under_load, 1.0)
@@ -116,7 +117,7 @@ async def measure_restore(folder: Path) -> float:
 async def archive_calls(folder: Path, calls: int) -> None:
     """Write a backup of a typed service to ``folder``, and an archive of that many later calls."""
     async with (
-        replog.local_cluster(state_machine=_PEOPLE, data_dir=folder / "nodes") as cluster,
+        checked_cluster(state_machine=_PEOPLE, data_dir=folder / "nodes") as cluster,
         cluster.client() as client,
     ):
 

@@ -22,6 +22,7 @@ from bench.child_process import Child, memory_mib, python_command, started
 from bench.errors import ChildFailed
 from bench.load.counter_generator import FINAL_S_MAX
 from bench.load.plan import LoadPlan
+from bench.node_exits import checked_cluster
 from bench.progress import Step
 from replog.cli_kit import note
 from replog.client import ask_status
@@ -119,7 +120,7 @@ class Endurance:
 
     async def run(self, folder: Path, step: Step) -> None:
         """Run the soak test on a new cluster. Raise ``ChildFailed`` if the load generator gives no result."""
-        async with replog.local_cluster(
+        async with checked_cluster(
             replicas=self.replicas, state_machine=MACHINE, data_dir=folder / "replicas"
         ) as cluster:
             words = [*self.plan.words(cluster.endpoints), "--every-s", str(self.every_s)]

@@ -20,6 +20,7 @@ from bench.errors import ChildFailed
 from bench.load.plan import LoadPlan
 from bench.load.window_results import Measurement
 from bench.network_namespaces import Network, missing_namespaces, private_network
+from bench.node_exits import checked
 from bench.partial_results import keep_partial_results
 from bench.progress import Step
 from bench.systems import LOOPBACK, Cluster, System
@@ -97,7 +98,7 @@ async def strike(
         ChildFailed: A process exited, the fault came too late to measure its gap, or no request completed before it.
     """
     hosts = network.hosts if network else [LOOPBACK] * REPLICAS
-    async with system.running(folder, hosts) as cluster:
+    async with checked(system.running(folder, hosts)) as cluster:
         await wait_until_settled(cluster, system.settles_s)
         injector = _FaultInjector(cluster, kind, network)
         try:

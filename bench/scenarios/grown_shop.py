@@ -10,12 +10,12 @@ from pathlib import Path
 
 import trio
 
-import replog
 from bench.apps.order_ledger import GrownOrderLedger, ShopTotals
 from bench.apps.shop_load import ShopBackend
 from bench.errors import BenchError
 from bench.load.plan import GROWN_WORK, LoadPlan
 from bench.load.workloads import CUSTOMERS, YEAR_MS, customer_id, grown_customers, state_machine_for
+from bench.node_exits import checked_cluster
 from replog.cli_kit import note
 from shop_sm.commands import Batch, PlaceOrder, RegisterCustomer, SingleCommand, Wanted, encode_command
 from shop_sm.limits import BATCH_COMMANDS_MAX
@@ -57,7 +57,7 @@ async def _fill(folder: Path, orders: int) -> None:
         for order, basket in (ledger.next_order() for _ in range(orders))
     )
     async with (
-        replog.local_cluster(state_machine=state_machine_for(GROWN_WORK), data_dir=folder) as cluster,
+        checked_cluster(state_machine=state_machine_for(GROWN_WORK), data_dir=folder) as cluster,
         cluster.client() as client,
     ):
         shop = ShopBackend(client, cluster.endpoints)

@@ -18,6 +18,7 @@ from bench.errors import ChildFailed, WrongResult
 from bench.load.computing_host import compute
 from bench.load.pacer import Pacer
 from bench.load.rows_service import Rows
+from bench.node_exits import checked, checked_cluster
 from bench.replog_system import HostedReplog, ReplogCluster
 from bench.report.medians import Row
 from bench.run_options import RunOptions
@@ -36,7 +37,7 @@ async def measure_busy_host(folder: Path, rounds: int, options: RunOptions) -> l
     system = HostedReplog("embedded", python_command("bench.load.computing_host", str(options.seconds)), _SERVICE)
     with tempfile.TemporaryDirectory(dir=folder) as scratch:
         async with (
-            system.running(Path(scratch), [LOOPBACK] * 3) as cluster,
+            checked(system.running(Path(scratch), [LOOPBACK] * 3)) as cluster,
             replog.connect(cluster.endpoints) as client,
         ):
             for first in range(0, _ROWS, _FILL_ROWS):
@@ -95,7 +96,7 @@ async def measure_memory(folder: Path, size_mb: int) -> Row:
 
     with tempfile.TemporaryDirectory(dir=folder) as scratch:
         async with (
-            replog.local_cluster(replicas=1, state_machine=_SERVICE, data_dir=Path(scratch)) as cluster,
+            checked_cluster(replicas=1, state_machine=_SERVICE, data_dir=Path(scratch)) as cluster,
             cluster.client() as client,
         ):
             await client.call(Rows.count)

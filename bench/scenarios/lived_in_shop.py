@@ -9,10 +9,10 @@ from pathlib import Path
 
 import trio
 
-import replog
 from bench.child_process import run_replog
 from bench.errors import BenchError
 from bench.load.shop_history import history
+from bench.node_exits import checked_cluster
 from replog.cli_kit import note
 from replog.state_machine import version_range
 from shop_sm import Shop
@@ -45,7 +45,7 @@ async def _fill(folder: Path, orders: int, unpaid_percent: int) -> Path:
     backup, shop, today = folder / "shop.backup", folder / "shop", int(time.time()) // 86_400
     batches = history(orders, today, _PASSWORD_HASH, unpaid_share=unpaid_percent / 100)
     async with (
-        replog.local_cluster(replicas=1, state_machine=SHOP_MACHINE, data_dir=folder / "one") as cluster,
+        checked_cluster(replicas=1, state_machine=SHOP_MACHINE, data_dir=folder / "one") as cluster,
         cluster.client() as client,
     ):
         while payloads := [encode_command(batch) for batch in itertools.islice(batches, _BATCHES_PER_CALL)]:

@@ -12,6 +12,7 @@ import trio
 import replog
 from bench.errors import ChildFailed
 from bench.load.count_machine import encode_add, key_of, read_count
+from bench.node_exits import checked_cluster
 
 from .membership_change import wait_until_healthy
 
@@ -63,7 +64,7 @@ async def measure_restart(trial: str, down_s: float, folder: Path) -> dict[str, 
         ChildFailed: A command was lost or applied twice.
     """
     machine = "bench.load.waiting_machine:WaitingMachine"
-    async with replog.local_cluster(state_machine=machine, data_dir=folder) as cluster, cluster.client() as client:
+    async with checked_cluster(state_machine=machine, data_dir=folder) as cluster, cluster.client() as client:
         load = _Load(client)
         async with trio.open_nursery() as nursery:
             await nursery.start(load.run)

@@ -14,6 +14,7 @@ import trio
 import replog
 from bench.interleaving import round_orders
 from bench.load.timer_machine import FIRED_KEY, TimerMachine, encode_timers
+from bench.node_exits import checked
 from bench.replog_system import Replog
 from bench.systems import LOOPBACK
 from replog.apply.applier import Applier
@@ -47,7 +48,7 @@ def _later(now_ms: int, rng: random.Random) -> int:
 async def measure_lateness_ms(folder: Path, pending: int, samples: int) -> list[float]:
     """Return how long after its time each of ``samples`` timers had fired and its write had reached a watcher."""
     async with (
-        Replog("bench.load.timer_machine:TimerMachine").running(folder, [LOOPBACK] * 3) as cluster,
+        checked(Replog("bench.load.timer_machine:TimerMachine").running(folder, [LOOPBACK] * 3)) as cluster,
         replog.connect(cluster.endpoints, options=replog.ClientOptions(timeout_s=60.0)) as client,
         client.watch(FIRED_KEY) as watch,
     ):

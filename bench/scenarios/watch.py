@@ -18,6 +18,7 @@ from bench.interleaving import round_orders
 from bench.load.etcd_json import connect_to_gateway, post, read_until
 from bench.load.event_times import WATCHED_KEY
 from bench.load.put_machine import encode_put
+from bench.node_exits import checked
 from bench.peers.etcd import Etcd
 from bench.replog_system import Replog, ReplogCluster
 from bench.systems import LOOPBACK, Host
@@ -109,7 +110,7 @@ async def _watcher(system: str, endpoints: str, folder: Path, count: int) -> Asy
 @asynccontextmanager
 async def _replog_probe(folder: Path, watchers: int) -> AsyncIterator[_Probe]:
     async with (
-        Replog().running(folder, [LOOPBACK] * 3) as cluster,
+        checked(Replog().running(folder, [LOOPBACK] * 3)) as cluster,
         replog.connect(cluster.endpoints) as client,
         _watcher("replog", ",".join(cluster.endpoints), folder, watchers) as watcher,
     ):
@@ -122,7 +123,7 @@ async def _etcd_probe(folder: Path, watchers: int) -> AsyncIterator[_Probe]:
 
     All use the leader's JSON gateway, so its overhead affects the reply and the event alike.
     """
-    async with Etcd().running(folder, [LOOPBACK] * 3) as cluster:
+    async with checked(Etcd().running(folder, [LOOPBACK] * 3)) as cluster:
         leader = cluster.endpoint(await cluster.leader())
         async with await connect_to_gateway(leader) as stream, _watcher("etcd", leader, folder, watchers) as watcher:
 

@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
+from typing import TYPE_CHECKING
 
 from replog.errors import Unavailable
 from replog.net.tls.credentials import TlsChoice
@@ -60,7 +61,16 @@ def given_endpoints(endpoints: Sequence[str] | None) -> Sequence[str]:
         raise ValueError(f"REPLOG_ENDPOINTS: {error}") from None
 
 
-class ClientContext(AbstractAsyncContextManager[Client]):
+class Unentered:
+    """A base of context managers that explains a client's method being used without ``async with``."""
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            raise AttributeError(f"this context manager has no attribute {name!r}; use `async with ... as client:`")
+
+
+class ClientContext(Unentered, AbstractAsyncContextManager[Client]):
     """The context manager that ``connect`` returns.
 
     It is a class because asyncio closes all remaining async generators concurrently at shutdown. A generator of the

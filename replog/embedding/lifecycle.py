@@ -12,7 +12,8 @@ import attrs
 import trio
 
 from replog.client import Client, ClientOptions, connect
-from replog.config import ReplicaConfig, load_config
+from replog.client.factory import Unentered
+from replog.config import ReplicaConfig, load_config, load_with_origins
 from replog.errors import Refused, ReplogError
 from replog.node.event_log import SteadyLog
 from replog.node.server import Node
@@ -50,8 +51,9 @@ def open_replica(
     for the embedding program.
 
     Args:
-        config: The replica's settings, or the path of a TOML file with them. The data directory must already be
-            formatted, by ``replog init`` or ``format_directory``.
+        config: The replica's settings, the path of a TOML file with them, or a data directory. A directory is opened as
+            by ``replog serve --data-dir``, with the ``REPLOG_...`` variables. It must already be formatted, by
+            ``replog init`` or ``format_directory``.
         machine: An instance of the state machine. All members must use the same class.
         options: Settings of the client that the ``EmbeddedReplica`` submits commands with.
         exit_on_failure: If the running replica fails, end the process with the error's non-zero exit code, instead of
@@ -65,13 +67,20 @@ def open_replica(
         ValueError: ``code_fingerprint`` is invalid.
     """
     if isinstance(config, str | Path):
-        config = load_config(config)
+        config = _load(Path(config))
     check_arguments(config, machine)
     if code_fingerprint is not None:
         config = attrs.evolve(config, code_fingerprint=code_fingerprint)
     if not isinstance(options, ClientOptions | None):
         raise TypeError(f"options must be a replog.ClientOptions, not {type(options).__name__}")
     return _ReplicaContext(_Launch(config, machine, options, exit_on_failure))
+
+
+def _load(path: Path) -> ReplicaConfig:
+    """Load a file's or a data directory's settings. A missing path without a suffix is taken for a directory."""
+    if os.path.isdir(path) or not (path.suffix or os.path.exists(path)):
+        return load_with_origins(os.environ.get("REPLOG_CONFIG") or None, {"data_dir": path})[0]
+    return load_config(path)
 
 
 @attrs.define
@@ -134,7 +143,7 @@ def _embedded(kind: type[Client]) -> type[EmbeddedReplica]:
     return type("EmbeddedReplica", (kind, EmbeddedReplica), {"__init__": EmbeddedReplica.__init__})
 
 
-class _ReplicaContext(AbstractAsyncContextManager[EmbeddedReplica]):
+class _ReplicaContext(Unentered, AbstractAsyncContextManager[EmbeddedReplica]):
     """The context manager that ``open_replica`` returns.
 
     It is a class and not a generator, because asyncio closes all remaining async generators concurrently at shutdown.

@@ -11,10 +11,12 @@ from attrs.validators import ge, gt
 
 from replog.apply.deploys.code_fingerprint import check_fingerprint
 from replog.apply.sessions.session_table import SessionOptions
+from replog.errors import Refused
 from replog.net.tls.credentials import TlsOptions, absolute_path
 from replog.paxos.ballot import NodeId, parse_node
 from replog.paxos.option_validation import with_type_checks
 from replog.paxos.options import PaxosOptions
+from replog.storage.datadir.layout import refuse_unformatted
 from replog.storage.datadir.members_file import MEMBERS_FILE, read_members_file
 from replog.storage.log.space import LogLimits
 from replog.wire.addresses import check_address, check_member_address
@@ -284,6 +286,10 @@ def _check_members(_config: object, _attribute: object, members: Mapping[NodeId,
 
 def _stored_members(data_dir: Path) -> dict[NodeId, str]:
     if not (members := _by_node(read_members_file(data_dir))):
+        try:
+            refuse_unformatted(data_dir, is_starting=True)
+        except (Refused, OSError) as error:
+            raise ValueError(str(error).removesuffix(".")) from None
         raise ValueError(
             f"members is missing, and {data_dir} has no {MEMBERS_FILE}; check the path and the mount. "
             "For a new node, `replog init` or `replog join` writes that file. "

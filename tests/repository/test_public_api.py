@@ -129,7 +129,7 @@ def test_type_checking_imports_match_the_lazy_import_table() -> None:
     homes = {
         alias.asname: statement.module
         for statement in told.body
-        if isinstance(statement, ast.ImportFrom)
+        if isinstance(statement, ast.ImportFrom) and statement.module
         for alias in statement.names
     }
     assert homes == replog._HOMES
@@ -205,3 +205,9 @@ def _documented_fields(thing: type) -> dict[str, bool]:
         for first, second in zip(definition.body, [*definition.body[1:], ast.Pass()], strict=True)
         if isinstance(first, ast.AnnAssign) and isinstance(first.target, ast.Name)
     }
+
+
+@pytest.mark.parametrize("name", ["blocking", "recipes", "sim", "testing"])
+def test_a_public_module_loads_on_first_use(name, monkeypatch):
+    monkeypatch.delitem(vars(replog), name, raising=False)
+    assert getattr(replog, name).__name__ == f"replog.{name}"

@@ -226,6 +226,9 @@ def test_a_top_level_error_names_the_key(file: Path, text: str, problem: str) ->
 
 
 def test_the_error_for_missing_members_names_both_of_their_sources(file: Path) -> None:
+    assert "data is not formatted" in problems(file, TOP)[0]
+    file.with_name("data").mkdir()
+    (file.with_name("data") / "identity").touch()
     assert problems(file, TOP) == [
         "replica.toml: members is missing, and data has no members.toml; check the path and the "
         "mount. For a new node, `replog init` or `replog join` writes that file. "

@@ -54,7 +54,9 @@ if TYPE_CHECKING:
     from replog.storage.datadir.layout import Identity
 
 
-def check(file: Annotated[Path | None, Parameter(metavar="FILE")] = None, /, *, json: AsJson = False) -> int:
+def check(
+    file: Annotated[Path | None, Parameter(metavar="FILE", env_var="REPLOG_CONFIG")] = None, /, *, json: AsJson = False
+) -> int:
     """Validate a configuration file, and print every setting with its effective value and its origin.
 
     Exits with code 2 if a setting is invalid or `replog serve` would not start on this host. Likely mistakes are

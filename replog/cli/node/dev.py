@@ -24,7 +24,7 @@ from replog.cli_kit.console import shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, WholeNumber
 from replog.cli_kit.printing import note, print_json, print_line, print_text, stdout_console, typed
-from replog.errors import ConfigError, ReplogError
+from replog.errors import ConfigError, ReplogError, Unavailable
 from replog.net.tls.credentials import FOLDER_VARIABLE
 from replog.wire.addresses import PORT_MAX
 
@@ -213,9 +213,14 @@ class _Session:
                 self._has_spawned = True
                 await _wait_for_start(cluster)
             except ReplogError as error:
+                reason = cluster and _first_failure(cluster)
+                if reason and self._reloader is None:
+                    failure = Unavailable(f"the replicas cannot start: {reason}")
+                    failure.add_note("correct that, and start again.")
+                    raise failure from error
                 if self._reloader is None or not self._has_spawned:  # an option is wrong, which no edit corrects
                     raise
-                self._say(f"the replicas cannot start: {(cluster and _first_failure(cluster)) or error}")
+                self._say(f"the replicas cannot start: {reason or error}")
                 self._say("waiting for the next change; press e to start again with empty data")
                 return
             async with trio.open_nursery() as nursery:

@@ -182,6 +182,7 @@ class LeaseMachine:
         renew_at_s: When ``renew`` first has work to do.
         deadline_s: When the lease counts as lost, unless it is renewed.
         was_loss_seen: Whether ``is_lost`` has told the application that the lease is lost.
+        last_error: Why the last attempt to acquire the lease failed; None if the cluster answered it.
     """
 
     def __init__(self, requests: Requests, now_s: Callable[[], float], log: Logger, *, has_result: bool) -> None:
@@ -193,6 +194,7 @@ class LeaseMachine:
         self._outcome: Outcome | Exception | None = None
         self.is_owed = False
         """Whether the client must still tell the cluster that the lease has ended."""
+        self.last_error: ReplogError | None = None
         self._is_confirmed = False
         self._warn_at_s: float | None = None
         self._has_warned = False
@@ -229,7 +231,7 @@ class LeaseMachine:
         if self.accept_first_answer():
             return True
         while sent := (yield from self._call(requests.ask, until_s, self._asks, is_once=is_once)):
-            sent_s, reply = sent
+            (sent_s, reply), self.last_error = sent, None
             if (answer := requests.read_answer(reply)) is not None:
                 late_replies = 0 if self._is_in_time(sent_s, answer) else late_replies + 1
                 if late_replies >= LATE_REPLIES_MAX:
@@ -401,6 +403,8 @@ class LeaseMachine:
                     continue
                 if is_once or not isinstance(error, _TRANSIENT):
                     raise
+                if copies is self._asks:
+                    self.last_error = error
                 self._warn(error)
                 yield Pause(min(until_s, self._now_s() + RETRY_PAUSE_S))
             else:

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, contextmanager
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Self, SupportsFloat
 
 import anyio
 
@@ -32,6 +32,8 @@ class Lease:
     def __init__(
         self, locks: Any, link: Link, name: str, ttl: timedelta, timeout: float, label: str, *, is_quiet: bool
     ) -> None:
+        if not isinstance(timeout, SupportsFloat):
+            raise TypeError(f"timeout must be a number of seconds, not {timeout!r:.100}; omit it to wait for ever")
         if not timeout >= 0:
             raise ValueError(f"timeout must be at least 0 seconds, not {timeout}")
         seconds_of("ttl", ttl)
@@ -86,7 +88,9 @@ class Lease:
 
     def _enter(self, is_granted: bool, renewing: AbstractContextManager[None]) -> Self:
         if not is_granted:
-            raise TimeoutError(f"the lock {self._name!r} was not acquired within {self._timeout_s:g} seconds")
+            message = f"the lock {self._name!r} was not acquired within {self._timeout_s:g} seconds"
+            cause = self._machine.last_error
+            raise TimeoutError(f"{message}; the last request failed: {cause}" if cause else message) from cause
         self.token, self._block = self._requests.token, self._held(renewing)
         self._block.__enter__()
         return self

@@ -101,3 +101,15 @@ def test_an_editing_session(tmp_path: Path) -> None:
             assert process.wait(60) == 0
         finally:
             process.kill()
+
+
+@pytest.mark.slow
+def test_without_reload_the_error_is_the_reason_that_a_node_has_logged(tmp_path: Path) -> None:
+    replog.format_directory(tmp_path / "data" / "n1", node="n1", members={"n1": "127.0.0.1:1"}, cluster="dev")
+    (tmp_path / "data" / "n1" / "log" / "data.mdb").write_bytes(b"")
+    (tmp_path / "data" / "n1.toml").write_text('members = {n1 = "127.0.0.1:1"}')
+    (tmp_path / "data" / "n1.log").write_text("an earlier run\n")
+    words = ["dev", "--no-gateway", "--data-dir", "data", "--replicas", "1", "--base-port", str(base_port())]
+    done = subprocess.run([sys.executable, "-m", "replog", *words], cwd=tmp_path, capture_output=True, text=True)
+    assert (done.returncode, "an earlier run" in done.stderr) == (3, False), done.stderr
+    assert "the replicas cannot start: " in done.stderr

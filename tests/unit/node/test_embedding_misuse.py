@@ -98,7 +98,7 @@ def test_run_replica_under_asyncio_points_to_open_replica(config: replog.Replica
         ({"members": {"n1": 7101}}, "members: the address of 'n1' must be a .host:port. string, not 7101"),
         ({"members": {"n1": ("127.0.0.1", 7101)}}, "must be a .host:port. string"),
         ({"members": {"n1": "127.0.0.1:7101", 1: "127.0.0.1:7102"}}, "members: n1 is named twice"),
-        ({"members": {}}, "members is missing"),
+        ({"members": {}}, "is not formatted"),
         ({"data_dir": None}, "data_dir must be a str or a pathlib.Path, not None"),
         ({"data_dir": b"data"}, "data_dir must be a str or a pathlib.Path"),
         ({"data_dir": ""}, "data_dir must be a str or a pathlib.Path"),
@@ -222,3 +222,36 @@ def test_slow_turn_warnings_are_rate_limited(lines: list[dict[str, Any]]) -> Non
     turns.on_turn(12.0, 25.0, 25)  # a far longer turn, such as a disk stall, is logged at once
     turns.on_turn(12.0, 37.5, 26)
     assert [(line["seconds"], line["untold"]) for line in lines[3:]] == [(12.0, 4), (12.0, 0)]
+
+
+@pytest.mark.slow
+async def test_a_data_directory_is_opened_with_the_environment(config, tmp_path, monkeypatch):
+    async with replog.open_replica(str(config.data_dir), Ledger()) as replica:
+        assert replica.status().node == "n1"
+    with pytest.raises(replog.ConfigError, match="is not formatted"):
+        replog.open_replica(tmp_path / "n2", Ledger())
+    for name in ("REPLOG_BIND", "REPLOG_CONFIG"):
+        monkeypatch.setenv(name, name.lower())
+        with pytest.raises(replog.ConfigError, match=name.lower()):
+            replog.open_replica(config.data_dir, Ledger())
+
+
+@pytest.mark.parametrize("opener", ["connect", "open_replica"])
+def test_a_call_outside_the_block_names_async_with(config, opener):
+    context = replog.connect(["127.0.0.1:1"]) if opener == "connect" else replog.open_replica(config, Ledger())
+    with pytest.raises(AttributeError, match="async with"):
+        context.call()
+
+
+class Guarded(replog.Service):
+    locks = replog.recipes.Locks()
+
+
+async def test_hold_names_an_invalid_timeout_and_an_unreachable_cluster(config, autojump_clock):
+    async with replog.connect(list(config.members.values())) as client:
+        with pytest.raises(TypeError, match="timeout must be"):
+            Guarded.locks.hold(client, "a", timeout=None)
+        with pytest.raises(TimeoutError, match="last request failed") as raised:
+            async with Guarded.locks.hold(client, "a", timeout=1):
+                pass
+        assert isinstance(raised.value.__cause__, replog.OutcomeUnknown)

@@ -4,7 +4,7 @@ import enum
 import re
 import shlex
 import tracemalloc
-from datetime import date, datetime, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any
 from unittest import mock
@@ -32,6 +32,8 @@ Access = enum.Flag("Access", ["READ", "WRITE"])
         (int | None, "2.0", 2),
         (datetime, "2030-01-31", datetime(2030, 1, 31)),
         (date, "2030-01-31 00:00:00", date(2030, 1, 31)),
+        (time, "17:41:44,747", time(17, 41, 44, 747_000)),
+        (datetime, "2030-01-31 17:41:44,747", datetime.fromisoformat("2030-01-31T17:41:44.747")),
         (timedelta, "P-1DT2H0M0.5S", timedelta(-1, 7200.5)),
         (timedelta, "P0DT1H30M5S", timedelta(seconds=5405)),
         (list[bool], "[True, False]", [True, False]),

@@ -368,3 +368,9 @@ def test_an_unreadable_directory_is_a_problem(replog: Replog, file: Path, monkey
     monkeypatch.setattr("replog.storage.datadir.layout.read_identity", refuse)
     (problem,) = problems(replog, file)
     assert problem.endswith(f"identity can't be read: Permission denied; let this user read {file.parent / 'data'}.")
+
+
+def test_the_file_may_be_named_in_the_environment(replog, tmp_path, monkeypatch):
+    (file := tmp_path / "named.toml").write_text("colour = 1")
+    monkeypatch.setenv("REPLOG_CONFIG", str(file))
+    assert "colour" in replog("config", "check").err

@@ -21,6 +21,7 @@ from bench.cluster_pool import wait_until_settled
 from bench.errors import BenchError
 from bench.load.plan import LoadPlan
 from bench.load.window_results import Measurement
+from bench.node_exits import checked_cluster
 from bench.replog_system import ReplogCluster
 
 from .prefill import fill_orders
@@ -62,7 +63,7 @@ def measured_by(cluster: replog.LocalCluster) -> ReplogCluster:
 
 async def measure_pauses(plan: LoadPlan, changes: int, folder: Path) -> tuple[list[Change], Measurement]:
     """Repeatedly swap a learner with one of three voters under load, and measure the pause of each change."""
-    async with replog.local_cluster(state_machine="bench.load.put_machine:PutMachine", data_dir=folder) as cluster:
+    async with checked_cluster(state_machine="bench.load.put_machine:PutMachine", data_dir=folder) as cluster:
         await cluster.join(is_learner=True)
         under_load = measured_by(cluster)
         await wait_until_settled(under_load, 1.0)
@@ -148,7 +149,7 @@ def fill_shop(folder: Path, orders: int) -> Path:
 
 
 async def _fill_shop(folder: Path, orders: int) -> None:
-    async with replog.local_cluster(state_machine="shop_sm:Shop", data_dir=folder) as cluster:
+    async with checked_cluster(state_machine="shop_sm:Shop", data_dir=folder) as cluster:
         await fill_orders(cluster.endpoints, orders)
 
 
@@ -157,7 +158,7 @@ async def measure_replacements(plan: LoadPlan, folder: Path, orders: int, load_p
 
     Orders arrive at ``load_percent`` of the rate that ``plan`` reaches. With 100, its callers never pause.
     """
-    async with replog.local_cluster(state_machine="shop_sm:Shop", data_dir=folder) as cluster:
+    async with checked_cluster(state_machine="shop_sm:Shop", data_dir=folder) as cluster:
         async with cluster.client(name="before") as client:
             for name in (await client.members()).learners:
                 await cluster.remove(name)  # left over from an interrupted run

@@ -18,7 +18,7 @@ from cyclopts import Parameter
 from replog.cli.node.init import keep_addresses
 from replog.cli.support.catch_up_wait import ASK_S, CatchUpTimeout, Deadline, ask_members, wait_until_near
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints
-from replog.cli_kit.printing import done, note, print_json, print_text
+from replog.cli_kit.printing import done, note, print_json, print_text, warn
 from replog.cli_kit.runner import cause_of
 from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError, ReplogError, Unavailable
@@ -63,6 +63,8 @@ def join(
     """
     import trio
 
+    from replog.storage.datadir.ownership import ownership_warnings
+
     _check_address(address)
     try:
         replaced = node_name(parse_node(replace)) if replace else ""
@@ -70,6 +72,7 @@ def join(
         raise ConfigError(str(error)) from None
     if learner and replaced:
         raise ConfigError(f"--learner and --replace {replaced} cannot be combined; leave one out.")
+    warn(*ownership_warnings(directory))
     wanted = _JoinRequest(directory, address, endpoints, timeout, replaced, witness)
     with _resumable():
         joined = trio.run(_join, wanted, learner)
@@ -109,8 +112,11 @@ def rejoin(
     """
     import trio
 
+    from replog.storage.datadir.ownership import ownership_warnings
+
     if address:
         _check_address(address)
+    warn(*ownership_warnings(directory))
     wanted = _JoinRequest(directory, address, endpoints, timeout, is_witness=witness)
     with _resumable():
         joined = trio.run(_rejoin, wanted, learner)

@@ -109,8 +109,8 @@ class _Migration:
         applier, report = self._replay.applier, TrialReport()
         if applier.is_service and applier.versions.machine < version and applier.versions.cluster >= FULL_PREPARATIONS:
             while not report.is_done:
-                report = applier.resume_trial(0, version)
-            applier.end_trial(0)
+                report = applier.upkeep.resume_trial(0, version)
+            applier.upkeep.end_trial(0)
         if report.warning:
             self.warnings.append(report.warning)
         return report.problem and f"the cluster would refuse the activation: {report.problem}"

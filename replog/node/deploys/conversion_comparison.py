@@ -56,7 +56,7 @@ class ConversionHasher:
         asking, applier = (one for one in peers if one.wanted_sample), self._position.applier
         leader = max(asking, key=lambda one: one.wanted_trial.slot if one.wanted_trial else 0, default=BASE_PROFILE)
         if (leader.wanted_sample, leader.wanted_trial) != (self.wanted, self._trial):
-            applier.end_trial(_TRIAL_NUMBER)
+            applier.upkeep.end_trial(_TRIAL_NUMBER)
             self._begin(leader)
         if self.sample_version == self.wanted or (self.page and not self.page.hashes):
             return False
@@ -66,7 +66,7 @@ class ConversionHasher:
         elif self._trial and applier.applied_through < self._trial.slot:
             return False
         elif not (self._unsent or self._report.is_done):
-            self._report = applier.resume_trial(_TRIAL_NUMBER, self.wanted, True)
+            self._report = applier.upkeep.resume_trial(_TRIAL_NUMBER, self.wanted, True)
             self._unsent += self._report.pages if self._trial else ()
         report = self._report
         if self._trial is None:

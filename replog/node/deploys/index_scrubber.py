@@ -51,29 +51,29 @@ class IndexScrubber:
         """
         applier = self._position.applier
         if self._began_after < through:
-            applier.restart_index_check()
+            applier.upkeep.restart_index_check()
             self._began_after = applier.applied_through
         self.due_s, self._hurries_until_s = now_s, now_s + HURRY_S
-        return applier.are_indexes_checked
+        return applier.upkeep.are_indexes_checked
 
     def step(self, now_s: float) -> bool:
         applier = self._position.applier
         if applier.is_inside_slot:
             return False
-        is_busy, before_s = self._is_over(), applier.index_check_s
-        found = applier.scrub_indexes()
+        is_busy, before_s = self._is_over(), applier.upkeep.index_check_s
+        found = applier.upkeep.scrub_indexes()
         if now_s < self._hurries_until_s:
             before, self._counted_keys = self._counted_keys, applier.unflushed_keys
             steps_for_writes = (self._counted_keys - before) // KEYS_PER_HURRIED_STEP
             for _ in range(HURRIED_STEPS_MAX if is_busy else min(steps_for_writes, HURRIED_STEPS_MAX)):
-                if found == "" and applier.index_check_s - before_s < HURRIED_TURN_S_MAX:
-                    found = applier.scrub_indexes()
+                if found == "" and applier.upkeep.index_check_s - before_s < HURRIED_TURN_S_MAX:
+                    found = applier.upkeep.scrub_indexes()
         if found and found != self.problem:
             self._log.warning("index_mismatch", reason=found)
         self._problem, self._reindexes = found or "", applier.versions.reindexes
         self.steps += found == ""
         if found == "" and now_s < self._hurries_until_s:
             return True
-        ended_s = now_s + (applier.index_check_s - before_s)
+        ended_s = now_s + (applier.upkeep.index_check_s - before_s)
         self.due_s = ended_s + (STEP_INTERVAL_S if found == "" else IDLE_INTERVAL_S)
         return False

@@ -52,7 +52,7 @@ class TimerTicks:
             return replica.submit(_TICK) is None
         if now_s >= self._next_trial_s:
             if not self._jobs.is_exhausted():
-                estimate = self._position.applier.estimate_timer_space(due_ms - int(wait_s * 1000), True)
+                estimate = self._position.applier.upkeep.estimate_timer_space(due_ms - int(wait_s * 1000), True)
                 if estimate is None or self._jobs.space.submit_if_fits(_TICK, estimate) is None:
                     return True
             self._next_trial_s = now_s + _TRIAL_INTERVAL_S

@@ -18,7 +18,7 @@ from replog.apply.execution.command_loop import Outcome
 from replog.node.clients.queries import checked
 from replog.node.event_log import EventLog
 from replog.node.interface.address_book import Route
-from replog.node.interface.applier_port import ApplierPort, ChangeFeedPort, LongQueriesPort, StateStorePort
+from replog.node.interface.applier_port import ApplierPort, ChangeFeedPort, LongQueriesPort, StateStorePort, UpkeepPort
 from replog.node.interface.client_link import ClientLink
 from replog.node.interface.io_ports import ClientPort, LogPort, PeerPort, Ports, StatePort
 from replog.node.interface.state_store_jobs import Job
@@ -243,8 +243,8 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
         redaction(ApplierPort.first_difference, result),
         redaction(ApplierPort.command_result, result),
         redaction(ApplierPort.key_name, key_name),
-        redaction(ApplierPort.resume_trial, lambda report: report._replace(problem=index_problem(report.problem))),
-        redaction(ApplierPort.scrub_indexes, index_problem),
+        redaction(UpkeepPort.resume_trial, lambda report: report._replace(problem=index_problem(report.problem))),
+        redaction(UpkeepPort.scrub_indexes, index_problem),
         redaction(ChangeFeedPort.changes, changes),
         redaction(ChangeFeedPort.select, redactor.writes),
         redaction(ChangeFeedPort.appended, redactor.writes),

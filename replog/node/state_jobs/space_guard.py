@@ -115,7 +115,7 @@ class SpaceGuard:
             return replica.submit(encoded)
         if not isinstance(submission, Commands):
             return replica.submit(encoded, frees_space=True)  # a client needs a session before it can delete
-        estimate = self._position.applier.estimate_space(submission, True)
+        estimate = self._position.applier.upkeep.estimate_space(submission, True)
         return "unfinished" if estimate is None else self.submit_if_fits(encoded, estimate)
 
     def submit_if_fits(self, encoded: bytes, estimate: SpaceEstimate) -> Refusal | None:

@@ -30,7 +30,7 @@ def edit(state: State, command: Command) -> bytes:
 
 
 def estimate(run: Run, *payloads: bytes) -> SpaceEstimate:
-    return run.applier.estimate_space(Commands(run.session, run.sequence, run.sequence, list(payloads), KEY))
+    return run.applier.upkeep.estimate_space(Commands(run.session, run.sequence, run.sequence, list(payloads), KEY))
 
 
 @pytest.mark.parametrize(
@@ -63,7 +63,7 @@ def test_the_trial_ends_at_the_limit_of_one_slots_writes(monkeypatch: pytest.Mon
 def test_a_witness_runs_no_command_on_trial() -> None:
     run = Run(edit)
     run.applier.strip()
-    assert estimate(run, b"a=1") == run.applier.estimate_timer_space(1) == SpaceEstimate(0, 0)
+    assert estimate(run, b"a=1") == run.applier.upkeep.estimate_timer_space(1) == SpaceEstimate(0, 0)
 
 
 def test_a_disk_error_in_a_trial_is_not_taken_for_a_failed_command() -> None:
@@ -86,8 +86,8 @@ def test_a_trial_of_timers_runs_those_that_are_due_and_leaves_them_pending() -> 
     run.on_timer[b"b"] = lambda state: state.delete(b"k")
     run.do(lambda state: state.put(b"k", b"v"))
     run.schedule(a=10, b=20)
-    assert run.applier.estimate_timer_space(19) == SpaceEstimate(8, 8, leads_to_space=False)
-    assert run.applier.estimate_timer_space(20) == SpaceEstimate(8, 6, leads_to_space=True)
+    assert run.applier.upkeep.estimate_timer_space(19) == SpaceEstimate(8, 8, leads_to_space=False)
+    assert run.applier.upkeep.estimate_timer_space(20) == SpaceEstimate(8, 6, leads_to_space=True)
     assert run.at(20) == [b"a", b"b"]
 
 
@@ -95,7 +95,7 @@ def test_only_the_same_submission_continues_an_unfinished_trial() -> None:
     run = Run(edit)
     run.applier._reads.clock = itertools.count().__next__
     abandoned = Commands(run.session, run.sequence, run.sequence, [b"a=12345", b"b=12345"], KEY)
-    assert run.applier.estimate_space(abandoned, is_timed=True) is None
+    assert run.applier.upkeep.estimate_space(abandoned, is_timed=True) is None
     assert estimate(run, b"a=1", b"b=1") == estimate(run, b"a=1", b"b=1") == SpaceEstimate(4, 4)
 
 
@@ -105,9 +105,9 @@ def test_an_unfinished_trial_of_timers_starts_again_after_a_slot() -> None:
     run.on_timer[b"a"] = lambda state: state.put(b"key", b"value")
     run.on_timer[b"b"] = lambda state: state.put(b"k", b"v")
     run.schedule(a=10, b=20)
-    assert run.applier.estimate_timer_space(20, is_timed=True) is None
+    assert run.applier.upkeep.estimate_timer_space(20, is_timed=True) is None
     run.at(10)
-    assert run.applier.estimate_timer_space(20) == SpaceEstimate(2, 2)
+    assert run.applier.upkeep.estimate_timer_space(20) == SpaceEstimate(2, 2)
 
 
 def test_a_trial_of_timers_ends_at_the_limit_of_one_slots_timers(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -115,4 +115,4 @@ def test_a_trial_of_timers_ends_at_the_limit_of_one_slots_timers(monkeypatch: py
     run = Timed()
     run.on_timer[b"c"] = lambda state: state.put(b"k", b"v")
     run.schedule(a=10, b=10, c=10)
-    assert run.applier.estimate_timer_space(10) == SpaceEstimate(0, 0, leads_to_space=True)
+    assert run.applier.upkeep.estimate_timer_space(10) == SpaceEstimate(0, 0, leads_to_space=True)

@@ -274,7 +274,7 @@ def test_the_trial_runs_of_submissions_on_a_full_disk(cold, estimates, batch):
     while len(estimates) < len(batches):
         cold.counted(cold.node.turn)
     cold.check()
-    assert estimates == [cold.applier.estimate_space(Commands(1, 1, 1, payloads, b"")) for payloads in batches]
+    assert estimates == [cold.applier.upkeep.estimate_space(Commands(1, 1, 1, payloads, b"")) for payloads in batches]
     assert all(estimate.growth_bytes < 0 for estimate in estimates)
 
 
@@ -287,7 +287,7 @@ def test_the_trial_run_of_due_timers_on_a_full_disk(cold, estimates, monkeypatch
         assert cold.node.driver.is_due
         cold.counted(cold.node.turn)
     cold.check()
-    assert estimates == [cold.applier.estimate_timer_space(2**51)]
+    assert estimates == [cold.applier.upkeep.estimate_timer_space(2**51)]
     assert estimates[0].growth_bytes < -min(cold.count, TIMERS) * cold.size * 0.9
 
 
@@ -325,9 +325,9 @@ def test_the_pages_of_a_schema_check(cold, subject, prefix):
 
 
 def test_the_index_check_and_its_pauses(cold):
-    cold.applier.restart_index_check()
+    cold.applier.upkeep.restart_index_check()
     scrubber = cold.node.driver.index_scrubber
-    while not cold.applier.are_indexes_checked:
+    while not cold.applier.upkeep.are_indexes_checked:
         cold.counted(scrubber.step, cold.clock.now_s)
         assert (scrubber.problem, scrubber.due_s) == ("", pytest.approx(cold.clock.now_s + STEP_INTERVAL_S))
     cold.check(READS_MAX if cold.size > 4096 else 16)
@@ -336,7 +336,7 @@ def test_the_index_check_and_its_pauses(cold):
 def test_the_index_check_of_an_erasure_beside_a_bulk_writer(cold, monkeypatch):
     written = itertools.count(step=10_000)
     monkeypatch.setattr(Applier, "unflushed_keys", property(lambda _self: next(written)))
-    cold.applier.restart_index_check()
+    cold.applier.upkeep.restart_index_check()
     scrubber = cold.node.driver.index_scrubber
     while not scrubber.hurry(0, cold.clock.now_s):
         cold.counted(scrubber.step, cold.clock.now_s)
@@ -349,7 +349,7 @@ def test_a_start_with_new_code_and_the_trial_of_its_version(cold):
     applier = cold.counted(Applier, Stripped(), cold.store)
     assert cold.reads.pop() <= 3 * READS_MAX  # it serves nobody yet
     applier._reads.clock = cold.clock
-    while not (report := cold.counted(applier.resume_trial, 1, 2)).is_done:
+    while not (report := cold.counted(applier.upkeep.resume_trial, 1, 2)).is_done:
         pass
     assert (report.rows, report.problem) == (cold.count + TIMERS, "")
     cold.check()
@@ -368,7 +368,7 @@ def test_the_timer_check_of_an_activation(tmp_path, monkeypatch, is_broken):
         cold.cluster.start(1, Stripped(), "")
         cold.node = cold.cluster.wait_for_leader()
         cold.node.driver.applier._reads.clock = cold.clock
-        cold.cluster.until(lambda: cold.node.driver.applier.are_indexes_checked)
+        cold.cluster.until(lambda: cold.node.driver.applier.upkeep.are_indexes_checked)
         cold.disk.take_reads()
         cold.disk.keeps_pages = True
         answer = cold.ask(UpgradeRequest(1, 2, action=UpgradeAction.DRY_RUN), UpgradeAnswer)

@@ -705,7 +705,7 @@ async def test_a_checkpoint_frees_a_full_disk_beside_refused_appends(autojump_cl
             batch = self.batch
             await trio.sleep_until(math.floor(trio.current_time()) + 1)
             self.batch = [] if self.batch is batch else self.batch
-            estimate = sandbox._applier.estimate_space(Commands(sandbox._session, 10**6, 10**6, batch, b""))
+            estimate = sandbox._applier.upkeep.estimate_space(Commands(sandbox._session, 10**6, 10**6, batch, b""))
             if not (estimate.leads_to_space or estimate.growth_bytes < 0):
                 raise replog.StorageFull("full")
             return await super().submit(payload)

@@ -416,9 +416,9 @@ def test_the_digest_covers_the_arguments_of_a_rejected_call() -> None:
 
 def test_a_full_disk_counts_a_new_record_and_admits_a_repeat() -> None:
     node, call = Node(Shop()), encode_keyed(ORDER, "k", "")
-    assert node.applier.estimate_space(Commands(SESSION, 1, 1, [call], KEY)).growth_bytes > 0
+    assert node.applier.upkeep.estimate_space(Commands(SESSION, 1, 1, [call], KEY)).growth_bytes > 0
     node.submit(call)
-    assert node.applier.estimate_space(Commands(SESSION, 2, 1, [call], KEY)).growth_bytes == 0
+    assert node.applier.upkeep.estimate_space(Commands(SESSION, 2, 1, [call], KEY)).growth_bytes == 0
 
 
 class NodeClient(BlockingCalls):

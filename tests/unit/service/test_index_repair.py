@@ -50,7 +50,7 @@ def started_with(cls):
 
 
 def scrub(sandbox):
-    return next((found for _ in range(100) if (found := sandbox._applier.scrub_indexes()) != ""), "endless")
+    return next((found for _ in range(100) if (found := sandbox._applier.upkeep.scrub_indexes()) != ""), "endless")
 
 
 def reindex_steps(sandbox, reindexes=0):
@@ -62,9 +62,9 @@ def reindex_steps(sandbox, reindexes=0):
 
 def test_an_unchanged_index_is_compared_once_and_again_after_a_reindex():
     sandbox = started_with(First)
-    assert (scrub(sandbox), sandbox._applier.scrub_indexes()) == (None, None)
+    assert (scrub(sandbox), sandbox._applier.upkeep.scrub_indexes()) == (None, None)
     list(reindex_steps(sandbox))
-    assert sandbox._applier.scrub_indexes() == ""
+    assert sandbox._applier.upkeep.scrub_indexes() == ""
 
 
 def test_a_missing_entry_is_reported_until_a_reindex_has_corrected_it_between_writes():

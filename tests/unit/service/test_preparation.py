@@ -216,9 +216,9 @@ def test_a_step_converts_few_rows_so_that_heartbeats_go_on(monkeypatch, cluster_
 def test_the_background_comparison_of_indexes_waits_while_steps_run():
     sandbox = deployed(numbers(), 1, 2, 3, "x")
     with mock.patch.object(index_repair, "scrub_step", return_value=(ScrubCursor(), "")):
-        assert {sandbox._applier.scrub_indexes() for _ in steps(sandbox)} == {None}
+        assert {sandbox._applier.upkeep.scrub_indexes() for _ in steps(sandbox)} == {None}
         assert versions(sandbox).migration.error
-        assert sandbox._applier.scrub_indexes() == ""
+        assert sandbox._applier.upkeep.scrub_indexes() == ""
 
 
 def test_an_entry_without_its_row_makes_the_migration_rebuild_a_kept_index():

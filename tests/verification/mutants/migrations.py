@@ -180,7 +180,7 @@ MUTANTS = (
     ),
     _mutant(
         "a node does not scrub its indexes again after a reindex",
-        "apply/applier.py",
+        "apply/upkeep.py",
         "if self._scrubbed_versions != (versions.machine, versions.reindexes):",
         "if False:",
         ("tests/unit/service/test_index_repair.py",),

@@ -80,7 +80,7 @@ def test_conversions_that_have_read_different_values_are_not_compared(up) -> Non
     for others in (50, 51):
         (cluster := Cluster(First)).call(First.fill, others)
         cluster.restart(second(up)())
-        for page in cluster._applier.resume_trial(0, 2).pages:
+        for page in cluster._applier.upkeep.resume_trial(0, 2).pages:
             comparison.add(page, f"n{others}")
     assert (comparison.count >= 100, comparison.problem) == (True, "")
 
@@ -121,7 +121,7 @@ class Pair:
         leader.restart(second()())
         leader.call(First.fill)
         leader._applier._reads.clock = float  # one slice does the whole trial
-        self.own = leader._applier.resume_trial(0, 2)
+        self.own = leader._applier.upkeep.resume_trial(0, 2)
         self.comparison = ConversionComparison(TrialId(1, 0, leader._applier.applied_through), 2)
         for page in self.own.pages:
             self.comparison.add(page)

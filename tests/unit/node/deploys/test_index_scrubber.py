@@ -51,15 +51,15 @@ def test_a_state_that_cannot_be_read_stops_the_scrubbing(monkeypatch):
     applier = node_with_one_row(abs)[1].driver.applier
     monkeypatch.setattr(type(applier._store), "get", fail)
     with pytest.raises(StorageError):
-        applier.scrub_indexes()
+        applier.upkeep.scrub_indexes()
 
 
 def test_the_comparison_takes_no_pause_while_an_erasure_waits():
     cluster, node = node_with_one_row(abs)
-    assert not node.driver.applier.are_indexes_checked
+    assert not node.driver.applier.upkeep.are_indexes_checked
     node.request(EraseRequest(1, "indexes"))
     cluster.settle()
-    assert node.driver.applier.are_indexes_checked
+    assert node.driver.applier.upkeep.are_indexes_checked
 
 
 def test_an_erasure_restarts_the_comparison_once_and_only_counts_one_after_its_slot():
@@ -67,7 +67,7 @@ def test_an_erasure_restarts_the_comparison_once_and_only_counts_one_after_its_s
     scrubber, applier = node.driver.index_scrubber, node.driver.applier
 
     def passes(through):
-        cluster.until(lambda: applier.are_indexes_checked)
+        cluster.until(lambda: applier.upkeep.are_indexes_checked)
         return scrubber.hurry(through, 0.0)
 
     slot = applier.applied_through
@@ -98,16 +98,16 @@ def test_an_erasures_comparison_ends_beside_a_bulk_writer(tenant, batch):
     for turn in range(12):
         append(tenant, turn * batch, batch)
         node.turn()
-        if node.driver.applier.are_indexes_checked:
+        if node.driver.applier.upkeep.are_indexes_checked:
             break
-    assert node.driver.applier.are_indexes_checked
+    assert node.driver.applier.upkeep.are_indexes_checked
 
 
 def test_a_turn_beside_a_bulk_writer_has_a_limited_number_of_steps(monkeypatch):
     node = node_with_one_row(abs)[1]
     scrubber, applier, steps = node.driver.index_scrubber, node.driver.applier, []
     monkeypatch.setattr(type(applier), "unflushed_keys", 100_000)
-    monkeypatch.setattr(type(applier), "scrub_indexes", lambda _self: steps.append(1) or "")
+    monkeypatch.setattr(type(applier.upkeep), "scrub_indexes", lambda _self: steps.append(1) or "")
     scrubber.hurry(0, 0.0)
     scrubber.step(0.0)
     assert len(steps) == 1 + HURRIED_STEPS_MAX
@@ -115,13 +115,13 @@ def test_a_turn_beside_a_bulk_writer_has_a_limited_number_of_steps(monkeypatch):
 
 @pytest.mark.parametrize(("is_busy", "count"), [(False, 1), (True, 7)])
 def test_an_erasures_comparison_gets_more_time_beside_slow_commands(monkeypatch, is_busy, count):
-    def slow_step(applier):
-        applier.index_check_s += 0.006
+    def slow_step(upkeep):
+        upkeep.index_check_s += 0.006
         return ""
 
     cluster, node = node_with_one_row(abs)
-    monkeypatch.setattr(type(node.driver.applier), "scrub_indexes", slow_step)
+    monkeypatch.setattr(type(node.driver.applier.upkeep), "scrub_indexes", slow_step)
     cluster.clock.now_s += is_busy
     node.driver.index_scrubber.hurry(0, 0.0)
     node.driver.index_scrubber.step(0.0)
-    assert node.driver.applier.index_check_s == pytest.approx(0.006 * count)
+    assert node.driver.applier.upkeep.index_check_s == pytest.approx(0.006 * count)

@@ -67,7 +67,7 @@ def test_an_activation_whose_client_leaves_during_the_trial_is_forgotten(one_row
     leader = (cluster := deployed(1)).wait_for_leader()
     ask(cluster, leader, 2)
     idle(cluster, UNASKED_S_MAX + 1)
-    assert (leader.driver.applier.versions.newest_machine, leader.driver.applier._trials._trials) == (1, {})
+    assert (leader.driver.applier.versions.newest_machine, leader.driver.applier.upkeep._trials._trials) == (1, {})
 
 
 def test_an_abort_stops_an_activation_that_is_in_its_trial(one_row_a_slice) -> None:

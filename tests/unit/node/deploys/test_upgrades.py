@@ -234,7 +234,7 @@ def test_the_leader_refuses_an_activation_that_would_break_pending_timers(monkey
     cluster.settle()
     applied_through = leader.driver.applied_through
     monkeypatch.setattr(leader.driver.applier._reads, "clock", cluster.clock)
-    monkeypatch.setattr(leader.driver.applier, "resume_trial", lambda *_: pytest.fail("a trial has begun"))
+    monkeypatch.setattr(leader.driver.applier.upkeep, "resume_trial", lambda *_: pytest.fail("a trial has begun"))
     answer = ask(cluster, leader, 2)
     assert (answer.state, answer.machine_version) == (UpgradeState.REFUSED, 1)
     assert "_expire" in answer.reason

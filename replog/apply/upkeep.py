@@ -1,0 +1,143 @@
+"""The checks that a node runs on its state between slots: space estimates, trials of a version and index checks.
+
+They run the state machine's code in time slices, and write nothing.
+"""
+
+from __future__ import annotations
+
+from contextvars import Context
+from functools import partial
+from typing import Protocol
+
+from replog.errors import error_text
+from replog.paxos.ballot import Slot
+from replog.state_machine import Command, StateMachine
+from replog.storage.state.interface import StateStore
+
+from .deploys.trial_runner import TrialRunner
+from .deploys.versions import Versions
+from .execution.read_runner import ReadRunner
+from .execution.space_estimate import SlicedEstimate, SpaceEstimate, estimate_space, estimate_timer_space
+from .execution.time_slice import never
+from .machine_hooks import ScrubCursor, TrialReport, hooks_of
+from .submission_format import Commands, Repairs
+from .timers.timer_table import TimerTable
+
+_INDEX_CHECK_STEP_S = 0.005
+
+
+class AppliedStatus(Protocol):
+    """How far a state has been applied, and whether it may be read. ``Applier`` documents each member."""
+
+    applied_through: Slot
+    log_time_ms: int
+    versions: Versions
+    is_stateless: bool
+
+    @property
+    def is_refuted(self) -> bool: ...
+    @property
+    def has_failed(self) -> bool: ...
+    def raise_failure(self) -> None: ...
+
+
+class Upkeep:
+    """Runs these checks on one state, and remembers how far each has come."""
+
+    def __init__(
+        self, machine: StateMachine, store: StateStore, timers: TimerTable, reads: ReadRunner, status: AppliedStatus
+    ) -> None:
+        self._machine, self._store, self._timers, self._reads, self._status = machine, store, timers, reads, status
+        self._hooks = hooks_of(machine)
+        self._submission_estimate, self._timer_estimate = SlicedEstimate(), SlicedEstimate()
+        self._trials = TrialRunner(self._hooks, self._reads)
+        self._scrub_cursor: ScrubCursor | None = ScrubCursor()
+        self.index_check_s = 0.0
+        """The time that all calls of ``scrub_indexes`` have taken."""
+        self._scrubbed_versions = status.versions.machine, status.versions.reindexes
+
+    # --- space estimates ---
+
+    def estimate_space(self, submission: Commands, is_timed: bool = False) -> SpaceEstimate | None:
+        """Run a submission's commands on trial, without effect, and return how they would change the state's size.
+
+        With ``is_timed``, return None after one time slice. The next call with the same submission continues there.
+        """
+        self._status.raise_failure()
+        if self._status.is_stateless or self._status.is_refuted:
+            return SpaceEstimate()
+        slot = Slot(self._status.applied_through + 1)
+        time_ms, version = self._status.log_time_ms, self._status.versions.machine
+        commands = (
+            Command(payload, slot, offset, submission.session, time_ms, version)
+            for offset, payload in enumerate(submission.payloads)
+        )
+        apply = self._hooks.repair if type(submission) is Repairs else self._machine.apply
+        steps = estimate_space(apply, self._store, self._timers, commands)
+        is_late = self._reads.time_limit() if is_timed else never
+        return self._submission_estimate.run((submission, version), steps, is_late)
+
+    def estimate_timer_space(self, time_ms: int, is_timed: bool = False) -> SpaceEstimate | None:
+        """Run on trial the timers that a slot with this log time would fire. See ``estimate_space``."""
+        self._status.raise_failure()
+        if self._status.is_stateless or self._status.is_refuted:
+            return SpaceEstimate()
+        template = Command(b"", Slot(self._status.applied_through + 1), 0, 0, time_ms, self._status.versions.machine)
+        steps = estimate_timer_space(self._machine.apply, self._store, self._timers, template)
+        return self._timer_estimate.run(template.slot, steps, self._reads.time_limit() if is_timed else never)
+
+    # --- trials ---
+
+    def resume_trial(self, number: int, version: int, only_hashes: bool = False) -> TrialReport:
+        """Try ``version`` of a service on some more rows, and write nothing. An unknown number begins a trial.
+
+        Raises:
+            StorageError: The state could not be read.
+        """
+        report = self._trials.resume(number, self._status.versions.machine, version, only_hashes)
+        self._status.raise_failure()
+        return report
+
+    def end_trial(self, number: int) -> None:
+        """Free the memory of a trial."""
+        self._trials.end(number)
+
+    # --- index checks ---
+
+    @property
+    def are_indexes_checked(self) -> bool:
+        """Whether ``scrub_indexes`` has compared every row and index entry without finding a problem."""
+        is_current = self._scrubbed_versions == (self._status.versions.machine, self._status.versions.reindexes)
+        return not self._hooks.is_service or (is_current and self._scrub_cursor is None)
+
+    def restart_index_check(self) -> None:
+        """Make ``scrub_indexes`` begin again at the first row."""
+        self._scrub_cursor = ScrubCursor()
+
+    def scrub_indexes(self) -> str | None:
+        """Compare the next few rows of a service with its indexes. It starts again after a migration or a reindex.
+
+        Returns:
+            None if there is nothing to do now, "" if there is more to compare, or the description of a problem. The
+            next call compares the same row again, until it has been repaired.
+
+        Raises:
+            StorageError: The state could not be read.
+        """
+        status, versions = self._status, self._status.versions
+        if self._scrubbed_versions != (versions.machine, versions.reindexes):
+            self._scrub_cursor, self._scrubbed_versions = ScrubCursor(), (versions.machine, versions.reindexes)
+        is_usable = status.log_time_ms and not (status.is_stateless or status.is_refuted or status.has_failed)
+        # A running preparation needs the CPU time, and the comparison starts again after the activation anyway.
+        is_migrating = versions.migration and not (versions.is_preparing and versions.migration.is_stopped)
+        if self._scrub_cursor is None or not is_usable or is_migrating:
+            return None
+        began_s = self._reads.clock()
+        step = partial(self._hooks.scrub_indexes, self._reads.time_limit(_INDEX_CHECK_STEP_S))
+        try:
+            self._scrub_cursor, problem = Context().run(self._reads.read, step, self._scrub_cursor)
+        except (Exception, SystemExit) as error:  # from the application's code, which would stop every replica alike
+            problem = f"the indexes cannot be compared with their rows: {error_text(error, 200).decode()}"
+        self.index_check_s += self._reads.clock() - began_s
+        self._status.raise_failure()
+        return problem

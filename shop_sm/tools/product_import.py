@@ -49,6 +49,10 @@ class ProductImport:
         self.written_lines: set[int] = set()
         self.differences, self.refusals = LineMessages(), LineMessages()
 
+    @property
+    def written(self) -> int:
+        return len(self.written_lines)
+
     async def check_price_limit(self) -> None:
         """Raise ``Refused`` if a price needs a cluster version that is not in force."""
         if one := next((one for one in self._products if one.product.price_minor > PRICE_MINOR_MAX), None):

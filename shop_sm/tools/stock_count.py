@@ -22,7 +22,7 @@ from .csv_files.formula_escaping import with_digest
 from .csv_files.import_diagnostics import LineMessages
 from .csv_files.products import FileProduct
 
-SHORTAGE = "open orders need {:,} more of {} than were counted; cancel those units, then count again"
+SHORTAGE = "open orders need {:,} more of {} than were counted; cancel them, then count under a new reference"
 
 
 class StockCount:

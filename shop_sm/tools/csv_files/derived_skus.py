@@ -71,7 +71,8 @@ def with_variant_skus(variants: list[Variant], reader: Reader, catalogue: Catalo
     """Give each variant the SKU that it has in the shop. Of new variants that share a SKU, the first gets it."""
     in_file = {sku for one in variants for sku in (one.stated, derived_id(one.source))}
     others = {known.name: known for known in catalogue.values() if known.sku not in in_file}
-    choices = [(one, earlier_products(one, catalogue, others)) for one in variants]
+    uses = Counter(one.stated for one in variants if one.stated)
+    choices = [(one, earlier_products(one, catalogue, others, uses)) for one in variants]
     taken: set[str] = set()
     match(choices, taken, lambda one, known: known.name.endswith(one.options))
     match(choices, taken, lambda one, known: is_named(known, one.row))
@@ -94,12 +95,15 @@ def with_variant_skus(variants: list[Variant], reader: Reader, catalogue: Catalo
             yield one.line, one.row if one.sku == one.stated else one.row | {"sku": one.sku}
 
 
-def earlier_products(one: Variant, catalogue: Catalogue, others: Mapping[str, ProductAnswer]) -> list[ProductAnswer]:
+def earlier_products(one: Variant, catalogue: Catalogue, others: Catalogue, uses: Counter[str]) -> list[ProductAnswer]:
     """Return the products that earlier imports may have made of a variant. ``others`` has those of no row, by name."""
     slug, stated = derived_id(one.source), catalogue.get(one.stated)
     derived = catalogue.get(with_digest(slug, one.source)) or catalogue.get(slug)
     if stated and one.options and not (derived or stated.name.endswith(one.options)):  # the handle may have changed
-        derived = others.get(stated.name.rpartition(" - ")[0] + one.options)
+        other = others.get(stated.name.rpartition(" - ")[0] + one.options)
+        derived = other if other and re.search(rf"-({derived_id(one.options)}|[0-9a-f]{{12}})$", other.sku) else None
+    if derived and uses[derived.sku] and uses[one.stated] == 1:  # the merchant's own SKU only looks like a derived one
+        derived = None
     if derived and one.stated and not stated:  # a new SKU means a new product, unless the name says otherwise
         is_same = derived.name.endswith(one.options) if one.options else is_named(derived, one.row)
         return [derived] if is_same and not derived.is_withdrawn else []
@@ -138,13 +142,9 @@ def with_listing_skus(rows: Rows, reader: Reader, catalogue: Catalogue) -> Itera
             known = [catalogue[sku] for sku in forms if sku in catalogue and sku not in stated]
             own = next((one.sku for one in known if is_named(one, row) or one.sku != slug), "")
             if row["sku"] or not name:
-                if own:
-                    reader.note(
-                        "the shop has this name under a derived SKU too; withdraw that product if it is the same"
-                    )
                 yield line, row
                 continue
-            if is_total(row, rows, reader):
+            if is_total(row, rows, reader, are_skus_usual=len(stated) - 1 > len(names)):
                 raise ValueError("sku is empty, and the row looks like a total; delete it, or fill in a SKU")
             if (new_names if own else names)[name] > 1:
                 raise ValueError(f"this row has no SKU, and another row has the name {name!r}; {ASK_FOR_SKUS}")
@@ -155,25 +155,28 @@ def with_listing_skus(rows: Rows, reader: Reader, catalogue: Catalogue) -> Itera
             yield line, row | {"sku": own or (forms[0] if slugs[slug] > 1 or slug in stated else slug)}
 
 
-def is_total(row: Row, rows: Rows, reader: Reader) -> bool:
-    """Return whether a row is labelled as a total, or is the last one and adds up the others."""
+def is_total(row: Row, rows: Rows, reader: Reader, *, are_skus_usual: bool) -> bool:
+    """Return whether a row is labelled as a total, or has several signs of one, such as adding up the others."""
     name, is_sum = keyword(row["name"]), []
     for field in ("price", "stock") if row is rows[-1][1] and len(rows) > 2 else ():
         with suppress(ValueError):  # a missing or invalid number
             parts = [reader.notation.number(field, one[field]) for _, one in rows[:-1] if one.get(field)]
             is_sum.append(0 < reader.notation.number(field, row.get(field, "")) == sum(parts))
     has_word = re.search(TOTAL, name) is not None
-    lacks_currency = not row.get("currency") and bool(rows[0][1].get("currency"))
-    return bool(TOTAL_LABEL.fullmatch(name)) or sum(is_sum) + has_word + lacks_currency > 1 + bool(row.get("currency"))
+    is_sparse = are_skus_usual or (not row.get("currency") and bool(rows[0][1].get("currency")))
+    return bool(TOTAL_LABEL.fullmatch(name)) or sum(is_sum) + has_word + is_sparse > 1 + bool(row.get("currency"))
 
 
-def post_sku(name: str, post_id: str, similar: list[ProductAnswer], reader: Reader) -> str:
+def post_sku(name: str, post_id: str, price: str, similar: list[ProductAnswer], reader: Reader) -> str:
     """Return the SKU of a WooCommerce row that has none. ``similar`` has the products whose SKU ends with its ID."""
     sku = derived_id(f"{name} {post_id}")
     if not similar or any(one.sku == sku for one in similar):
         return sku
-    for one in similar:
-        if one.name == name or one.sku == derived_id(f"{one.name} {post_id}"):
+    for one in similar:  # another WooCommerce site uses the same IDs, so a word or the price must match too
+        is_alike = any(word in one.name.casefold() for word in re.findall(r"\w{3,}", name.casefold()))
+        with suppress(ValueError):  # an invalid price, or one in another currency
+            is_alike |= reader.notation.money("price", price, one.currency) == one.price_minor
+        if one.name == name or (is_alike and one.sku == derived_id(f"{one.name} {post_id}")):
             return one.sku
     reader.note(f"this may be the shop's {similar[0].sku} under a new name; if so, withdraw that product")
     return sku

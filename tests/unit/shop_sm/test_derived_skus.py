@@ -75,6 +75,12 @@ def test_listings_keep_their_skus_in_any_order(log: MemoryLog, run_import: Impor
         (SHOPIFY + "usb,USB,2.0,,1,5", SHOPIFY + "usb,USB,2.0,,2,5.0", {"usb-2-0": 2}),
         (PLAIN, SHOPIFY + "mug,Beaker,,B,3,5", {"mug": 1, "jug": 2, "B": 3}),
         (WOO.format("Mug"), WOO.format("Cup"), {"mug-7": 1}),
+        (WOO.format("Mug"), "ID,Name,Regular price\n7,Big mug,2", {"mug-7": 2}),
+        (WOO.format("Mug"), "ID,Name,Regular price\n7,Lamp,2", {"mug-7": 1, "lamp-7": 2}),
+        (SHOPIFY + "t,Tee,S,A,1,5\nt,,M,B,2,5", SHOPIFY + "t,Tee,M,A,3,5", {"A": 3, "B": 2}),
+        (SHOPIFY + "t,T,S,t-s,1,5\nt,,M,t-m,2,5", SHOPIFY + "t,T,M,t-s,3,5\nt,,L,t-m,4,5", {"t-s": 3, "t-m": 4}),
+        (SHOPIFY + "mug,Mug,,mug,1,5", SHOPIFY + "old,Old,,mug,1,5\nmug,Mug,,M2,2,5", {"mug": 1, "M2": 2}),
+        (PLAIN, "name,price,sku\nCup,1,C\nTotal cups,1,\nPot,2,P", None),
         (PLAIN, ETSY + "Cup,1,USD,1,\nCup,2,USD,1,", None),
         (PLAIN, ETSY + "Mug,1,USD,2,NEW\nMug,3,USD,1,", None),
         (PLAIN, ETSY + "Mug,3,USD,1,NEW\nMug,1,USD,2,mug", {"mug": 1, "jug": 2, "NEW": 3}),
@@ -93,6 +99,21 @@ def test_a_changed_file_is_matched_or_refused(
     outcome = (0, expected) if expected else (2, prices(log))
     for _ in range(2):
         assert (run_import("product", second, "--update").code, prices(log)) == outcome
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_noted"),
+    [
+        (SHOES, SHOES.replace("40,S", "40,"), True),
+        (SHOES, SHOES.replace("40,S", "40,A"), True),
+        (WOO.format("Mug"), WOO.format("Mug").replace("7", "8"), True),
+        (PLAIN, ETSY + "Mug,1,USD,2,NEW", True),
+        (PLAIN, ETSY + "Mug,1,USD,2,NEW\nMug,1,USD,2,mug", False),
+    ],
+)
+def test_a_known_name_under_a_new_sku_gets_a_note(run_import: Import, first: str, second: str, is_noted: bool) -> None:
+    run_import("product", first)
+    assert ("under another SKU" in run_import("product", second, "--dry-run").err) == is_noted
 
 
 @pytest.mark.parametrize("repair", [c.WithdrawProduct("shoe-41"), c.AdjustStock("shoe-41", -5, "twin")])

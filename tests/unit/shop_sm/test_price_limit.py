@@ -10,6 +10,7 @@ from replog.apply.submission_format import ActivateCluster
 from shop_sm import commands as c
 from shop_sm import results as r
 from shop_sm.answers import CartAnswer
+from shop_sm.model.validation import check_imported_product, check_product
 from shop_sm.queries import CartQuery
 
 from .conftest import Shop
@@ -34,6 +35,11 @@ def test_finalizing_raises_the_limit(version: int) -> None:
     shop.apply(ActivateCluster(15))
     assert list(map(shop.do, priced(10**12 + 1))) == refusals(10**12)
     assert not any(isinstance(shop.do(command), r.Refusal) for command in priced(10**12))
+
+
+def test_a_subclass_that_calls_the_checks_keeps_its_results() -> None:
+    put = c.PutProduct("laptop", "Laptop", 10**9 + 1, "IDR")
+    assert check_product(put) == check_imported_product(c.ImportProduct(put)) == refusals(10**9)[0]
 
 
 def test_the_largest_cart_has_a_price_but_cannot_be_ordered() -> None:

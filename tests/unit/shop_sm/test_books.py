@@ -207,3 +207,17 @@ def test_a_count_needs_a_node_that_can_read_the_open_orders(
         assert run_import("product", TEA.format(6), "--counted-as", "count").code == code
     monkeypatch.setattr("shop_sm.tools.stock_count.page", lacks_query)
     assert (run_import("product", TEA.format(9), "--counted-as", "next").code, log.shop.stock("tea")[0]) == (4, 5)
+
+
+def test_a_short_count_is_reported_and_needs_a_new_reference(
+    log: MemoryLog, run_import: Import, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shop_sm.tools.stock_count.SCANNED_PER_QUERY_MAX", 1)
+    log.shop.do(c.PlaceOrder("o", "ann", [c.Wanted("tea", 5)]))
+    exchange = [c.ImportedLine("tea", -2, 1), c.ImportedLine("pot", 3, 1)]
+    assert log.shop.do(c.ImportOrder("x", "", exchange, "USD", MONDAY_MS, status=Status.PAID)) == r.OrderImported("x")
+    done = run_import("product", TEA.format(3) + "new,New,1,7\n", "--counted-as", "count")
+    assert ("need 2 more" in done.err, log.shop.stock("tea")[0], log.shop.stock("new")[0]) == (True, 0, 7)
+    log.shop.do(c.CancelOrder("o"))
+    codes = [run_import("product", TEA.format(4), "--counted-as", name).code for name in ("count", "next")]
+    assert (codes, log.shop.stock("tea")[0]) == ([4, 0], 4)

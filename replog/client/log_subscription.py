@@ -17,7 +17,7 @@ from contextlib import aclosing
 import anyio
 
 from replog.errors import ClusterReplaced, Compacted, Unavailable
-from replog.net.dial import Dial, in_words
+from replog.net.dial import in_words
 from replog.net.link import Link, LinkClosed
 from replog.paxos.ballot import Slot
 from replog.wire.client_messages import (
@@ -37,7 +37,7 @@ from .core.endpoints import Endpoints
 from .core.keepalive import AdaptiveTimeout, IdleDetector, Verdict
 from .core.reads import refused
 from .core.retry import Backoff
-from .io_loop import DIAL_ERRORS
+from .dialer import DIAL_ERRORS, Dialer
 from .options import ClientOptions
 
 CREDIT_SLOTS = 1024
@@ -62,7 +62,7 @@ class LogSubscription:
         genesis: The unique id of the expected log. If empty, the first id that a node reports is accepted.
     """
 
-    def __init__(self, endpoints: Endpoints, options: ClientOptions, dial: Dial, first: int, genesis: str) -> None:
+    def __init__(self, endpoints: Endpoints, options: ClientOptions, dial: Dialer, first: int, genesis: str) -> None:
         self._endpoints = endpoints
         self._options = options
         self._dial = dial
@@ -171,7 +171,7 @@ class LogSubscription:
             self._dialled_at_s = anyio.current_time()
             address = endpoints.choose(self._dialled_at_s)
             try:
-                link, welcome = await self._dial(address, self._cluster)
+                address, link, welcome = await self._dial.connect(address, self._cluster)
             except ClusterReplaced:
                 raise  # Retrying is pointless: the new cluster will never have this log.
             except DIAL_ERRORS as error:
@@ -180,6 +180,7 @@ class LogSubscription:
                 if self.is_closed:  # Closed during the handshake, so no other task would close this connection.
                     link.close()
                 endpoints.note_answer(address)
+                self._patience.on_dialled(address, anyio.current_time() - self._dialled_at_s)
                 self._patience.on_greeted(address, anyio.current_time())
                 endpoints.learn((other for _, other in welcome.members), welcome.version)
                 self._cluster = welcome.cluster

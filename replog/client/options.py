@@ -55,7 +55,10 @@ class ClientOptions:
     timeout_s: float = attrs.field(default=10.0, validator=_seconds)
     """The default timeout of a call. Also the time that ``follow`` searches for a reachable node."""
     dial_timeout_s: float = attrs.field(default=0.5, validator=_seconds)
-    """The time allowed for connecting and the handshake before the client tries another node."""
+    """The time allowed for connecting and the handshake before the client tries another node.
+
+    Meanwhile it keeps waiting for a node that has accepted the connection, for up to 6 times this value.
+    """
 
     in_flight_commands_max: int = attrs.field(default=16_384, validator=_count(1, 65_536))
     """The maximum number of commands that are sent but unanswered, from 1 to 65,536. Further commands are queued."""

@@ -291,21 +291,22 @@ class LocalCluster:
         Raises:
             Unavailable: No node became leader in time, or no node is running.
         """
-        deadline_s = anyio.current_time() + timeout_s
-        while anyio.current_time() < deadline_s:
+        began_s = anyio.current_time()
+        while (waited_s := anyio.current_time() - began_s) < timeout_s:
+            answer_s = _STATUS_TIMEOUT_S * (1 if waited_s < 1.0 else 3)  # the leader may be running slow commands
             self._check_not_over()
             if not self.pids:
                 raise Unavailable(f"there is no leader, because no replica runs. {self._log_tails()}")
             for name in self.pids:
-                if await self._role(name) == "leader":
+                if await self._role(name, answer_s) == "leader":
                     return name
             await anyio.sleep(_POLL_INTERVAL_S)
         raise Unavailable(f"no replica became leader within {timeout_s:.0f} s. {self._log_tails()}")
 
-    async def _role(self, name: str) -> str:
+    async def _role(self, name: str, timeout_s: float = _STATUS_TIMEOUT_S) -> str:
         """Return the role that a node reports, or "" if it does not answer or another process has its address."""
         try:
-            status = await ask_status(self.endpoint(name), timeout=_STATUS_TIMEOUT_S, tls=self.tls)
+            status = await ask_status(self.endpoint(name), timeout=timeout_s, tls=self.tls)
             identity = read_identity(self.data_dir(name))
         except (ReplogError, OSError):
             return ""

@@ -9,7 +9,7 @@ import errno
 import itertools
 import math
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -42,9 +42,6 @@ LINK_UNSENT_BYTES_MAX = 64 * 2**20
 
 DNS_PENDING = "its name is still being looked up"
 
-Dial = Callable[[str, bytes], Awaitable[tuple[Link, Welcome]]]
-"""The type of ``dial`` with every argument bound except the address and the cluster id."""
-
 
 class OtherCluster(Refused):
     """The node belongs to a different cluster than the requested one. ``cluster`` is the node's cluster id."""
@@ -64,6 +61,7 @@ async def dial(
     name: str,
     *,
     timeout_s: float = DIAL_TIMEOUT_S,
+    handshake_s_min: float = 0.0,
     credentials: Credentials | None = None,
 ) -> tuple[Link, Welcome]:
     """Connect to the node at ``address`` and perform the handshake.
@@ -71,6 +69,7 @@ async def dial(
     Args:
         timeout_s: The timeout for each of three steps: the DNS lookup (if the name is not cached), the TCP connect and
             the handshake. The handshake gets more time if connecting was slow.
+        handshake_s_min: The least time for the handshake, once the node has accepted the connection.
         credentials: The TLS credentials. Their files are reloaded if they have changed.
 
     Raises:
@@ -85,14 +84,12 @@ async def dial(
         with suppress(ConfigError):  # keep using the previously loaded files
             credentials.reload()
     sock, connecting_s = await timed_socket(host, port, timeout_s)
-    handshake_s = max(timeout_s, HANDSHAKE_TIMEOUT_FACTOR * connecting_s)
+    handshake_s = max(timeout_s, handshake_s_min, HANDSHAKE_TIMEOUT_FACTOR * connecting_s)
     try:
         with anyio.fail_after(handshake_s):
             link, welcome = await greet(sock, cluster, name, credentials)
     except TimeoutError:
-        raise TimeoutError(
-            f"no handshake within {handshake_s:.1f} s: the node is hung or the network is slow"
-        ) from None
+        raise TimeoutError(no_handshake(handshake_s)) from None
     if welcome.refusal:
         link.close()
         if cluster and welcome.replaces == cluster:
@@ -104,8 +101,17 @@ async def dial(
     return link, welcome
 
 
+def no_handshake(waited_s: float) -> str:
+    """Describe a node that has not completed the handshake in time."""
+    return f"no handshake within {waited_s:.1f} s: the node is busy or hung, or the network is slow"
+
+
 async def greet(
-    sock: socket.socket, cluster: bytes, name: str, credentials: Credentials | None = None
+    sock: socket.socket,
+    cluster: bytes,
+    name: str,
+    credentials: Credentials | None = None,
+    on_answer: Callable[[], None] = lambda: None,
 ) -> tuple[Link, Welcome]:
     """Perform the handshake on a connected socket, which the returned link then owns. The Welcome may be a refusal.
 
@@ -113,11 +119,14 @@ async def greet(
     handshake is then retried without TLS on a new connection. TLS is always tried first, because the other end may have
     enabled it since the last attempt. There is no fallback if the other end uses TLS and rejects this end.
 
+    Args:
+        on_answer: Called after each of the node's answers: to the TLS handshake, and to the Hello.
+
     Raises:
         LinkClosed, FrameError, OSError: The handshake failed.
     """
     if credentials is None or credentials.is_required:
-        return await _handshake(sock, cluster, name, credentials)
+        return await _handshake(sock, cluster, name, credentials, on_answer)
     family = sock.family
     try:
         sockaddr = sock.getpeername()
@@ -125,23 +134,25 @@ async def greet(
         sock.close()
         raise
     try:
-        return await _handshake(sock, cluster, name, credentials)
+        return await _handshake(sock, cluster, name, credentials, on_answer)
     except Untrusted as error:
         if not isinstance(error.__cause__, HungUp):
             raise
-    return await _handshake(await _connected(family, sockaddr), cluster, name, None)
+    return await _handshake(await _connected(family, sockaddr), cluster, name, None, on_answer)
 
 
 async def _handshake(
-    sock: socket.socket, cluster: bytes, name: str, credentials: Credentials | None
+    sock: socket.socket, cluster: bytes, name: str, credentials: Credentials | None, on_answer: Callable[[], None]
 ) -> tuple[Link, Welcome]:
     link = Link(sock, _WELCOME, payload_bytes_max=HELLO_BYTES_MAX, write_buffer_bytes_max=LINK_UNSENT_BYTES_MAX)
     try:
         if credentials is not None:
             await secure_dialled(link, credentials)
+            on_answer()
         link.write(encode_frame(Kind.HELLO, Hello(cluster, 0, b"", name, profile=CLIENT_PROFILE)))
         sent_s = anyio.current_time()
         frames = await link.receive()
+        on_answer()
         link.round_trip_s = anyio.current_time() - sent_s
         welcome = decode_payload(Kind.WELCOME, frames[0][1], Welcome)
         advertised = [address for node, address in welcome.members if node == welcome.node]

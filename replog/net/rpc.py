@@ -67,8 +67,9 @@ async def ask(
     Args:
         cluster: The expected cluster id. A node of another cluster refuses the request. Empty accepts any cluster.
         wire_version: The wire version that added the request. It is not sent to a node that lacks this version.
-        may_extend: Add the network's share to ``timeout_s``, judging by the time to connect. Set this for a short
-            timeout that should detect a hung node, and not a distant one.
+        may_extend: Add the network's share to ``timeout_s``, judging by the time to connect, and restart it after each
+            step of the handshake. Set this for a short timeout that should detect a hung node, and not a distant or
+            busy one.
 
     Raises:
         ConfigError: The TLS files cannot be used.
@@ -80,7 +81,7 @@ async def ask(
     try:
         host, port = split_advertised_address(address)
         with anyio.fail_after(timeout_s) as scope:
-            connection.extensible = scope if may_extend else None
+            connection.extensible, connection.step_s = scope if may_extend else None, timeout_s
             reply = await connection.ask(host, port, question, wanted)
     except TimeoutError as error:
         connect_problem = DNS_PENDING if NAMES.is_unanswered(host) else in_words(error)
@@ -108,6 +109,8 @@ class _OneShotConnection:
         self._credentials = credentials
         self._cluster = cluster
         self.extensible: anyio.CancelScope | None = None
+        self.step_s = 0.0
+        """The least time that ``extensible`` allows after each of the node's answers."""
         self.is_connected = False
         """Whether the TCP connection was established. The kernel accepts connections even for a hung process."""
         self.welcome: Welcome | None = None
@@ -153,7 +156,9 @@ class _OneShotConnection:
             is_last = tried >= NAMES.count(host)
             try:
                 with anyio.fail_after(math.inf if is_last else DIAL_TIMEOUT_S + network_s):
-                    link, welcome = await greet(sock, self._cluster, ONE_SHOT_CLIENT_NAME, self._credentials)
+                    link, welcome = await greet(
+                        sock, self._cluster, ONE_SHOT_CLIENT_NAME, self._credentials, self._on_answer
+                    )
             except (OSError, LinkClosed, FrameError):
                 if is_last:
                     raise
@@ -161,6 +166,10 @@ class _OneShotConnection:
                 if not welcome.refusal:
                     NAMES.put_first(host, sock)
                 return link, welcome
+
+    def _on_answer(self) -> None:
+        if self.extensible is not None:
+            self.extensible.deadline = max(self.extensible.deadline, anyio.current_time() + self.step_s)
 
 
 def _too_large(frame_bytes: int, bytes_max: int) -> RequestRefused:

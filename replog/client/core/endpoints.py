@@ -102,13 +102,17 @@ class Endpoints:
         if leader or address == self._follower:
             self._follower, self._leader = address, leader
 
+    def is_named_leader(self, address: str) -> bool:
+        """Return whether a node has said that ``address`` leads, and the client has not reached it since."""
+        return address == self._leader
+
     def cut_link(self) -> str:
         """Describe a leader that another node follows and that this client cannot reach, or return ""."""
         if self._leader == self._follower or self._leader not in self._problems:
             return ""
         return (
             f"{self._follower} follows the leader at {self._leader}, which cannot be reached from here "
-            f"({self._problems[self._leader]}): check the network link between this host and the leader."
+            f"({self._problems[self._leader]}): check the leader, and the network link between this host and it."
         )
 
     def failed_lately(self, address: str, now_s: float) -> bool:

@@ -51,6 +51,11 @@ class AdaptiveTimeout:
         """Record that the client disconnected from ``address`` because the node did not respond."""
         self._left.add(address)
 
+    def on_dialled(self, address: str, took_s: float) -> None:
+        """Count a late handshake as a timeout, because the replies may be as late. Call before ``on_greeted``."""
+        if took_s >= self._hung_after_s:
+            self.on_left(address)
+
     def on_greeted(self, address: str, now_s: float) -> None:
         """Record a handshake. If this node timed out earlier, it was only slow, so increase the timeout."""
         if address in self._left:

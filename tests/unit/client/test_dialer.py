@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import random
 from contextlib import suppress
+from math import inf
+from unittest.mock import Mock
 
 import anyio
 import pytest
 import trio
 import trio.testing
 
+from replog.client.core.connection_state import Connection
 from replog.client.core.endpoints import Endpoints
+from replog.client.core.keepalive import Verdict
 from replog.client.dialer import LONGER_TIMES_MAX, Dialer
 from replog.client.options import ClientOptions
 from replog.errors import ClusterReplaced
 from replog.net.dial import OtherCluster
 from replog.net.link import Link
 from replog.wire.codec import Welcome
+from replog.wire.connection_byte_counters import ConnectionByteCounters
 
 A, B = "127.0.0.1:1", "127.0.0.1:2"
 TIMEOUT_S = 0.5
@@ -29,7 +34,7 @@ class FakeNetwork:
         self.takes_s = takes_s
         self.given_s: list[float] = []
 
-    async def dial(self, _address: str, _cluster: bytes, *, timeout_s: float) -> tuple[Link, Welcome]:
+    async def dial(self, _address: str, _cluster: bytes, *, timeout_s: float, **_: float) -> tuple[Link, Welcome]:
         self.given_s.append(timeout_s)
         with anyio.fail_after(timeout_s):
             await trio.sleep(self.takes_s)
@@ -81,7 +86,7 @@ async def test_an_unknown_host_does_not_stop_the_dial_timeout_from_growing(
     """The dial timeout also grows when the other addresses fail without a timeout, such as an unknown host."""
     given_s: list[float] = []
 
-    async def way(address: str, _cluster: bytes, *, timeout_s: float) -> tuple[Link, Welcome]:
+    async def way(address: str, _cluster: bytes, *, timeout_s: float, **_: float) -> tuple[Link, Welcome]:
         given_s.append(timeout_s)
         raise TimeoutError if address == A else OSError("unknown host")
 
@@ -99,7 +104,7 @@ async def test_cluster_replaced_needs_the_same_other_cluster_at_every_address(en
     """
     there: dict[str, Exception | None] = {}
 
-    async def way(address: str, _cluster: bytes, *, timeout_s: float) -> tuple[Link, Welcome]:
+    async def way(address: str, _cluster: bytes, *, timeout_s: float, **_: float) -> tuple[Link, Welcome]:
         if error := there[address]:
             raise error
         return None, Welcome(b"", 1, b"")  # type: ignore[return-value]
@@ -114,3 +119,72 @@ async def test_cluster_replaced_needs_the_same_other_cluster_at_every_address(en
     with pytest.raises(ClusterReplaced, match="belongs to another") as caught:
         await dialler(A, b"mine")
     assert caught.value.cluster == b"other"
+
+
+C = "127.0.0.1:3"
+
+
+class PausedNodes:
+    """Nodes that accept connections, and answer from the given times on. None refuses, and a list is used up."""
+
+    def __init__(self, awake_at_s, leader="", named=""):
+        self.awake_at_s, self.leader, self.links, self.attempts = awake_at_s, leader, [], 0
+        endpoints = Endpoints(list(awake_at_s), ClientOptions(), random.Random(1))
+        endpoints.note_leader(B, named)
+        self.dialer = Dialer(endpoints, TIMEOUT_S, self.dial)
+
+    async def dial(self, address, _cluster, *, timeout_s, handshake_s_min):
+        self.attempts += 1
+        if (at_s := self.awake_at_s[address]) is None:
+            raise ConnectionRefusedError
+        with anyio.fail_after(max(timeout_s, handshake_s_min)):
+            await trio.sleep_until(at_s.pop(0) if isinstance(at_s, list) else at_s)
+        self.links.append(link := Mock())
+        return link, Welcome(b"", 1, b"", is_leading=address == self.leader)
+
+
+HEDGES = {
+    "a prompt node gets the only attempt": ({A: 0.1, B: 0}, B, "", (A, 0.1, 1)),
+    "a busy node keeps its attempt": ({A: 0.9, B: 1.4}, "", "", (A, 0.9, 2)),
+    "a frozen node costs one timeout": ({A: inf, B: 0}, "", "", (B, 0.5, 2)),
+    "a dead node costs nothing more": ({A: inf, B: None, C: 0}, "", "", (C, 0.5, 3)),
+    "a follower does not replace a busy leader": ({A: 0.9, B: 0}, A, A, (A, 0.9, 3)),
+    "a late follower does not either": ({A: 1.4, B: 1.1}, A, A, (A, 1.4, 3)),
+    "a successor replaces a frozen leader": ({A: inf, B: 0, C: 0}, C, A, (C, 0.5, 3)),
+    "a load balancer gets a second attempt": ({A: [inf, 0]}, "", "", (A, 0.5, 2)),
+}
+
+
+@pytest.mark.parametrize("case", HEDGES)
+async def test_a_hedged_connection_goes_to_the_first_useful_node(case, autojump_clock):
+    *arguments, expected = HEDGES[case]
+    nodes = PausedNodes(*arguments)
+    address, link, _ = await nodes.dialer.connect(A, b"")
+    assert (address, trio.current_time(), nodes.attempts) == expected
+    assert [one for one in nodes.links if not one.close.called] == [link]
+
+
+async def test_a_hedged_connection_gives_up_on_a_frozen_node(autojump_clock):
+    nodes = PausedNodes({A: inf, B: None})
+    with pytest.raises(TimeoutError):
+        await nodes.dialer.connect(A, b"")
+    assert (trio.current_time(), nodes.attempts <= 13) == (3.0, True)
+
+
+async def test_a_cancelled_hedged_connection_leaves_no_link_open(autojump_clock):
+    nodes = PausedNodes({A: 0.9, B: inf})
+    with trio.CancelScope() as scope:
+        nodes.dialer.refusal_of = lambda _: scope.cancel()
+        await nodes.dialer.connect(A, b"")
+    assert [link.close.called for link in nodes.links] == [True]
+
+
+@pytest.mark.parametrize(("handshake_s", "is_left"), [(0.01, True), (0.9, False)])
+def test_a_node_that_was_late_with_the_handshake_may_be_late_with_a_reply(endpoints, handshake_s, is_left):
+    connection = Connection(endpoints, ClientOptions(), random.Random(1))
+    connection.dial(0.0)
+    connection.on_reached(C, handshake_s)
+    connection.on_greeted(3, handshake_s)
+    flow = ConnectionByteCounters(0, 0, 0)
+    verdicts = {connection.judge(flow, handshake_s + step / 20, is_waiting=True) for step in range(20)}
+    assert (connection.address, Verdict.LEAVE in verdicts) == (C, is_left)

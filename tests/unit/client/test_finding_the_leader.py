@@ -7,11 +7,12 @@ import re
 import pytest
 import trio
 
-from replog.client import connect
+from replog.client import ClientOptions, connect
 from replog.client.core.keepalive import AdaptiveTimeout
 from replog.errors import OutcomeUnknown, Unavailable
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import NotLeader, Ping, Pong
+from tests.loop_clock import pass_time
 
 from .scripted_nodes import CLUSTER, Script, ScriptedConnection, leads, scripted_nodes
 
@@ -195,3 +196,18 @@ async def test_a_patient_client_leaves_a_silent_node_once_another_leads(monkeypa
     monkeypatch.setattr(AdaptiveTimeout, "times", lambda *_: 1000)
     async with scripted_nodes(greets_and_hangs, leads, refuses) as nodes, connect([nodes[0].address]) as client:
         assert (await client.submit(b"command", timeout=TIMEOUT_S)).reply == b"reply"
+
+
+async def test_a_waiting_client_opens_one_connection_to_a_busy_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(AdaptiveTimeout, "times", lambda *_: 1000)
+    options = ClientOptions(dial_timeout_s=TIMEOUT_S)
+    async with (
+        scripted_nodes(greets_and_hangs, says_nothing, refuses) as nodes,
+        connect([nodes[0].address], options=options) as client,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(client.query, b"a")
+        while nodes[2].connections_accepted < 4:
+            await pass_time(0.05)
+        assert nodes[1].connections_accepted == 1
+        nursery.cancel_scope.cancel()

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 import trio
 import trio.testing
 
 from replog.net.rpc import ask
 from replog.wire.client_messages import Status, StatusRequest
+from replog.wire.codec import HEADER_BYTES, Kind, Welcome, encode_frame
+from replog.wire.principal import ANONYMOUS
 from replog.wire.status import decode_status
 from tests.unit.cli.fake_nodes import fake_cluster
 
@@ -86,5 +90,21 @@ async def test_a_distant_node_gets_more_time_unless_the_timeout_is_a_deadline(
 
     monkeypatch.setattr("replog.net.rpc.timed_socket", connect)
     monkeypatch.setattr("replog.net.rpc.greet", lambda *_: trio.Event().wait())
+    await ask("127.0.0.1:1", StatusRequest(1), Status, timeout_s=1.0, may_extend=may_extend)
+    assert autojump_clock.current_time() == waited_s
+
+
+@pytest.mark.parametrize(("may_extend", "waited_s"), [(True, 2.5), (False, 1)])
+async def test_each_answer_of_a_busy_node_restarts_the_timeout(autojump_clock, monkeypatch, may_extend, waited_s):
+    async def pause(*_arguments):
+        await trio.sleep(0.75)
+        return [(Kind.WELCOME, encode_frame(Kind.WELCOME, Welcome(b"", 1, b""))[HEADER_BYTES:])]
+
+    link = Mock(receive=pause, flush=trio.sleep_forever, principal=ANONYMOUS)
+    monkeypatch.setattr("replog.net.rpc.timed_socket", AsyncMock(return_value=(None, 0.0)))
+    monkeypatch.setattr("replog.net.rpc.credentials_of", Mock())
+    monkeypatch.setattr("replog.net.rpc.NAMES", Mock(count=lambda _: 1))
+    monkeypatch.setattr("replog.net.dial.Link", Mock(return_value=link))
+    monkeypatch.setattr("replog.net.dial.secure_dialled", pause)
     await ask("127.0.0.1:1", StatusRequest(1), Status, timeout_s=1.0, may_extend=may_extend)
     assert autojump_clock.current_time() == waited_s

@@ -36,6 +36,11 @@ RIDE_WAIT_S: Final = 0.01
 """How long a certificate that no result waits for may wait for a batch of commands to join."""
 REPEAT_S: Final = 1.0
 """A proposed entry that has not taken effect after this time counts as lost."""
+GUARDED_SILENCE_S: Final = 2.0
+"""The least time for which a silent, connected member counts as running while replies are guarded.
+
+The election timeout does not grow if a command is slow only in the old code, and the quick new code may be faulty.
+"""
 UNCERTIFIED_SLOTS_MAX: Final = 256
 """With this many slots applied beyond the verified one, the leader holds new commands back (backpressure)."""
 
@@ -80,11 +85,11 @@ class DigestCertifier:
         self._replica, self._options, self._code, self._send = replica, options, code, send
         self.ballot = replica.promise
         self._patience_s = 2 * replica.options.election_timeout_s
-        """How long a silent member counts as running, and how long a tie may last."""
+        """How long a tie may last, and the least time for which a silent member counts as running."""
         self._members: dict[NodeId, _Member] = {}
         self._requests = 0
         self._asked_through = BEFORE_LOG
-        self._tick_at_s = now_s
+        self._tick_at_s = self._stepped_at_s = now_s
         self._ask_all_at_s = math.inf
         self._unsent: deque[VerificationEntry] = deque()
         self._send_at_s = math.inf
@@ -201,6 +206,7 @@ class DigestCertifier:
         """Ask the members for their state digests if that is due, and propose an agreed digest or a change of code."""
         replica = self._replica
         self.has_proposed = False
+        self._skip_own_pause(now_s)
         if self._proposed_rule is not None and _has_taken_effect(self._proposed_rule, state):
             self._proposed_rule = None
         is_waiting = applier.verified_through < applier.applied_through
@@ -246,6 +252,19 @@ class DigestCertifier:
         if not is_urgent and self._has_nothing_to_learn(applier, state):
             self.is_settled, self._tick_at_s = True, math.inf
 
+    def _skip_own_pause(self, now_s: float) -> None:
+        """Take a pause of this node out of its waits for the members, because it has asked and read nothing meanwhile.
+
+        Without a pause, ``step`` runs at least once per heartbeat interval.
+        """
+        paused_s = now_s - self._stepped_at_s - self._replica.options.heartbeat_interval_s
+        self._stepped_at_s = now_s
+        if paused_s > 0:
+            self._waiting_since_s = min(now_s, self._waiting_since_s + paused_s)
+            self._outnumbered_until_s += paused_s
+            for member in self._members.values():
+                member.heard_at_s = min(now_s, member.heard_at_s + paused_s)
+
     def _has_nothing_to_learn(self, applier: ApplierPort, state: CodeState) -> bool:
         """Return whether all is certified, and each connected member is up to date and runs the code in force."""
         if self.newest_effective > state.certified_slot or self._unsent or self._proposed or self._proposed_rule:
@@ -283,9 +302,12 @@ class DigestCertifier:
         records: dict[NodeId, Revealed] = {}
         codes = {replica.node: self._code}
         running, stateless, is_complete, is_permanent = 1, 0, True, self._options.verify_always
+        silence_s_max = self._patience_s + replica.failure_detector.pauses.extra_wait_s
+        if applier.code_state is not None and applier.code_state.is_guarded:
+            silence_s_max = max(silence_s_max, GUARDED_SILENCE_S)
         for node, peer in replica.peers.items():
             member = self._members.get(node) or self._members.setdefault(node, _Member(now_s))
-            if peer.is_link_closed or now_s > member.heard_at_s + self._patience_s:
+            if peer.is_link_closed or now_s > member.heard_at_s + silence_s_max:
                 continue
             report = member.report
             if report is not None and report.chain is not None:

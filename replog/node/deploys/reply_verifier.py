@@ -34,7 +34,7 @@ from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
 from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeState
 
-from .digest_certifier import DigestCertifier, Send
+from .digest_certifier import GUARDED_SILENCE_S, DigestCertifier, Send
 from .divergence_recovery import DivergenceRecovery
 from .untrusted_slots import Halt, refusal_to_proceed
 
@@ -135,6 +135,10 @@ class ReplyVerifier:
         if (refutation := self._position.applier.refutation) is not None:
             return refutation.certified_code
         return self._state.in_force if self._state and self.halt and self.halt.contradicted else ""
+
+    def awaits_silent_peer(self, rounds: int) -> bool:
+        """Return whether the guard still waits for a peer that has been silent for ``rounds`` heartbeat rounds."""
+        return self.is_guarding and rounds * self._replica.options.heartbeat_interval_s < GUARDED_SILENCE_S
 
     # --- events ---
 

@@ -7,7 +7,7 @@ Paxos core alone decides who is a member.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from replog.errors import SetBack
@@ -181,10 +181,14 @@ class SilentLinks:
     closes nothing.
 
     Both ends decide independently: the dialer reconnects, and the other end drops its unsent data. Closing a live
-    connection by mistake costs only a reconnect.
+    connection by mistake usually costs only a reconnect. But it also ends the deploy guard's wait for that peer, so
+    the connection stays open while ``is_awaited`` returns True for the number of silent rounds.
     """
 
-    def __init__(self, peers: PeerPort, rounds_max: int, log: EventLog) -> None:
+    def __init__(
+        self, peers: PeerPort, rounds_max: int, log: EventLog, is_awaited: Callable[[int], bool] = lambda _: False
+    ) -> None:
+        self._is_awaited = is_awaited
         self._peers = peers
         self._rounds_max = rounds_max
         self._log = log
@@ -202,6 +206,8 @@ class SilentLinks:
         before, since = self._heard.get(peer, (-1, 0))
         if rounds == 1 or received != before:
             self._heard[peer] = received, rounds
+        elif self._is_awaited(rounds):
+            return
         elif rounds - since >= self._rounds_max:
             self._log.warning("peer_silent", peer=node_name(peer), rounds=rounds - since)
             self._peers.reset(peer)

@@ -40,6 +40,7 @@ from __future__ import annotations
 
 import math
 import random as random_module
+from bisect import bisect
 from collections import deque
 from typing import Final, NamedTuple
 
@@ -54,7 +55,6 @@ from replog.paxos.shared.peers import Peer, Peers
 
 from .election_timeout import ElectionTimeout, Verdict
 from .failure_detector import PROMISE_BACKOFF_MAX, QUARTERS, FailureDetector
-from .pause_tracker import PauseTracker
 
 _TIMED_ROUNDS: Final = 256
 """The round trip of an older heartbeat counts as this many rounds."""
@@ -98,7 +98,7 @@ class Election:
         self._peers = peers
         self._random = random
         self.failure_detector = FailureDetector(options, outbox, local_state, peers)
-        self.pauses = PauseTracker(options, outbox, local_state, peers)
+        self.pauses = self.failure_detector.pauses
         self._timeout = ElectionTimeout(options)
         self._now_s = now_s
 
@@ -164,7 +164,7 @@ class Election:
         self._heartbeat = Heartbeat(
             self.round, leading, chosen_through, follows, state.is_watched, state.awaits_commits, self.pauses.pause_ms
         )
-        since = self.round - self._options.election_rounds * (QUARTERS if self._timeout.is_suspicious else 1)
+        since = self.round - self._rounds_in_timeout(now_s)
         for peer in peers.values():
             # On a busy link, replies wait behind values. A peer that follows this node evidently hears it.
             is_follower = peer.follows.node == state.node and peer.follows_round >= since
@@ -172,6 +172,13 @@ class Election:
             peer.begin_round(self.round)
             self._outbox.send(peer.node, self._heartbeat)
         self.reaches = tuple(node for node in state.membership.voters if node == state.node or peers[node].is_reached)
+
+    def _rounds_in_timeout(self, now_s: float) -> int:
+        """Return how many of the latest rounds the timeout in force covers. A peer heard in them counts as reached."""
+        rounds = self._options.election_rounds * (QUARTERS if self._timeout.is_suspicious else 1)
+        if not self.pauses.extra_wait_s:
+            return rounds
+        return max(rounds, len(self._began_at_s) - bisect(self._began_at_s, now_s - self.pauses.timeout_s))
 
     def ask_for_commits(self) -> None:
         """Repeat this round's heartbeat to the leader with ``awaits_commits`` set, unless it was set already."""
@@ -242,7 +249,7 @@ class Election:
     def count_silence(self) -> None:
         """Update how long each peer has been silent. Call at the end of a round."""
         quarters = 1 if self._timeout.is_suspicious else QUARTERS
-        self.failure_detector.count_silence(quarters, self._now_s, self.pauses.extra_wait_s)
+        self.failure_detector.count_silence(quarters, self._now_s)
 
     def _replies(self, *, since: int) -> dict[NodeId, HeartbeatReply]:
         """Return each peer's latest reply, if it arrived in round ``since`` or later."""

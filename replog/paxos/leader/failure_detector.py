@@ -22,6 +22,8 @@ from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 
+from .pause_tracker import PauseTracker
+
 QUARTERS = 4
 """The number of short rounds per heartbeat interval while the leader is suspected."""
 PROMISE_BACKOFF_MAX = 16
@@ -38,6 +40,7 @@ class FailureDetector:
         self._outbox = outbox
         self._local_state = local_state
         self._peers = peers
+        self.pauses = PauseTracker(options, outbox, local_state, peers)
         self._resend_rounds = max(1, int(options.resend_interval_s / options.heartbeat_interval_s))
         self.promise_backoff = 1
         """The backoff factor for waiting on promises. It doubles after each failed ballot, to spare slow disks."""
@@ -83,20 +86,20 @@ class FailureDetector:
         """Wait ``slowness`` times as long for phase 1 promises, as peers' disks may be as slow as this node's."""
         self.promise_backoff = max(self.promise_backoff, min(slowness, PROMISE_BACKOFF_MAX))
 
-    def count_silence(self, quarters: int, now_s: float = 0.0, extra_wait_s: float = 0.0) -> None:
+    def count_silence(self, quarters: int, now_s: float = 0.0) -> None:
         """Add the finished heartbeat round to each peer's silence counter, and report the peers that stayed silent.
 
         ``quarters`` is the round's length in quarters of a heartbeat interval. Silence is counted in rounds, not
         seconds, so a pause of this process does not make peers look dead. During a large message a round counts as one
         quarter: TCP can stall for long, and reconnecting would restart the message. The count stands still for the
-        first ``extra_wait_s`` seconds of a silence.
+        extra wait at the start of a silence.
         """
         for peer in self._peers.values():
             if peer.is_link_closed:
                 continue
             if not peer.silent_quarters:
                 peer.active_at_s = now_s
-            elif now_s < peer.active_at_s + extra_wait_s:
+            elif now_s < peer.active_at_s + self.pauses.extra_wait_s:
                 continue
             peer.silent_quarters += 1 if peer.is_inside_message else quarters
             rounds = peer.silent_quarters // QUARTERS - 1  # exclude the round of the peer's last message

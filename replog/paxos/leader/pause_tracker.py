@@ -48,6 +48,11 @@ class PauseTracker:
         self.extra_wait_s = 0.0
         """How much longer than configured this node waits for a silent peer."""
 
+    @property
+    def timeout_s(self) -> float:
+        """The election timeout in force, which is the configured one plus the extra wait."""
+        return round(self._options.election_timeout_s + self.extra_wait_s, 6)
+
     def on_timer(self, late_s: float) -> None:
         """Record that the round's timer fired ``late_s`` seconds late."""
         is_coverable = late_s <= self._options.election_timeout_s + EXTRA_WAIT_S_MAX
@@ -77,6 +82,5 @@ class PauseTracker:
             kind = (
                 NoticeKind.ELECTION_TIMEOUT_GREW if extra_s > self.extra_wait_s else NoticeKind.ELECTION_TIMEOUT_SHRANK
             )
-            timeout_s = round(self._options.election_timeout_s + extra_s, 3)
-            self._outbox.notice(kind, timeout_s=timeout_s, two_voters_paused_s=shared_ms / 1000)
-        self.extra_wait_s = extra_s
+            self.extra_wait_s = extra_s
+            self._outbox.notice(kind, timeout_s=self.timeout_s, two_voters_paused_s=shared_ms / 1000)

@@ -40,7 +40,7 @@ class Peer:
     link: LinkQuality = attrs.field(factory=LinkQuality)
     """The measurements of the current connection. Set by Election."""
     is_reached: bool = False
-    """Whether messages passed in both directions within the last election timeout. Set by Election."""
+    """Whether messages passed in both directions within the election timeout in force. Set by Election."""
     reply: HeartbeatReply | None = None
     """The peer's latest valid heartbeat reply. Set by Election."""
     heard_round: int = -1
@@ -169,10 +169,10 @@ class Peer:
 
         A heartbeat, a heartbeat reply and a large message that is still arriving all count. A reply is not required,
         because this node's heartbeats may be queued behind a large message. A peer that never receives them reports
-        that itself.
+        that itself. A reached peer counts too, so the answer follows the election timeout in force.
         """
         has_answered = self.reply is not None and self.heard_round >= since
-        return has_answered or self.follows_round >= since or self.arriving_rounds > 0
+        return self.is_reached or has_answered or self.follows_round >= since or self.arriving_rounds > 0
 
     def hear(self, reply: HeartbeatReply, round_heard: int, *, asked_at_s: float) -> None:
         """Record the peer's heartbeat reply."""

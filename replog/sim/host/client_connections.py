@@ -80,7 +80,7 @@ class SimLink:
             for message in messages:
                 if isinstance(message, QueryAnswers):
                     self._min_slots.on_answers(message)
-            self._far.carry(messages, len(frame))
+            host.after_work(self._far.carry, messages, len(frame))
         except ViolationFound as found:
             host.violation = found.violation  # raising here would only close the connection
         if host.options.slow_reader_s:

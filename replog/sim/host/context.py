@@ -61,6 +61,9 @@ class HostContext(Protocol):
     def later(self, delay_s: float, act: Callable[..., None], *arguments: Any) -> None:
         """Call ``act`` after ``delay_s`` seconds, unless the process has stopped or restarted by then."""
 
+    def after_work(self, act: Callable[..., None], *arguments: Any) -> None:
+        """Call ``act`` once the work that the current turn has done so far has taken its time."""
+
     def crash(self, reason: str) -> bool:
         """Kill the process, and return whether it was running."""
 

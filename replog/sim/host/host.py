@@ -18,6 +18,7 @@ from replog.apply.deploys.revealed_record import EVERY_SLOT, RECORD_BYTES, Revea
 from replog.errors import MemberRemoved, SchemaChanged, SetBack, StateDiverged, StorageError, UnsupportedVersion
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.driver.driver import Driver
+from replog.node.driver.stage_latency import LONG_TURN_S
 from replog.node.driver.startup_reconciliation import reconcile
 from replog.node.interface.events import (
     CommitsAwaited,
@@ -444,6 +445,17 @@ class Host:
     def later(self, delay_s: float, act: Callable[..., None], *arguments: Any) -> None:
         """Call ``act`` after ``delay_s`` seconds, unless the process has stopped or restarted by then."""
         self.scheduler.after(delay_s, self._if_still_running, self.run_number, act, arguments)
+
+    def after_work(self, act: Callable[..., None], *arguments: Any) -> None:
+        """Call ``act`` once the work that the current turn has done so far has taken its time.
+
+        A turn is a single event, but a message that follows slow work must not leave before it. Brief work is ignored,
+        which saves an event for each message.
+        """
+        if self._is_inside and self.spent_s >= LONG_TURN_S:
+            self.later(self.spent_s - 1e-9, act, *arguments)  # before the next turn, despite rounding
+        else:
+            act(*arguments)
 
     def _if_still_running(self, run_number: int, act: Callable[..., None], arguments: tuple[Any, ...]) -> None:
         if run_number == self.run_number and self.is_up:

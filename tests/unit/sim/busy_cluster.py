@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from .wide_area import WideArea
+from replog.sim.checkers.linearizability import History
+from replog.sim.clients.client import SimulatedClient
+
+from .wide_area import CLIENT, WideArea
 
 WORK = ("commands", "queries", "hosts")
 
@@ -39,6 +42,16 @@ class BusyCluster(WideArea):
 
         for node in self.hosts:
             self.scheduler.after(random.random(), go_on, node)
+
+    def call(self):
+        """Submit one command from a new client, and return the time until its reply."""
+        began_s = self.scheduler.now_s
+        client = SimulatedClient(self.scheduler.steps, self.scheduler, self.hosts, History(), self.writes, CLIENT)
+        client._ask_commands()
+        while not client.answered:
+            assert self.scheduler.now_s < began_s + 30
+            self.run(0.01)
+        return self.scheduler.now_s - began_s
 
     def time_to_replace(self, old):
         began_s = self.scheduler.now_s

@@ -44,7 +44,7 @@ class Failing(replog.Service):
 @pytest.mark.slow
 def test_each_payment_ends_once_or_needs_an_operator() -> None:
     seen: Counter[str] = Counter()
-    for seed in range(3):
+    for seed in range(3, 6):
         result = run_seed(seed, state_machine=PAYMENTS)
         assert result.violation is None
         seen.update(result.faults)

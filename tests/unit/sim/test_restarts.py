@@ -25,7 +25,7 @@ def test_a_slow_follower_takes_over_only_if_it_hides_its_lag(monkeypatch):
 
 def test_a_wiped_sole_founder_starts_a_second_log_only_if_it_lists_no_later_member(monkeypatch):
     def run():
-        return run_seed(54, replicas=1, changes=True, steps=12_000)
+        return run_seed(31, replicas=1, changes=True, steps=12_000)
 
     result = run()
     assert result.violation is None

@@ -1607,6 +1607,36 @@ MUTANTS = (
         tests=("tests/unit/sim/test_busy_leader.py",),
     ),
     Mutant(
+        "a stopping node rests after slow work",
+        0,
+        (Change("node/driver/apply_queue.py", "rests_until_s and not self._is_stopped", "rests_until_s"),),
+        tests=("tests/unit/node/driver/test_slow_commands.py",),
+    ),
+    Mutant(
+        "slow work outside apply starves the commands",
+        0,
+        (Change("node/driver/apply_queue.py", "if self._applied_at_s == self._now_s:", "if True:"),),
+        tests=("tests/unit/node/driver/test_slow_commands.py",),
+    ),
+    Mutant(
+        "the slow work of two slots shares a turn",
+        0,
+        (Change("node/driver/apply_queue.py", "< goal and self._is_over():", "< goal and False:"),),
+        tests=("tests/unit/node/driver/test_slow_commands.py",),
+    ),
+    Mutant(
+        "the leader's own slow work counts as a member's silence",
+        0,
+        (Change("node/deploys/digest_certifier.py", "if paused_s > 0:", "if False:"),),
+        tests=("tests/unit/sim/test_busy_peers.py",),
+    ),
+    Mutant(
+        "a guarding leader disconnects a peer during its slow work",
+        0,
+        (Change("node/driver/peer_handler.py", "self._is_awaited(rounds)", "False"),),
+        tests=("tests/unit/sim/test_busy_peers.py",),
+    ),
+    Mutant(
         "a leader that got the lead by a transfer passes it on",
         0,
         (Change(LEADERSHIP, "self._is_newly_elected and self._proposer.is_settled", "self._proposer.is_settled"),),

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from replog.apply.execution import time_slice
+from replog.node.interface.events import StopApplying
 from tests.unit.node.drivers import Drivers
 from tests.unit.node.machines import Ledger
 
@@ -33,11 +36,12 @@ def test_after_a_pause_cheap_commands_do_not_let_slow_ones_share_a_turn(monkeypa
     assert [most_in_one_turn(count) for count in (30, 30, 80, 200)] == [4, 1, 1, 4]
 
 
-def test_a_heartbeat_round_ends_between_two_slow_commands(monkeypatch):
+def slow_leader(monkeypatch, command_s):
+    """Return a cluster, its only node, and a list that receives the heartbeat round of each command."""
     rounds, apply = [], Ledger.apply
 
     def apply_slowly(self, state, command):
-        cluster.clock.now_s += 1.0
+        cluster.clock.now_s += command_s
         rounds.append(leader.driver.replica._election.round)
         return apply(self, state, command)
 
@@ -45,21 +49,42 @@ def test_a_heartbeat_round_ends_between_two_slow_commands(monkeypatch):
     cluster = Drivers(1)
     leader = cluster.leader()
     leader.driver.applier.expect_slow_work()
-    leader.submit(*[b"slow"] * 6)
+    return cluster, leader, rounds
+
+
+@pytest.mark.parametrize("command_s", [0.15, 0.33, 1.0])
+@pytest.mark.parametrize("per_slot", [1, 2, 6])
+def test_a_heartbeat_round_ends_between_two_slow_commands(monkeypatch, command_s, per_slot):
+    cluster, leader, rounds = slow_leader(monkeypatch, command_s)
+    for _ in range(6 // per_slot):
+        leader.submit(*[b"slow"] * per_slot)
+        cluster.settle()
+        cluster.clock.now_s += 0.002
     cluster.until(lambda: len(rounds) == 6)
     assert len(set(rounds)) == 6
 
 
+def test_a_stopping_node_finishes_its_slot_without_resting(monkeypatch):
+    cluster, leader, rounds = slow_leader(monkeypatch, 1.0)
+    leader.submit(*[b"slow"] * 4)
+    cluster.until(lambda: rounds)
+    assert len(rounds) == 1
+    leader.driver.put(StopApplying())
+    cluster.settle()
+    assert (len(rounds), leader.driver.applier.is_inside_slot) == (4, False)
+
+
+def test_a_node_that_pauses_before_every_turn_still_applies(monkeypatch):
+    cluster, leader, rounds = slow_leader(monkeypatch, 0.1)
+    leader.submit(*[b"slow"] * 4)
+    for _ in range(12):
+        cluster.clock.now_s += 0.5
+        leader.turn()
+    assert len(rounds) == 4
+
+
 def test_a_flush_that_waits_for_the_slot_does_not_spin_after_a_pause(monkeypatch):
-    apply = Ledger.apply
-
-    def apply_slowly(self, state, command):
-        cluster.clock.now_s += 1.0
-        return apply(self, state, command)
-
-    monkeypatch.setattr(Ledger, "apply", apply_slowly)
-    cluster = Drivers(1)
-    leader = cluster.leader()
+    cluster, leader, _ = slow_leader(monkeypatch, 1.0)
     leader.submit(*[b"slow"] * 20)
     cluster.settle()
     leader.driver.jobs.flush_soon()

@@ -110,6 +110,14 @@ def test_observers_see_the_same_on_both_paths(observe: Callable[[Replica], objec
     assert observe(Replica(Shop())) == expected
 
 
+def test_the_pacer_of_a_migration_counts_every_new_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    shop = Replica(Shop())
+    prefixes = property(lambda _: (keys.ORDER,), lambda *_: None)  # the applier sets them in every slot
+    monkeypatch.setattr(command_loop.InsertCounter, "prefixes", prefixes, raising=False)
+    shop.submit(orders(40))
+    assert shop.applier._loop.inserts.take() == 40
+
+
 def test_a_slot_that_cached_replies_have_filled_runs_as_many_commands(monkeypatch: pytest.MonkeyPatch) -> None:
     def retried(shop: Replica) -> object:
         shop.submit(orders(20))

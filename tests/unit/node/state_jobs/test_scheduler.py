@@ -6,7 +6,7 @@ import pytest
 
 from replog.errors import StorageFull
 from replog.node.interface.events import PeerMessages, StateJobDone
-from replog.node.interface.state_store_jobs import Flush
+from replog.node.interface.state_store_jobs import Flush, ReadChunk
 from replog.paxos.messages import FetchSnapshot, SnapshotChunk
 from replog.storage.state.interface import BARE_KEY
 from replog.storage.state.memory_store import MemorySnapshot
@@ -64,3 +64,13 @@ def test_a_removed_witness_gets_an_empty_snapshot_and_a_full_member_the_state(is
     cluster.settle()
     (piece,) = [message for peer, message in leader.sent if peer == gone.number and isinstance(message, SnapshotChunk)]
     assert (BARE_KEY in piece.data) is is_witness
+
+
+def test_only_the_final_chunk_of_a_batch_ends_the_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Drivers()
+    leader, chunks = cluster.leader(), list[SnapshotChunk]()
+    peer = next(node for node in cluster.nodes if node is not leader)
+    monkeypatch.setattr(leader.driver.jobs, "_send_to_peer", lambda _target, chunk: chunks.append(chunk))
+    leader.driver.jobs._on_read(ReadChunk(leader.store.open_snapshot(), peer.number, 10, 2, 4), b"abcde", True)
+    sent = [(chunk.position, chunk.data, chunk.is_last) for chunk in chunks]
+    assert sent == [(10, b"ab", False), (12, b"cd", False), (14, b"e", True)]

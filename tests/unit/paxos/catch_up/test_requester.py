@@ -537,6 +537,15 @@ def test_a_follower_sends_the_snapshot_unless_it_is_behind_distant_or_unhealthy(
     assert role.turn.sends[-1].target == (N3 if flaw else N2)
 
 
+def test_the_leader_sends_the_snapshot_if_a_healthy_follower_does_not() -> None:
+    role = LearnerHarness()
+    hear(role, N3, 1000)
+    hear(role, N2, 990)
+    for now_s in range(100):
+        role.ask(now_s)
+    assert list(dict.fromkeys(outbound.target for outbound in role.turn.sends)) == [N2, N3]
+
+
 @pytest.mark.parametrize("does_connect", [False, True])
 def test_a_new_member_waits_briefly_for_a_follower_to_connect(does_connect: bool) -> None:
     role = LearnerHarness()

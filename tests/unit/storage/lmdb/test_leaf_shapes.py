@@ -82,6 +82,8 @@ def test_the_shape_fast_path_gives_the_same_verdict_for_every_bit_flip(
     by_shapes = verdicts_of_flips(file)
     monkeypatch.setattr(LeafShapes, "keys_of", lambda *_: None)
     assert by_shapes == verdicts_of_flips(file)
+    monkeypatch.setattr("replog.storage.lmdb.page_check._plain_keys", lambda *_: None)  # only the full check is left
+    assert by_shapes == verdicts_of_flips(file)
     assert sum("keys out of order" in str(one) for one in by_shapes) > 500
 
 

@@ -10,7 +10,6 @@ from typing import TypeVar
 import msgspec
 
 from .commands import Command, version_needed
-from .limits import PRICE_MINOR_MAX
 from .order_status import Status
 
 
@@ -177,9 +176,6 @@ class InvalidField(Refusal, frozen=True, tag=21):
     reason: str
 
     def __str__(self) -> str:
-        if self.field.endswith("_minor") and self.reason == f"must be 0 to {PRICE_MINOR_MAX}":
-            advice = "for a higher limit, start every replica with this release, then run `replog upgrade finalize`"
-            return f"{self.field}: {self.reason}; {advice}"
         return f"{self.field}: {self.reason}"
 
 

@@ -59,7 +59,10 @@ class ProductImport:
             # Every version refuses a product without a name, but checks its price first.
             [result] = await self._sender.run([PutProduct("probe", "", one.product.price_minor, "")])
             if isinstance(result, InvalidField) and result.field == "price_minor":
-                raise Refused(f"nothing was imported: line {one.line}: {result}.")
+                raise Refused(
+                    f"nothing was imported: line {one.line}: {result}; for a higher limit, start every replica with "
+                    "this release, then run `replog upgrade finalize`."
+                )
 
     async def compare(self, catalogue: Catalogue) -> None:
         """Compare the file with ``catalogue``. The shop refuses to write a product that has changed since that read."""

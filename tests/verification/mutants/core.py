@@ -605,7 +605,7 @@ MUTANTS = (
         (
             Change(
                 CATCH_UP,
-                "            if not sources or self._awaits_follower(sources, now_s):\n",
+                "            if not sources or (slot == self.next_wanted and self._awaits_follower(sources, now_s)):\n",
                 "            sources = ahead\n"
                 "            if len(able) == len(ahead) or any(slot in peer.lacks for peer in ahead):\n",
             ),

@@ -569,3 +569,11 @@ def test_waiting_chunks_are_stored_together_up_to_a_corrupt_or_missing_one(flaw,
         role.catch_up.on_snapshot_chunk(role.peers[N2], chunk, 0.0)
     role.catch_up.on_chunk_stored(b"i", 1, 0.0)
     assert [(one.position, one.data) for one in role.turn.chunks_received] == [(0, b"a"), (1, joined)]
+
+
+def test_a_repair_does_not_wait_for_a_follower_to_connect() -> None:
+    """The wait counts from when a new slot was first wanted, so it would never end for a complete log."""
+    role = LearnerHarness(recovered(chosen_through=1000, compacted_through=40, damaged_chosen=(Slot(40),)))
+    role.local_state.is_voting = False
+    hear(role, N3, 1000)
+    assert [type(message) for message in role.ask(7.0)] == [FetchSnapshot]

@@ -647,7 +647,8 @@ class _KeyWalk(_Walk):
         super().__init__(check, tree, name)
         self._key_bytes = key_bytes
         self._shapes = LeafShapes()
-        self._last_starts: tuple[int, ...] = ()
+        self._seen: set[int] = set()
+        """Hashes of the leaves' record offsets. Caching a shape is costly, and many in a state never recur."""
 
     def run(self) -> None:
         """Check every leaf page of the sub-database for corruption.
@@ -680,9 +681,10 @@ class _KeyWalk(_Walk):
         keys = _plain_keys(page, starts)
         if keys is None or (self._key_bytes is not None and set(map(len, keys)) != {self._key_bytes}):
             return None
-        if self._key_bytes is not None or starts == self._last_starts:  # most shapes of a state never recur
+        if self._key_bytes is not None or hash(starts) in self._seen:
             self._shapes.learn(page, starts, keys)
-        self._last_starts = starts
+        elif len(self._seen) < _RECORDS_MAX:
+            self._seen.add(hash(starts))
         return keys
 
     def _check_leaf_fully(self, number: int, page: bytes, at_least: bytes | None, below: bytes | None) -> None:

@@ -260,6 +260,7 @@ def test_corruption_found_by_the_scrub_is_fatal(store: LmdbStateStore, path: Pat
     flip_row(path, 2 * SCRUB_ROWS)
     unused: Any = None  # a scrub needs no other part of the node
     empty_log: Any = SimpleNamespace(chosen_through=0, undecided_values=[], options=PaxosOptions())
+    empty_log.local_state = SimpleNamespace(is_voting=True)
     started: list[Any] = []
     jobs = StateJobs(
         store,

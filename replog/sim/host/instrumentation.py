@@ -357,7 +357,8 @@ class TurnWatch:
             self._flushes, self._unflushed_s = jobs.flushes, 0.0
             return
         self._unflushed_s += min(passed_s, interval_s)
-        if self._unflushed_s > FLUSHES_LATE_MAX * interval_s + host.options.flush_s + self._slow_chunk_s:
+        excused_s = host.options.flush_s + self._slow_chunk_s + jobs.recovery_pause_s
+        if self._unflushed_s > FLUSHES_LATE_MAX * interval_s + excused_s:
             message_text = f"{node_name(host.node)} has not flushed its applied state"
             raise violation(
                 "flushes in time", f"{message_text} for {self._unflushed_s:.3f} s, instead of every {interval_s} s"

@@ -18,6 +18,7 @@ from replog.errors import ConfigError, Lacking
 from replog.paxos.ballot import NodeId
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.peers import Peer
+from replog.paxos.shared.send_window import PIECES_PER_JOB
 from replog.sim import SeedResult, replay, run_seed, run_seeds
 from replog.sim.checkers.protocol import ViolationFound
 from replog.sim.faults.injector import SLOW_CHUNK_S
@@ -208,7 +209,7 @@ def run_with_a_slow_snapshot(*, is_third_healed: bool, flip_rate: float = 0.0) -
     simulation = Simulation(SLOW_SNAPSHOT_SEED, replicas=3, workload=RegisterWorkload(), steps=2_500, trace=None)
     n1, n2, n3 = map(NodeId, (1, 2, 3))
     for host in simulation.hosts.values():
-        host.options.node = attrs.evolve(host.options.node, log_tail_slots=0, state_piece_bytes=32)
+        host.options.node = attrs.evolve(host.options.node, log_tail_slots=0, state_piece_bytes=32 // PIECES_PER_JOB)
     faults = simulation.faults
     faults.start, faults.revive = (
         lambda: simulation.scheduler.after(0.3, simulation.hosts[n3].crash, "test"),

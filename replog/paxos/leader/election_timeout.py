@@ -3,9 +3,14 @@
 A follower awaits a sign of its leader in each heartbeat round. A leader or a candidate awaits a sign of its quorum. A
 round without that sign is *missed*. The timeout counts rounds, so a pause of this node adds only one.
 
-While several voters pause, the timeout begins with an *extra wait* (``pause_tracker``). It runs by the clock from the
-last timely answer. After the leader's connection has closed, the node is *suspicious*: its rounds are short, and it may
-campaign before the timeout has expired.
+By default, a round lasts 0.1 s. A follower or a candidate waits for 3 missed rounds, and a leader for 10.
+
+While several voters pause, the timeout begins with an *extra wait* (``pause_tracker``). Its length is twice the
+second-longest of their recent pauses, and at most 2.7 s. It runs by the clock from the last timely answer. A reply is
+*timely* if its heartbeat is younger than the configured election timeout.
+
+After the leader's connection has closed, the node is *suspicious*: its rounds are short, and it may campaign before the
+timeout has expired.
 """
 
 from __future__ import annotations

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import random
 from contextlib import suppress
+from functools import partial
 from math import inf
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import anyio
 import pytest
@@ -19,6 +20,7 @@ from replog.client.dialer import LONGER_TIMES_MAX, Dialer
 from replog.client.options import ClientOptions
 from replog.errors import ClusterReplaced
 from replog.net.dial import OtherCluster
+from replog.net.dial import dial as dial_node
 from replog.net.link import Link
 from replog.wire.codec import Welcome
 from replog.wire.connection_byte_counters import ConnectionByteCounters
@@ -169,6 +171,21 @@ async def test_a_hedged_connection_gives_up_on_a_frozen_node(autojump_clock):
     with pytest.raises(TimeoutError):
         await nodes.dialer.connect(A, b"")
     assert (trio.current_time(), nodes.attempts <= 13) == (3.0, True)
+
+
+async def test_an_accepted_connection_gets_six_timeouts_for_its_handshake(endpoints, autojump_clock, monkeypatch):
+    monkeypatch.setattr("replog.net.dial.timed_socket", AsyncMock(return_value=(None, 0.0)))
+    monkeypatch.setattr("replog.net.dial.greet", lambda *_: trio.Event().wait())
+    with pytest.raises(TimeoutError):
+        await Dialer(endpoints, TIMEOUT_S, partial(dial_node, name=""))(A, b"")
+    assert trio.current_time() == 6 * TIMEOUT_S
+
+
+async def test_a_bug_in_a_hedged_attempt_is_not_taken_for_an_unreachable_node(autojump_clock):
+    nodes = PausedNodes({A: inf, B: 0})
+    nodes.dialer.refusal_of = Mock(side_effect=ZeroDivisionError)
+    with pytest.raises(ZeroDivisionError):
+        await nodes.dialer.connect(A, b"")
 
 
 async def test_a_cancelled_hedged_connection_leaves_no_link_open(autojump_clock):

@@ -43,6 +43,7 @@ class SlicedNode:
         for _ in range(500):
             if condition():
                 return
+            self.cluster.clock.now_s = max(self.cluster.clock.now_s, self.node.driver.apply_queue.rests_until_s)
             self.node.turn()
         raise AssertionError("the condition does not hold")
 

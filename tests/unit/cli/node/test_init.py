@@ -72,7 +72,7 @@ def test_the_error_says_why_a_directory_has_no_addresses(tmp_path: Path) -> None
 
 
 def test_a_program_that_starts_before_its_directory_is_formatted_learns_the_cause(tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match=f"n4 has no {MEMBERS_FILE}.*replog init.*replog join"):
+    with pytest.raises(ValueError, match=r"n4 is not formatted.*replog init"):
         replog.ReplicaConfig(data_dir=tmp_path / "n4")
 
 

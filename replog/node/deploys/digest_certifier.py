@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import attrs
@@ -41,6 +41,11 @@ GUARDED_SILENCE_S: Final = 2.0
 
 The election timeout does not grow if a command is slow only in the old code, and the quick new code may be faulty.
 """
+SKIPPED_PAUSES_MAX: Final = 2
+"""How many of its own pauses the leader takes out of a wait: one may delay its request, and one its reading the reply.
+
+Without a limit, a busy leader would wait for a frozen member for longer than clients wait for a reply.
+"""
 UNCERTIFIED_SLOTS_MAX: Final = 256
 """With this many slots applied beyond the verified one, the leader holds new commands back (backpressure)."""
 
@@ -48,10 +53,24 @@ Send = Callable[[Iterable[Outbound]], None]
 
 
 @attrs.define
+class _Wait:
+    """A wait for other members, which leaves out the leader's longest pauses."""
+
+    since_s: float
+    pauses_s: Sequence[float] = ()
+
+    def skip(self, paused_s: float, now_s: float) -> None:
+        self.pauses_s = sorted([*self.pauses_s, min(paused_s, self.waited_s(now_s))])[-SKIPPED_PAUSES_MAX:]
+
+    def waited_s(self, now_s: float) -> float:
+        return now_s - self.since_s - sum(self.pauses_s)
+
+
+@attrs.define
 class _Member:
     """What the leader knows of another member. ``report`` is None until the member has answered in this ballot."""
 
-    heard_at_s: float
+    silence: _Wait
     report: DigestReport | None = None
 
 
@@ -98,15 +117,17 @@ class DigestCertifier:
         self._proposed_rule: VerificationEntry | None = None
         self._repeat_at_s = self._repeat_rule_at_s = 0.0
         self._awaited_slot = BEFORE_LOG
-        """The newest uncertified slot at ``_waiting_since_s``. Members that have not applied it are lagging."""
-        self._waiting_since_s = now_s
+        """The newest uncertified slot when ``_wait`` began. Members that have not applied it are lagging."""
+        self._wait = _Wait(now_s)
         self._hold_through = BEFORE_LOG
         """The last unguarded slot, while this leader is not trusted for it. The members must report their records."""
         self._waived: set[NodeId] = set()
         self.halt: Halt | None = None
         """Why no certificate is possible until a member returns, the old code runs, or an operator decides."""
         self._outnumbered_since_s: float | None = None
-        self._outnumbered_until_s = -math.inf
+        self._transfer_wait = _Wait(now_s)
+        """The wait for progress of the snapshot transfers, while this leader is outnumbered."""
+        self._transfer_wait_s_max = options.verify_wait_s
         self._is_snapshot_futile = False
         self.is_outnumbered = False
         """Whether the state must not change, because the voters with the code in force are copying it (V9)."""
@@ -169,23 +190,24 @@ class DigestCertifier:
 
     def on_peer_opened(self, peer: NodeId, now_s: float) -> None:
         """Ask for the members' digests and code at once, because ``peer`` may have restarted with other code."""
-        self._members[peer] = _Member(now_s)
+        self._members[peer] = _Member(_Wait(now_s))
         self._tick_at_s = now_s
 
     def on_report(self, sender: NodeId, report: DigestReport, now_s: float) -> None:
         """Store a member's report of its code and state digests, unless a newer report has already arrived."""
         if report.ballot != self.ballot:
             return
-        member = self._members.setdefault(sender, _Member(now_s))
-        member.heard_at_s, before = now_s, member.report
+        member = self._members.setdefault(sender, _Member(_Wait(now_s)))
+        member.silence, before = _Wait(now_s), member.report
         if before is not None:
             if (report.request, report.applied_through) < (before.request, before.applied_through):
                 return
             if before.applied_through < min(report.applied_through, self._awaited_slot):
-                self._waiting_since_s = now_s  # the member is catching up, so its digest is worth waiting for
+                self._wait = _Wait(now_s)  # the member is catching up, so its digest is worth waiting for
             if before.fetched_bytes < report.fetched_bytes and self._outnumbered_since_s is not None:
                 # Installing a snapshot takes time in proportion to its size, as fetching it does.
-                self._outnumbered_until_s = now_s + max(self._options.verify_wait_s, now_s - self._outnumbered_since_s)
+                self._transfer_wait = _Wait(now_s)
+                self._transfer_wait_s_max = max(self._options.verify_wait_s, now_s - self._outnumbered_since_s)
         member.report = report
 
     def waive(self, nodes: Iterable[NodeId]) -> None:
@@ -228,7 +250,7 @@ class DigestCertifier:
             self._ask_all_at_s = math.inf
         established_at = replica.established_at
         if established_at is None or applier.applied_through < established_at:
-            self._waiting_since_s = now_s
+            self._wait = _Wait(now_s)
             self._submit(now_s)
             return
         if self._proposed is not None and (self._proposed.slot <= state.certified_slot or now_s >= self._repeat_at_s):
@@ -260,10 +282,10 @@ class DigestCertifier:
         paused_s = now_s - self._stepped_at_s - self._replica.options.heartbeat_interval_s
         self._stepped_at_s = now_s
         if paused_s > 0:
-            self._waiting_since_s = min(now_s, self._waiting_since_s + paused_s)
-            self._outnumbered_until_s += paused_s
+            self._wait.skip(paused_s, now_s)
+            self._transfer_wait.skip(paused_s, now_s)
             for member in self._members.values():
-                member.heard_at_s = min(now_s, member.heard_at_s + paused_s)
+                member.silence.skip(paused_s, now_s)
 
     def _has_nothing_to_learn(self, applier: ApplierPort, state: CodeState) -> bool:
         """Return whether all is certified, and each connected member is up to date and runs the code in force."""
@@ -285,7 +307,7 @@ class DigestCertifier:
         self.is_settled = False
         self._tick_at_s = min(self._tick_at_s, now_s + self._replica.options.heartbeat_interval_s)
         for member in self._members.values():
-            member.heard_at_s = now_s
+            member.silence = _Wait(now_s)
 
     def ask_now(self) -> None:
         """Make the next ``step`` ask all members for their digests."""
@@ -306,8 +328,8 @@ class DigestCertifier:
         if applier.code_state is not None and applier.code_state.is_guarded:
             silence_s_max = max(silence_s_max, GUARDED_SILENCE_S)
         for node, peer in replica.peers.items():
-            member = self._members.get(node) or self._members.setdefault(node, _Member(now_s))
-            if peer.is_link_closed or now_s > member.heard_at_s + silence_s_max:
+            member = self._members.get(node) or self._members.setdefault(node, _Member(_Wait(now_s)))
+            if peer.is_link_closed or member.silence.waited_s(now_s) > silence_s_max:
                 continue
             report = member.report
             if report is not None and report.chain is not None:
@@ -345,12 +367,12 @@ class DigestCertifier:
         is_untrusted = state.is_guarded and own.unguarded_through > max(base.slot, own.trusted_through)
         self._hold_through = own.unguarded_through if has_records and is_untrusted else BEFORE_LOG
         if self._awaited_slot <= base.slot or census.needed is None:
-            self._awaited_slot, self._waiting_since_s = newest, now_s
+            self._awaited_slot, self._wait = newest, _Wait(now_s)
         if census.needed is None or newest <= base.slot:
             return
         found, basis = agreed(base, census.chains, replica.membership.voters, census.needed), Basis.FEWER
         if found is None and is_urgent and self._proposed is None:
-            found, basis = self._decide_alone(census, state, base, now_s - self._waiting_since_s)
+            found, basis = self._decide_alone(census, state, base, self._wait.waited_s(now_s))
         if found is None:
             return
         if basis is Basis.FEWER and replica.membership.is_quorum(found.nodes):
@@ -358,7 +380,7 @@ class DigestCertifier:
         codes = {census.codes[node] for node in found.nodes if node in census.codes}
         code = codes.pop() if len(codes) == 1 else ""
         self._proposed, self._repeat_at_s = found.point, now_s + REPEAT_S
-        self._awaited_slot, self._waiting_since_s = newest, now_s
+        self._awaited_slot, self._wait = newest, _Wait(now_s)
         if is_urgent:  # if the log then stays idle, the request tells the members that the certificate is chosen
             self._ask_all_at_s = now_s + ASK_ALL_AFTER_S
         self._queue(Certificate(base.digest, *found.point, code, basis), now_s if is_urgent else now_s + RIDE_WAIT_S)
@@ -444,10 +466,11 @@ class DigestCertifier:
             self._outnumbered_since_s = None
             return False
         if self._outnumbered_since_s is None:
-            self._outnumbered_since_s, self._outnumbered_until_s = now_s, now_s + self._options.verify_wait_s
-        if now_s >= self._outnumbered_until_s:
+            self._outnumbered_since_s, self._transfer_wait = now_s, _Wait(now_s)
+            self._transfer_wait_s_max = self._options.verify_wait_s
+        if is_over := self._transfer_wait.waited_s(now_s) >= self._transfer_wait_s_max:
             self._outnumbered_since_s = now_s  # a transfer that starts later begins a new pause
-        return now_s < self._outnumbered_until_s
+        return not is_over
 
     # --- proposing ---
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
+from replog.node.monitoring.metrics import METRICS
 from replog.sim.code_versions import Code
 from replog.sim.host import host
 from replog.sim.host.options import HostOptions
@@ -102,3 +104,24 @@ def test_the_guard_waits_two_seconds_for_a_frozen_node(canary):
 def test_the_guard_does_not_wait_for_a_closed_connection(canary):
     canary.hosts[2].crash("killed")
     assert canary.call() < 0.2
+
+
+@pytest.mark.parametrize("pause_s", [0.3, 0.9])
+def test_a_leader_that_keeps_pausing_gives_up_on_a_frozen_node(canary, pause_s):
+    canary.pause(pause_s, *canary.hosts)
+    canary.hosts[2].pause()
+    for number in range(100):
+        canary.scheduler.after(0.05 + number * (pause_s + 0.03), canary.freeze, pause_s, 1)
+    assert 2 < canary.call() < 5
+
+
+def test_the_gauge_shows_the_election_timeout_in_force():
+    cluster = BusyCluster()
+    (gauge,) = (metric for metric in METRICS if metric.name == "replog_election_timeout_seconds")
+    scrape = SimpleNamespace(driver=cluster.hosts[2].driver)
+    assert gauge.read(scrape) == 0.3
+    cluster.pause(0.9, *cluster.hosts)
+    timeout_s = gauge.read(scrape)
+    assert 1.8 < timeout_s < 2.2  # it grows by twice the pause
+    cluster.hosts[leader := cluster.leader].pause()
+    assert cluster.time_to_replace(leader) == pytest.approx(timeout_s, abs=0.3)

@@ -46,6 +46,7 @@ default. The connection carries nothing else, and TCP's backpressure limits its 
 """
 
 _OUTAGE_REPORT_INTERVAL_S = 60.0
+_CLOSED = "cannot follow the log: this client was closed."
 
 
 class NodeUnresponsive(Exception):
@@ -85,11 +86,14 @@ class LogSubscription:
         """Time that cancelled steps spent failing to connect. It counts towards the timeout of the next step."""
         self._dialled_at_s = math.inf
         """When the current connection attempt began; infinity if there is none."""
+        self._search: anyio.CancelScope | None = None
         self.is_closed = False
 
     def close(self) -> None:
         """Close the connection. A task that is reading gets ``Unavailable``."""
         self.is_closed = True
+        if self._search is not None:
+            self._search.cancel()
         if self._link is not None:
             self._link.close()
 
@@ -99,7 +103,8 @@ class LogSubscription:
         After an iteration raises or is cancelled, the caller creates a new generator. The outage timer (the time spent
         without reaching a node) keeps running across generators, so a caller that polls with short timeouts still
         learns of an outage. A completed handshake resets the timer, because a quiet node may simply have an idle log. A
-        cancelled connection attempt does not add to the timer, because the node may be healthy but distant.
+        connection attempt that is cancelled within ``dial_timeout_s`` does not add to the timer, because the node may
+        be healthy but distant.
         """
         self._cluster = cluster
         self._waiting_since_s = None
@@ -125,7 +130,7 @@ class LogSubscription:
 
     def _check_open(self) -> None:
         if self.is_closed:
-            raise Unavailable("cannot follow the log: this client was closed.")
+            raise Unavailable(_CLOSED)
 
     def _on_compacted(self, address: str, gone: _SlotsCompacted) -> None:
         """Record that a node can no longer serve the next slot, because it has compacted its log.
@@ -157,10 +162,16 @@ class LogSubscription:
             self._waiting_since_s = anyio.current_time() - self._unreachable_s
         self._unreachable_s, self._dialled_at_s = 0.0, math.inf
         try:
-            return await self._reach_until(self._waiting_since_s + self._options.timeout_s)
+            with anyio.CancelScope() as self._search:
+                return await self._reach_until(self._waiting_since_s + self._options.timeout_s)
         except anyio.get_cancelled_exc_class():
-            self._unreachable_s = min(anyio.current_time(), self._dialled_at_s) - self._waiting_since_s
+            now_s = anyio.current_time()
+            is_early = 0 <= now_s - self._dialled_at_s < self._options.dial_timeout_s
+            self._unreachable_s = (self._dialled_at_s if is_early else now_s) - self._waiting_since_s
             raise
+        finally:
+            self._search = None
+        raise Unavailable(_CLOSED)
 
     async def _reach_until(self, deadline_s: float) -> tuple[Link, str]:
         endpoints = self._endpoints
@@ -171,7 +182,9 @@ class LogSubscription:
             self._dialled_at_s = anyio.current_time()
             address = endpoints.choose(self._dialled_at_s)
             try:
-                address, link, welcome = await self._dial.connect(address, self._cluster)
+                address, link, welcome, took_s = await self._dial.connect(
+                    address, self._cluster, accepts_follower=lambda: True, deadline_s=deadline_s
+                )
             except ClusterReplaced:
                 raise  # Retrying is pointless: the new cluster will never have this log.
             except DIAL_ERRORS as error:
@@ -180,7 +193,7 @@ class LogSubscription:
                 if self.is_closed:  # Closed during the handshake, so no other task would close this connection.
                     link.close()
                 endpoints.note_answer(address)
-                self._patience.on_dialled(address, anyio.current_time() - self._dialled_at_s)
+                self._patience.on_dialled(address, took_s)
                 self._patience.on_greeted(address, anyio.current_time())
                 endpoints.learn((other for _, other in welcome.members), welcome.version)
                 self._cluster = welcome.cluster
@@ -301,8 +314,7 @@ class FollowedLog(AsyncIterator[LogEntry]):
     async def aclose(self) -> None:
         """Close the iterator; ``contextlib.aclosing`` calls this.
 
-        A task that is waiting for an entry sees the iteration end, immediately or once its current connection attempt
-        finishes.
+        A task that is waiting for an entry sees the iteration end.
         """
         self._is_closed = True
         if self._is_read:

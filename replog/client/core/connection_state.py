@@ -97,7 +97,7 @@ class Connection:
         self._was_useful = False
         self._is_halted = False
         """Whether the latest node to answer has reported that the cluster is halted after a deploy."""
-        self._dialled_at_s = self._greeted_at_s = self._leaderless_since_s = self._round_trip_s = self._ask_at_s = 0.0
+        self._greeted_at_s = self._leaderless_since_s = self._round_trip_s = self._ask_at_s = 0.0
         self._asked_count = 0
         self._awaited = ""
         """The leader's address from the last redirect. If it failed recently, it is retried later: the node may be
@@ -121,7 +121,7 @@ class Connection:
     def dial(self, now_s: float) -> str:
         """Start a connection attempt because a caller is waiting, and return the address to connect to."""
         self._move(Event.WANTED)
-        self.address, self._dialled_at_s = self._endpoints.choose(now_s), now_s
+        self.address = self._endpoints.choose(now_s)
         return self.address
 
     def on_unreached(self, problem: str | BaseException, now_s: float) -> None:
@@ -130,9 +130,9 @@ class Connection:
         self._endpoints.note_failure(self.address, str(problem), now_s)
         self._was_useful = False
 
-    def on_reached(self, address: str, now_s: float) -> None:
+    def on_reached(self, address: str, took_s: float) -> None:
         """Record which node has answered. It may differ from the one that ``dial`` chose, if that one was late."""
-        self._patience.on_dialled(address, now_s - self._dialled_at_s)
+        self._patience.on_dialled(address, took_s)
         self.address = address
 
     def on_greeted(self, node: int, now_s: float, round_trip_s: float = 0.0) -> None:

@@ -150,8 +150,8 @@ HEDGES = {
     "a busy node keeps its attempt": ({A: 0.9, B: 1.4}, "", "", (A, 0.9, 2)),
     "a frozen node costs one timeout": ({A: inf, B: 0}, "", "", (B, 0.5, 2)),
     "a dead node costs nothing more": ({A: inf, B: None, C: 0}, "", "", (C, 0.5, 3)),
-    "a follower does not replace a busy leader": ({A: 0.9, B: 0}, A, A, (A, 0.9, 3)),
-    "a late follower does not either": ({A: 1.4, B: 1.1}, A, A, (A, 1.4, 3)),
+    "a follower does not replace a busy leader": ({A: 0.85, B: 0}, A, A, (A, 0.85, 6)),
+    "a late follower does not either": ({A: 1.35, B: 1.1}, A, A, (A, 1.35, 5)),
     "a successor replaces a frozen leader": ({A: inf, B: 0, C: 0}, C, A, (C, 0.5, 3)),
     "a load balancer gets a second attempt": ({A: [inf, 0]}, "", "", (A, 0.5, 2)),
 }
@@ -161,7 +161,7 @@ HEDGES = {
 async def test_a_hedged_connection_goes_to_the_first_useful_node(case, autojump_clock):
     *arguments, expected = HEDGES[case]
     nodes = PausedNodes(*arguments)
-    address, link, _ = await nodes.dialer.connect(A, b"")
+    address, link, *_ = await nodes.dialer.connect(A, b"", accepts_follower=lambda: False)
     assert (address, trio.current_time(), nodes.attempts) == expected
     assert [one for one in nodes.links if not one.close.called] == [link]
 
@@ -169,7 +169,7 @@ async def test_a_hedged_connection_goes_to_the_first_useful_node(case, autojump_
 async def test_a_hedged_connection_gives_up_on_a_frozen_node(autojump_clock):
     nodes = PausedNodes({A: inf, B: None})
     with pytest.raises(TimeoutError):
-        await nodes.dialer.connect(A, b"")
+        await nodes.dialer.connect(A, b"", accepts_follower=lambda: False)
     assert (trio.current_time(), nodes.attempts <= 13) == (3.0, True)
 
 
@@ -185,14 +185,14 @@ async def test_a_bug_in_a_hedged_attempt_is_not_taken_for_an_unreachable_node(au
     nodes = PausedNodes({A: inf, B: 0})
     nodes.dialer.refusal_of = Mock(side_effect=ZeroDivisionError)
     with pytest.raises(ZeroDivisionError):
-        await nodes.dialer.connect(A, b"")
+        await nodes.dialer.connect(A, b"", accepts_follower=lambda: False)
 
 
 async def test_a_cancelled_hedged_connection_leaves_no_link_open(autojump_clock):
     nodes = PausedNodes({A: 0.9, B: inf})
     with trio.CancelScope() as scope:
         nodes.dialer.refusal_of = lambda _: scope.cancel()
-        await nodes.dialer.connect(A, b"")
+        await nodes.dialer.connect(A, b"", accepts_follower=lambda: False)
     assert [link.close.called for link in nodes.links] == [True]
 
 

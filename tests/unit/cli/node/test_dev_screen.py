@@ -40,7 +40,7 @@ async def test_the_start_has_no_time_limit(tmp_path: Path, autojump_clock: objec
     class Slow(LocalCluster):
         pids: ClassVar[dict[str, int]] = {"n1": 1}
 
-        async def _role(self, name: str) -> str:
+        async def _role(self, name: str, timeout_s: float = 0) -> str:
             await trio.sleep(1)
             return "leader" if trio.current_time() > 600 else ""
 

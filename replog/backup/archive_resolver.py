@@ -39,7 +39,7 @@ class Route:
         digests: The replicas' state digests on the route, in hex.
         joins: The segments at which the route takes a chain that may be of another log, by the slot before.
         is_anchored: Whether a chain is known to have the state's own slot.
-        gap: Which slots are missing before a later chain that was begun anew; empty if none, or the target was reached.
+        gap: Which slots are missing before a later chain from ``--begin-anew``; empty if the route needs none.
         obstacle: The error for a reader that needs the slot after ``last_slot``.
         warnings: What else is wrong with the archive.
     """

@@ -33,7 +33,7 @@ class Lease:
         self, locks: Any, link: Link, name: str, ttl: timedelta, timeout: float, label: str, *, is_quiet: bool
     ) -> None:
         if not isinstance(timeout, SupportsFloat):
-            raise TypeError(f"timeout must be a number of seconds, not {timeout!r:.100}; omit it to wait for ever")
+            raise TypeError(f"timeout must be a number of seconds, not {timeout!r:.100}; omit it for no limit")
         if not timeout >= 0:
             raise ValueError(f"timeout must be at least 0 seconds, not {timeout}")
         seconds_of("ttl", ttl)

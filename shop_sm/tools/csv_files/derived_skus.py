@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Set
 from contextlib import suppress
 
 import attrs
@@ -17,6 +17,7 @@ from shop_sm.answers import ProductAnswer
 from shop_sm.limits import NAME_BYTES_MAX
 
 from .formula_escaping import derived_id, keyword, read_text, shortened, with_digest, without_zero_fraction
+from .import_diagnostics import FileError
 from .reader import Reader
 from .table import Row
 
@@ -37,6 +38,7 @@ class Variant:
         stated: The file's SKU, which may be empty or shared.
         source: The handle and the options, from which a SKU is derived.
         options: The end of the name that a new title leaves alone, such as `` - S / Red``.
+        slug: The SKU that ``source`` gives. Options such as A+ and A- have the same one.
         sku: The SKU that the variant gets.
     """
 
@@ -45,11 +47,17 @@ class Variant:
     stated: str
     source: str
     options: str
+    slug: str = attrs.Factory(lambda self: derived_id(self.source), takes_self=True)
     sku: str = ""
 
 
 def is_named(product: ProductAnswer, row: Row) -> bool:
     return product.name == shortened(read_text(row["name"]), NAME_BYTES_MAX)
+
+
+def title_of(product: ProductAnswer) -> str:
+    """Return a variant's name without its options."""
+    return product.name.rpartition(" - ")[0] or product.name
 
 
 def option_values(row: Row, reader: Reader, catalogue: Catalogue) -> list[str]:
@@ -69,7 +77,7 @@ def option_values(row: Row, reader: Reader, catalogue: Catalogue) -> list[str]:
 
 def with_variant_skus(variants: list[Variant], reader: Reader, catalogue: Catalogue) -> Iterator[tuple[int, Row]]:
     """Give each variant the SKU that it has in the shop. Of new variants that share a SKU, the first gets it."""
-    in_file = {sku for one in variants for sku in (one.stated, derived_id(one.source))}
+    in_file = {sku for one in variants for sku in (one.stated, one.slug)}
     others = {known.name: known for known in catalogue.values() if known.sku not in in_file}
     uses = Counter(one.stated for one in variants if one.stated)
     choices = [(one, earlier_products(one, catalogue, others, uses)) for one in variants]
@@ -79,16 +87,20 @@ def with_variant_skus(variants: list[Variant], reader: Reader, catalogue: Catalo
     match(choices, taken, lambda one, known: True)
     match(choices, taken, lambda one, known: not known.is_withdrawn and (known.on_hand > 0 or known.sku == one.stated))
     sources = Counter(one.source for one in variants)  # only their order distinguishes rows with one source
+    unmatched = {sku for sku, known in catalogue.items() if not (sku in taken or known.is_withdrawn)}
+    titles = Counter(title_of(catalogue[sku]) for sku in unmatched)
     for one, products in choices:
         with reader.reading(one.line):
-            unclear = " or ".join(known.sku for known in products if not (known.sku in taken or known.is_withdrawn))
-            if unclear and not one.sku and sources[one.source] == 1:
-                raise ValueError(f"this variant may be the shop's {unclear}; {ASK_FOR_SKUS}, and withdraw a duplicate")
             if not one.sku:
-                slug = derived_id(one.source)  # options such as A+ and A- have the same one
-                free = (sku for sku in (one.stated, slug) if sku and sku not in taken)
-                one.sku = next(free, with_digest(slug, one.source))
+                unclear = [known.sku for known in products if known.sku in unmatched and sources[one.source] == 1]
+                free = (sku for sku in (*unclear, one.stated, one.slug) if sku and sku not in taken)
+                one.sku = next(free, "") or with_digest(one.slug, one.source)
                 taken.add(one.sku)
+                doubt = f"this variant may be the shop's {' or '.join(unclear)}"
+                if one.sku not in catalogue and any(titles[title_of(catalogue[sku])] > 1 for sku in unclear):
+                    raise ValueError(f"{doubt}; {ASK_FOR_SKUS}")  # a new product would double an unmatched variant
+                if unclear:
+                    reader.note(f"{doubt}, and is imported as {one.sku}; if it is on sale twice, withdraw the other")
             if one.sku != one.stated:
                 why = "this variant has shared or lacked its SKU" if one.stated else "no SKU"
                 reader.note(f"{why}, so one is derived from the handle and the options")
@@ -97,8 +109,8 @@ def with_variant_skus(variants: list[Variant], reader: Reader, catalogue: Catalo
 
 def earlier_products(one: Variant, catalogue: Catalogue, others: Catalogue, uses: Counter[str]) -> list[ProductAnswer]:
     """Return the products that earlier imports may have made of a variant. ``others`` has those of no row, by name."""
-    slug, stated = derived_id(one.source), catalogue.get(one.stated)
-    derived = catalogue.get(with_digest(slug, one.source)) or catalogue.get(slug)
+    stated = catalogue.get(one.stated)
+    derived = catalogue.get(with_digest(one.slug, one.source)) or catalogue.get(one.slug)
     if stated and one.options and not (derived or stated.name.endswith(one.options)):  # the handle may have changed
         other = others.get(stated.name.rpartition(" - ")[0] + one.options)
         derived = other if other and re.search(rf"-({derived_id(one.options)}|[0-9a-f]{{12}})$", other.sku) else None
@@ -129,6 +141,9 @@ def match(
 
 def with_listing_skus(rows: Rows, reader: Reader, catalogue: Catalogue) -> Iterator[tuple[int, Row]]:
     """Derive each missing SKU from the name. Refuse a row if its name does not identify one product."""
+    if all(row["sku"] for _, row in rows):
+        yield from rows
+        return
     stated = {reader.quiet_sku(row["sku"]) for _, row in rows}
     others = {known.name: known.sku for known in catalogue.values() if known.sku not in stated}
     names = Counter(read_text(row["name"]) for _, row in rows if not row["sku"])
@@ -167,16 +182,39 @@ def is_total(row: Row, rows: Rows, reader: Reader, *, are_skus_usual: bool) -> b
     return bool(TOTAL_LABEL.fullmatch(name)) or sum(is_sum) + has_word + is_sparse > 1 + bool(row.get("currency"))
 
 
-def post_sku(name: str, post_id: str, price: str, similar: list[ProductAnswer], reader: Reader) -> str:
-    """Return the SKU of a WooCommerce row that has none. ``similar`` has the products whose SKU ends with its ID."""
-    sku = derived_id(f"{name} {post_id}")
-    if not similar or any(one.sku == sku for one in similar):
-        return sku
-    for one in similar:  # another WooCommerce site uses the same IDs, so a word or the price must match too
-        is_alike = any(word in one.name.casefold() for word in re.findall(r"\w{3,}", name.casefold()))
-        with suppress(ValueError):  # an invalid price, or one in another currency
-            is_alike |= reader.notation.money("price", price, one.currency) == one.price_minor
-        if one.name == name or (is_alike and one.sku == derived_id(f"{one.name} {post_id}")):
-            return one.sku
-    reader.note(f"this may be the shop's {similar[0].sku} under a new name; if so, withdraw that product")
-    return sku
+def with_post_skus(rows: Rows, reader: Reader, catalogue: Catalogue, stated: Set[str]) -> Iterator[tuple[int, Row]]:
+    """Derive each missing SKU of a WooCommerce export from the name and the ID. A renamed product keeps its SKU.
+
+    Another site uses the same IDs. A file is from one if it has no known SKU, and an ID of an unrelated product.
+    """
+    by_ending: dict[str, list[ProductAnswer]] = {}
+    for sku in sorted(catalogue.keys() - stated):
+        by_ending.setdefault(sku.rpartition("-")[2], []).append(catalogue[sku])
+    skus = {line: row["sku"] or derived_id(f"{row['name']} {row['id']}") for line, row in rows}
+    renamed = {
+        line: next((known.sku for known in by_ending[row["id"]] if is_renamed(known, row, reader)), "")
+        for line, row in rows
+        if not row["sku"] and skus[line] not in catalogue and row["id"] in by_ending
+    }
+    is_same_site = all(renamed.values()) or any(sku in catalogue for sku in skus.values())
+    for line, row in rows:
+        if is_same_site and renamed.get(line):
+            skus[line] = renamed[line]
+            if not is_named(catalogue[skus[line]], row):
+                reader.findings.note("a product with this ID has another name; if it is not the same, add a SKU", line)
+        elif line in renamed:
+            similar = by_ending[row["id"]][0].sku
+            reader.findings.note(
+                f"this may be the shop's {similar} under a new name; if so, withdraw that product", line
+            )
+        yield line, row | {"sku": skus[line]}
+
+
+def is_renamed(known: ProductAnswer, row: Row, reader: Reader) -> bool:
+    """Return whether a product whose SKU ends with the row's ID is the row's. A word or the price must match too."""
+    is_alike = any(word in known.name.casefold() for word in re.findall(r"\w{3,}", row["name"].casefold()))
+    with suppress(ValueError, FileError):  # an invalid or ambiguous price, or one in another currency
+        is_alike |= (
+            reader.notation.money("price", row["sale_price"] or row["price"], known.currency) == known.price_minor
+        )
+    return known.name == row["name"] or (is_alike and known.sku == derived_id(f"{known.name} {row['id']}"))

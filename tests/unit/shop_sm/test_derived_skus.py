@@ -70,6 +70,8 @@ def test_listings_keep_their_skus_in_any_order(log: MemoryLog, run_import: Impor
         (SHOES, SHOPIFY + "shoe,Shoe,41,OWN,3,5", {"S": 1, "shoe-41": 3}),
         (SHOES, SHOPIFY + "shoe,Shoe,EU 40,S,3,5", {"S": 3, "shoe-41": 2}),
         (SHOES, SHOPIFY + "shoe,Shoe,EU 41,S,2,5\nshoe,,EU 40,S,1,5", None),
+        (SHOPIFY + "mug,Mug,,M,1,5", SHOPIFY + "mug,Mug,Red,M,2,5\nmug,,Blue,M,3,5", {"M": 2, "mug-blue": 3}),
+        (PLAIN + "Cup,3,1,C", SHOPIFY + "mug,Beaker,,C,4,5", {"mug": 1, "jug": 2, "C": 4}),
         (SHOES, SHOPIFY + "shoe,Shoe,41.0,S,3,5\nshoe,,40.0,S,4,5", {"S": 4, "shoe-41": 3}),
         (SHOPIFY + "shoe,Shoe,41.0,,1,5.0", SHOPIFY + "shoe,Shoe,41,,2,5", {"shoe-41": 2}),
         (SHOPIFY + "usb,USB,2.0,,1,5", SHOPIFY + "usb,USB,2.0,,2,5.0", {"usb-2-0": 2}),
@@ -77,6 +79,11 @@ def test_listings_keep_their_skus_in_any_order(log: MemoryLog, run_import: Impor
         (WOO.format("Mug"), WOO.format("Cup"), {"mug-7": 1}),
         (WOO.format("Mug"), "ID,Name,Regular price\n7,Big mug,2", {"mug-7": 2}),
         (WOO.format("Mug"), "ID,Name,Regular price\n7,Lamp,2", {"mug-7": 1, "lamp-7": 2}),
+        (
+            WOO.format("Mug") + "8,Jug,2",
+            WOO.format("Lamp") + "8,Rug,3",
+            {"mug-7": 1, "jug-8": 2, "lamp-7": 1, "rug-8": 3},
+        ),
         (SHOPIFY + "t,Tee,S,A,1,5\nt,,M,B,2,5", SHOPIFY + "t,Tee,M,A,3,5", {"A": 3, "B": 2}),
         (SHOPIFY + "t,T,S,t-s,1,5\nt,,M,t-m,2,5", SHOPIFY + "t,T,M,t-s,3,5\nt,,L,t-m,4,5", {"t-s": 3, "t-m": 4}),
         (SHOPIFY + "mug,Mug,,mug,1,5", SHOPIFY + "old,Old,,mug,1,5\nmug,Mug,,M2,2,5", {"mug": 1, "M2": 2}),
@@ -117,15 +124,15 @@ def test_a_known_name_under_a_new_sku_gets_a_note(run_import: Import, first: str
 
 
 @pytest.mark.parametrize("repair", [c.WithdrawProduct("shoe-41"), c.AdjustStock("shoe-41", -5, "twin")])
-def test_a_variant_that_is_on_sale_twice_must_be_repaired_first(
+def test_a_variant_that_is_on_sale_twice_gets_a_note_until_it_is_repaired(
     log: MemoryLog, run_import: Import, repair: c.Command
 ) -> None:
     run_import("product", SHOES)
     log.shop.do(c.PutProduct("S", "Shoe - 41", 200, "USD"))
-    file = SHOPIFY + "shoe,Shoe,41,S,3,5"
-    assert run_import("product", file, "--update").code == 2
-    log.shop.do(repair)
-    assert (run_import("product", file, "--update").code, prices(log)) == (0, {"S": 3, "shoe-41": 2})
+    for is_repaired in (False, True):
+        done = run_import("product", SHOPIFY + "shoe,Shoe,41,S,3,5", "--update")
+        assert (done.code, prices(log), "S or shoe-41" in done.err) == (0, {"S": 3, "shoe-41": 2}, not is_repaired)
+        log.shop.do(repair)
 
 
 def test_a_withdrawn_variant_takes_its_new_sku(log: MemoryLog, run_import: Import) -> None:

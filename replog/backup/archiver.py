@@ -117,6 +117,8 @@ class Archiver:
         self._on_trouble = on_trouble
         self._cluster_id = ""
         self._members: tuple[str, ...] = ()
+        self._is_forwarded = False
+        """Whether a node answered at startup only at another address than its own, as through a forwarded port."""
         self._answering: tuple[str, ...] = ()
         """The addresses at which this cluster answered at startup. Another cluster may have taken over a member's
         address.
@@ -278,8 +280,9 @@ class Archiver:
             await trio.sleep(_COMPARE_AGAIN_S)
 
     def _learn_members(self, status: NodeStatus) -> None:
-        """Follow changes of address. The endpoints stay, because they may be forwarded ports."""
-        self._members = tuple(dict.fromkeys([*self._endpoints, *filter(None, status.members.values())]))
+        """Follow changes of address. Only forwarded endpoints stay, because a former member's delays each request."""
+        endpoints = self._endpoints if self._is_forwarded else ()
+        self._members = tuple(dict.fromkeys([*endpoints, *filter(None, status.members.values())]))
 
     def _other_log(self, how: str) -> Refused:
         self._is_same_log = False
@@ -293,6 +296,7 @@ class Archiver:
         statuses = await ask_cluster(self._endpoints)
         newest = max(statuses.values(), key=lambda status: status.applied_through)
         self._cluster_id = newest.cluster_id
+        self._is_forwarded = any(status.members.get(status.node) not in statuses for status in statuses.values())
         self._learn_members(newest)
         self._answering = tuple(statuses)
         log_begins = Slot(

@@ -164,7 +164,7 @@ async def take_backup(
             terms = await ask_compatibility(address, tls=tls)
         meta = decode_meta(writer.records().get(META_KEY))
         if is_compared:
-            await _wait_until_shared(address, source, meta, tls, endpoints)
+            await _wait_until_shared(address, source, meta, tls, list(statuses))
         facts = _facts_of(source, meta, snapshot, terms, writer, is_compared=is_compared)
         path = place_of(target, facts.made_at_ms, facts.slot)
         await anyio.to_thread.run_sync(writer.finish, facts, path)
@@ -316,7 +316,7 @@ def _names(statuses: Mapping[str, NodeStatus]) -> set[str]:
 
 
 async def _wait_until_shared(
-    address: str, source: NodeStatus, meta: Meta, tls: TlsChoice, endpoints: Sequence[str]
+    address: str, source: NodeStatus, meta: Meta, tls: TlsChoice, answering: Sequence[str]
 ) -> None:
     """Wait until a quorum has the saved state or a later state derived from it.
 
@@ -328,7 +328,7 @@ async def _wait_until_shared(
     """
     with anyio.move_on_after(COMPARE_TIMEOUT_S):
         while True:
-            statuses = await ask_statuses([address, *endpoints, *source.members.values()], tls=tls)
+            statuses = await ask_statuses([*answering, *source.members.values()], tls=tls)
             own = statuses.get(address)
             if own is not None:
                 if own.is_contradicted or own.counters.get("chunks_stored") != source.counters.get("chunks_stored"):

@@ -1,4 +1,4 @@
-"""``backup create`` against fake nodes: the conditions under which it accepts a state as complete."""
+"""Backups and the archiver against fake nodes: which nodes they ask, and when a state counts as complete."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ import pytest
 import trio
 
 from replog.backup import create
+from replog.backup.archiver import ArchiveOptions, Archiver
 from replog.backup.create import take_backup
+from replog.client.admin import requests
 from replog.errors import Unavailable
 from replog.wire.client_messages import StatePiece
 from tests.unit.cli.fake_nodes import fake_cluster
@@ -99,3 +101,39 @@ def test_a_backup_skips_a_node_that_does_not_catch_up(quick_path: Path, monkeypa
             node.status |= {"links": {"n1": "timed out"}}
         _, facts = trio.run(partial(take_backup, [nodes[0].address], quick_path / "saved"))
         assert facts.node == "n1"
+
+
+@pytest.fixture
+def asked(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Record the address of each administrative request. One to a host that is gone costs a whole timeout."""
+    addresses, ask = [], requests.ask
+
+    async def record(address, *arguments, **options):
+        addresses.append(address)
+        return await ask(address, *arguments, **options)
+
+    monkeypatch.setattr(requests, "ask", record)
+    return addresses
+
+
+def test_a_backup_asks_a_former_member_once(quick_path: Path, asked: list[str]) -> None:
+    life = sample_history(quick_path / "state", commands=2)
+    state = state_of(life)
+    life.store.close()
+    with fake_cluster(1) as (node,), fake_cluster(1) as (former,):
+        node.status = {"applied_through": state.applied_through, "agreed_through": state.applied_through}
+        node.on_fetch, former.mood = lambda: state, "hangs_up"
+        trio.run(take_backup, [former.address, node.address], quick_path / "saved")
+        assert asked.count(former.address) == 1
+
+
+def test_the_archiver_asks_a_former_member_once(quick_path: Path, asked: list[str]) -> None:
+    async def archive_one_segment() -> None:
+        with trio.fail_after(60), trio.CancelScope() as scope:
+            endpoints, options = [former.address, node.address], ArchiveOptions(segment_bytes=0)
+            await Archiver(endpoints, quick_path / "log", options, lambda _segment: scope.cancel(), print).run()
+
+    with fake_cluster(1) as (node,), fake_cluster(1) as (former,):
+        node.status, former.mood = {"chosen_through": 1, "applied_through": 1}, "hangs_up"
+        trio.run(archive_one_segment)
+        assert asked.count(former.address) == 1

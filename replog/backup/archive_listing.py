@@ -107,6 +107,6 @@ def _describe_other_file(path: Path) -> list[str]:
             if path.with_name(name).exists():
                 return [f"{path} is ignored, because {name} has the same slots."]
             return [f"{path} is ignored because of its name; to use it, rename it to {name}."]
-    if _NAME.search(path.name):
+    if (found := _NAME.search(path.name)) and not path.with_name(found[0]).exists():
         return [f"{path} is ignored, because it is not a segment; unpack it if it is compressed or encrypted."]
     return []

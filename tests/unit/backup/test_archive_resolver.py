@@ -206,6 +206,14 @@ def test_a_misplaced_segment_is_named_and_never_advised_to_replace_a_good_one(lo
     assert "rename" not in restore().warnings[0]
 
 
+def test_a_compressed_copy_or_a_checksum_file_is_named_only_if_its_segment_is_missing(logs, folder):
+    path = logs.own.write(folder, 1, 20)[0].path
+    Path(f"{path}.sha256").touch()
+    assert not list_archive(folder).misnamed
+    path.unlink()
+    assert list_archive(folder).misnamed
+
+
 def test_the_commands_print_the_warnings_and_the_slot_that_works(logs, folder, replog):
     segments = [*logs.own.write(folder, 1, 3, 5, 15, 20), *logs.own.write(folder, 25, 30)]
     segments[1].path.unlink()

@@ -111,6 +111,12 @@ def dev(
     machine = load_machine(state_machine)
     if folder:
         replicas = len(members_in(folder, replicas, base_port))
+        if not replicas:
+            raise ConfigError(
+                f"the cluster in {folder} has run before, but no file such as n1.toml has a node's address. Put those "
+                "files back. If no node has ever joined or left, you can instead move n*.log away and pass the "
+                "cluster's --state-machine."
+            )
     if not 1 <= base_port <= PORT_MAX + 1 - replicas:
         raise ConfigError(
             f"--base-port {base_port} is out of range: the {replicas} consecutive ports that start there must lie "

@@ -9,8 +9,8 @@ from typing import Any, ClassVar
 import pytest
 import trio
 
-from replog import LocalCluster, NodeId
-from replog.cli.node.dev import _Plan, _Screen, _wait_for_start
+from replog import ConfigError, LocalCluster, NodeId, format_directory
+from replog.cli.node.dev import _Plan, _Screen, _wait_for_start, dev
 from replog.cli.node.dev_gateway import DevGateway
 
 REPORT: Any = SimpleNamespace(members=[SimpleNamespace(admin_address="127.0.0.1:9")])
@@ -49,3 +49,10 @@ async def test_the_start_has_no_time_limit(tmp_path: Path, autojump_clock: objec
 
     await _wait_for_start(Slow(tmp_path, {NodeId(1): "127.0.0.1:1"}, "app:App", {}))
     assert trio.current_time() > 600
+
+
+def test_a_sole_node_without_its_configuration_file_is_refused(tmp_path: Path) -> None:
+    format_directory(tmp_path / "n1", node="n1", members={"n1": "127.0.0.1:7101"}, cluster="dev")
+    (tmp_path / "n1.log").touch()
+    with pytest.raises(ConfigError, match=r"n1\.toml"):
+        dev(data_dir=tmp_path)

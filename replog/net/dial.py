@@ -62,6 +62,7 @@ async def dial(
     *,
     timeout_s: float = DIAL_TIMEOUT_S,
     handshake_s_min: float = 0.0,
+    on_connected: Callable[[float], None] = lambda _: None,
     credentials: Credentials | None = None,
 ) -> tuple[Link, Welcome]:
     """Connect to the node at ``address`` and perform the handshake.
@@ -70,6 +71,7 @@ async def dial(
         timeout_s: The timeout for each of three steps: the DNS lookup (if the name is not cached), the TCP connect and
             the handshake. The handshake gets more time if connecting was slow.
         handshake_s_min: The least time for the handshake, once the node has accepted the connection.
+        on_connected: Called at that moment with the seconds after which the handshake is late for this distance.
         credentials: The TLS credentials. Their files are reloaded if they have changed.
 
     Raises:
@@ -84,7 +86,9 @@ async def dial(
         with suppress(ConfigError):  # keep using the previously loaded files
             credentials.reload()
     sock, connecting_s = await timed_socket(host, port, timeout_s)
-    handshake_s = max(timeout_s, handshake_s_min, HANDSHAKE_TIMEOUT_FACTOR * connecting_s)
+    late_s = max(timeout_s, HANDSHAKE_TIMEOUT_FACTOR * connecting_s)
+    on_connected(late_s)
+    handshake_s = max(late_s, handshake_s_min)
     try:
         with anyio.fail_after(handshake_s):
             link, welcome = await greet(sock, cluster, name, credentials)

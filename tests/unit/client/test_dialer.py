@@ -135,7 +135,7 @@ class PausedNodes:
         endpoints.note_leader(B, named)
         self.dialer = Dialer(endpoints, TIMEOUT_S, self.dial)
 
-    async def dial(self, address, _cluster, *, timeout_s, handshake_s_min):
+    async def dial(self, address, _cluster, *, timeout_s, handshake_s_min, **_):
         self.attempts += 1
         if (at_s := self.awake_at_s[address]) is None:
             raise ConnectionRefusedError
@@ -179,6 +179,27 @@ async def test_an_accepted_connection_gets_six_timeouts_for_its_handshake(endpoi
     with pytest.raises(TimeoutError):
         await Dialer(endpoints, TIMEOUT_S, partial(dial_node, name=""))(A, b"")
     assert trio.current_time() == 6 * TIMEOUT_S
+
+
+@pytest.mark.parametrize(("handshake_s", "reached"), [(0.9, A), (1.3, B)])
+async def test_a_distant_node_is_late_only_after_four_round_trips(
+    endpoints, autojump_clock, monkeypatch, handshake_s, reached
+):
+    """Otherwise a near node would always win, even if only the distant one leads or still has the wanted slots."""
+
+    async def timed_socket(_host, port, _timeout_s):
+        await trio.sleep(round_trip_s := 0.3 if port == 1 else 0.0)
+        return port, round_trip_s
+
+    async def greet(port, *_):
+        await trio.sleep(handshake_s if port == 1 else 0.0)
+        return Mock(), Welcome(b"", port, b"")
+
+    for name, fake in {"timed_socket": timed_socket, "greet": greet, "NAMES": Mock()}.items():
+        monkeypatch.setattr(f"replog.net.dial.{name}", fake)
+    dialer = Dialer(endpoints, TIMEOUT_S, partial(dial_node, name=""))
+    assert (await dialer.connect(A, b"", accepts_follower=lambda: True)).address == reached
+    assert endpoints.failed_since(A, 0.0) == (reached != A)
 
 
 async def test_a_bug_in_a_hedged_attempt_is_not_taken_for_an_unreachable_node(autojump_clock):

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 
 import pytest
 
 from replog.apply.execution import time_slice
 from replog.node.interface.events import StopApplying
+from replog.paxos.options import PaxosOptions
+from tests.unit.node import drivers
 from tests.unit.node.drivers import Drivers
 from tests.unit.node.machines import Ledger
 
@@ -91,3 +94,19 @@ def test_a_flush_that_waits_for_the_slot_does_not_spin_after_a_pause(monkeypatch
     leader.turn()
     assert leader.driver.applier.is_inside_slot
     assert leader.driver.deadline_s > cluster.clock.now_s
+
+
+@pytest.mark.parametrize(("interval_s", "turn_s_max"), [(0.01, 0.02), (0.1, 0.15)])
+def test_a_full_turn_of_quick_commands_is_no_pause_even_if_it_outlasts_a_heartbeat(monkeypatch, interval_s, turn_s_max):
+    monkeypatch.setattr(drivers, "PaxosOptions", partial(PaxosOptions, heartbeat_interval_s=interval_s))
+    applied, apply = [], Ledger.apply
+
+    def apply_quickly(self, state, command):
+        cluster.clock.now_s += turn_s_max / 20
+        applied.append(command)
+        return apply(self, state, command)
+
+    monkeypatch.setattr(Ledger, "apply", apply_quickly)
+    cluster = Drivers(1, turn_s_max=turn_s_max)
+    cluster.leader().submit(*[b"quick"] * 100)
+    assert cluster.until(lambda: len(applied) == 100) == pytest.approx(5 * turn_s_max)

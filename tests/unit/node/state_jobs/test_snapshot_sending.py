@@ -1,6 +1,8 @@
-"""How a node shares its background jobs between a peer's snapshot and its own flushes."""
+"""How a node shares its background jobs between its flushes and a recovery: a peer's snapshot, or its own catch-up."""
 
 from __future__ import annotations
+
+import math
 
 import pytest
 
@@ -8,6 +10,7 @@ from replog.node.interface.events import PeerMessages, StateJobDone
 from replog.node.interface.state_store_jobs import ReadChunk
 from replog.node.state_jobs.scheduler import CHEAP_FLUSH_KEYS
 from replog.paxos.messages import FetchSnapshot, SnapshotChunk
+from replog.wire.client_messages import ChangeMembersRequest
 from tests.unit.node.drivers import Drivers
 from tests.unit.paxos.build import N2
 
@@ -70,3 +73,52 @@ def test_a_routine_flush_waits_for_a_snapshot_but_not_for_ever(urgency: str) -> 
         sender.wait(0.2)
         assert sender.cluster.clock.now_s < began_s + 10.5
     assert (sender.cluster.clock.now_s > began_s + 1) == (urgency == "none")
+
+
+def test_a_first_chunk_postpones_no_flush_because_its_snapshot_may_be_too_old() -> None:
+    sender = Sender()
+    jobs, flushes = sender.node.driver.jobs, sender.node.driver.jobs.flushes
+    sender.node.submit(*[b"%d" % number for number in range(CHEAP_FLUSH_KEYS + 1)])
+    for stream in range(1, 5):
+        sender.node.driver.put(PeerMessages(N2, [FetchSnapshot(b"", 0, stream=stream)]))
+        sender.wait(0.1)
+    assert [chunk.position for chunk in sender.chunks] == [0] * 4
+    assert jobs.flushes > flushes
+
+
+@pytest.mark.parametrize(
+    ("is_learner", "lag_slots", "pause_s"),
+    [
+        pytest.param(True, 3, 5.0, id="a learner that is far behind"),
+        pytest.param(False, 3, 0.125, id="a voter that is as far behind"),
+        pytest.param(True, 2, 0.125, id="a learner that is one turn behind"),
+        pytest.param(True, 0, 0.125, id="a learner that has caught up"),
+    ],
+)
+def test_a_routine_flush_waits_for_a_learner_to_catch_up_but_not_for_ever(
+    is_learner: bool, lag_slots: int, pause_s: float
+) -> None:
+    cluster = Drivers(2, flush_interval_s=0.125, apply_slots_max=2, gather_s=0.0)
+    leader = cluster.leader()
+    (node,) = (one for one in cluster.nodes if one is not leader)
+    jobs, state = node.driver.jobs, node.driver.replica.local_state
+    if is_learner:
+        leader.request(ChangeMembersRequest(1, (leader.number,), (node.number,)))
+        cluster.until(lambda: not state.is_voting and leader.driver.replica.status().is_settled)
+
+    def wait_for_flush() -> float:
+        flushes = jobs.flushes
+        return cluster.until(lambda: jobs.flushes > flushes)
+
+    leader.submit(b"a")
+    wait_for_flush()
+    began_s = cluster.clock.now_s
+    leader.submit(*[b"%d" % number for number in range(CHEAP_FLUSH_KEYS + 1)])
+    cluster.until(lambda: node.driver.applier.unflushed_keys > CHEAP_FLUSH_KEYS)
+    node.driver.apply_queue.rests_until_s = math.inf  # it applies nothing more
+    for _ in range(lag_slots):
+        leader.submit(b"a")
+        cluster.settle()
+    cluster.until(lambda: state.chosen_through == state.applied_through + lag_slots)
+    wait_for_flush()
+    assert cluster.clock.now_s - began_s == pytest.approx(pause_s, abs=0.11)  # a resting node wakes for heartbeats

@@ -11,10 +11,10 @@ import trio
 
 from replog.cli.support import catch_up_wait
 from replog.cli.support.catch_up_wait import is_near
-from replog.client.admin.cluster_report import judge
+from replog.client.admin.cluster_report import MemberReport, judge
 from replog.client.admin.status_poll import ClusterObservation
 from replog.errors import Unavailable
-from tests.unit.cli.clusters import up
+from tests.unit.cli.clusters import down, up
 
 
 def test_a_member_that_needs_a_snapshot_is_not_caught_up() -> None:
@@ -84,3 +84,15 @@ async def test_the_default_timeout_counts_from_the_latest_progress(
         await catch_up_wait.wait_until_near("n2", ("a:1",), deadline)
     assert trio.current_time() == pytest.approx(ends_at_s, abs=50)
     assert (deadline.left_s > 0) == is_caught_up
+
+
+def test_a_poll_without_the_leader_does_not_set_the_smallest_lag() -> None:
+    """A learner that answers alone seems to have no lag, so nothing afterwards would count as progress."""
+    progress = catch_up_wait._Progress()
+
+    def advance(applied_through: int, leader: MemberReport) -> bool:
+        positions = {"chosen_through": applied_through, "applied_through": applied_through}
+        newcomer = up(2, role="learner", is_voter=False, **positions)
+        return progress.advance(newcomer, judge([leader, newcomer], voter_count=1))
+
+    assert [advance(100, up(1)), advance(200, down(1)), advance(300, up(1))] == [True, False, True]

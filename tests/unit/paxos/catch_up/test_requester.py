@@ -577,3 +577,14 @@ def test_a_repair_does_not_wait_for_a_follower_to_connect() -> None:
     role.local_state.is_voting = False
     hear(role, N3, 1000)
     assert [type(message) for message in role.ask(7.0)] == [FetchSnapshot]
+
+
+def test_joined_chunks_end_the_snapshot_if_the_last_of_them_does() -> None:
+    role = LearnerHarness()
+    role.say(N2, 60, 50)
+    role.ask(0.0)
+    for position, data in enumerate([b"a", b"b", b"c"]):
+        chunk = SnapshotChunk(b"i", Slot(50), position, checksum(data), data == b"c", data)
+        role.catch_up.on_snapshot_chunk(role.peers[N2], chunk, 0.0)
+    role.catch_up.on_chunk_stored(b"i", 1, 0.0)
+    assert [(one.data, one.is_last) for one in role.turn.chunks_received] == [(b"a", False), (b"bc", True)]

@@ -19,8 +19,11 @@ from replog.storage.lmdb.page_check import NODE_HEADER_BYTES, LeafShapes, PageRe
 from replog.storage.log.environment import LOG_LAYOUT
 from replog.storage.log.lmdb_store import LmdbLogStore
 from replog.storage.log.records import CHUNK_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.read_only import inspect_state
 from tests.system.faults.acknowledged import LIMITS
 from tests.system.faults.directories import formatted
+from tests.unit.storage.state_cases import STEP_BYTES, flush
 
 PAGE_BYTES = 4096
 HEADER_BYTES = 16
@@ -101,3 +104,17 @@ def test_equal_leaves_share_one_shape_and_are_read_in_batches(file: bytearray, m
     assert isinstance(report, PageReport)
     assert (report.entries, len(learned)) == (12, 1)
     assert max(reads) >= 4 * PAGE_BYTES
+
+
+@pytest.mark.parametrize(("row_count", "shape_count"), [(3, 0), (30, 1)])
+def test_a_shape_in_a_state_is_learned_only_if_it_recurs(
+    quick_path: Path, monkeypatch: pytest.MonkeyPatch, row_count: int, shape_count: int
+) -> None:
+    with closing(LmdbStateStore.open(quick_path / "state", map_step_bytes=STEP_BYTES)) as store:
+        store.write({b"%03d" % number: bytes(900) for number in range(row_count)})
+        flush(store, 1)
+    learned: list[bytes] = []
+    learn = LeafShapes.learn
+    monkeypatch.setattr(LeafShapes, "learn", lambda self, page, *more: learned.append(page) or learn(self, page, *more))
+    inspect_state(quick_path / "state")
+    assert len(learned) == shape_count

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from replog.errors import Damaged
 from replog.paxos.ballot import Slot
+from replog.storage.state import snapshot_stream
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.row_checksums import seal
 from replog.storage.state.snapshot_stream import STREAM_VERSION, Begin, Body, End, Rows, decode_frame, encode_frame
-from tests.unit.storage.state_cases import STEP_BYTES, contents
+from tests.unit.storage.state_cases import STEP_BYTES, contents, flush
 
 NAME = b"i" * 16
 BEGIN = Begin(STREAM_VERSION, NAME, Slot(9))
@@ -121,3 +123,15 @@ def test_a_frame_is_valid_only_after_its_predecessor() -> None:
 def test_the_stream_format_is_stable() -> None:
     """The encoding must not change, because nodes of different releases read each other's snapshots."""
     assert stream(BEGIN, DATA, RECORDS, END).hex() == GOLDEN
+
+
+def test_a_reader_that_goes_back_does_not_continue_the_paused_scan(
+    quick_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshot_stream, "FRAME_BYTES", 200)
+    with closing(LmdbStateStore.open(quick_path / "state", map_step_bytes=STEP_BYTES)) as store:
+        store.write({b"%03d" % number: bytes(50) for number in range(100)})
+        flush(store, 1)
+        with closing(store.open_snapshot()) as snapshot:
+            beginning, _ = snapshot.read(0, 2000)
+            assert snapshot.read(1000, 1000) == (beginning[1000:], False)

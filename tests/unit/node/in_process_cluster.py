@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import attrs
+import pytest
 import trio
 
 from replog.apply.deploys.revealed_record import RECORD_BYTES
@@ -20,6 +21,7 @@ from replog.client import Client, connect
 from replog.config import NodeOptions, ReplicaConfig
 from replog.errors import MemberRemoved
 from replog.net.tls.credentials import TLS_OFF, TlsOptions
+from replog.node.driver import wiped_disk_detector
 from replog.node.server import Node
 from replog.node.settings import TransportOptions
 from replog.paxos.ballot import NodeId, Slot
@@ -204,6 +206,12 @@ class InProcessCluster:
             return len({member.digest for member in self.running}) == 1
 
         await eventually(is_converged, "all replicas are equal")
+
+
+def shorten_founder_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a new node vote soon although another founder is down or does not answer it. It normally waits 3 or 15 s."""
+    monkeypatch.setattr(wiped_disk_detector, "UNREACHABLE_WAIT_S", 0.2)
+    monkeypatch.setattr(wiped_disk_detector, "UNRESPONSIVE_WAIT_S", 0.2)
 
 
 @asynccontextmanager

@@ -17,7 +17,7 @@ from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Overlo
 from tests.loop_clock import pass_time
 from tests.polling import eventually
 
-from .in_process_cluster import DEADLINE_S, InProcessCluster, running_cluster
+from .in_process_cluster import DEADLINE_S, InProcessCluster, running_cluster, shorten_founder_wait
 
 
 async def submit_all(client: Client, payloads: list[bytes]) -> dict[bytes, bytes]:
@@ -327,8 +327,11 @@ async def test_a_follower_asked_directly_refuses_a_transfer_and_names_the_leader
 
 
 @pytest.mark.slow
-async def test_a_leadership_transfer_waits_for_a_leader_and_its_target(tmp_path: Path) -> None:
+async def test_a_leadership_transfer_waits_for_a_leader_and_its_target(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A transfer requested before there is a quorum completes once a leader exists and the target has started."""
+    shorten_founder_wait(monkeypatch)
     async with (
         running_cluster(tmp_path, starts=False) as cluster,
         cluster.client(1) as client,

@@ -26,7 +26,7 @@ from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.codec import Kind, Welcome, decode_payload, encode_frame
 from tests.polling import eventually
 
-from .in_process_cluster import CLUSTER, DEADLINE_S, running_cluster
+from .in_process_cluster import CLUSTER, DEADLINE_S, running_cluster, shorten_founder_wait
 from .machines import Ledger
 from .transport.test_transport import hello_of, is_dropped, say_hello
 
@@ -34,8 +34,11 @@ ANOTHER = Lineage(b"another command.")
 
 
 @pytest.mark.slow
-async def test_a_recreated_cluster_rejects_a_node_of_the_old_cluster(tmp_path: Path) -> None:
+async def test_a_recreated_cluster_rejects_a_node_of_the_old_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A recreated cluster rejects a node with the old cluster's longer log, and loses no acknowledged write."""
+    shorten_founder_wait(monkeypatch)
     (tmp_path / "before").mkdir()
     async with running_cluster(tmp_path / "before") as before, before.client() as client:
         for _ in range(30):
@@ -58,11 +61,14 @@ async def test_a_recreated_cluster_rejects_a_node_of_the_old_cluster(tmp_path: P
 
 
 @pytest.mark.slow
-async def test_a_node_repeats_its_handshake_once_it_learns_its_genesis(tmp_path: Path) -> None:
+async def test_a_node_repeats_its_handshake_once_it_learns_its_genesis(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A node repeats its handshake on existing connections once it learns its genesis.
 
     It closes the connection to a peer that then reports a different genesis.
     """
+    shorten_founder_wait(monkeypatch)
     async with running_cluster(tmp_path, starts=False) as cluster:
         await cluster[1].start()
         await cluster[2].start()
@@ -176,11 +182,14 @@ async def test_join_and_rejoin_refuse_another_clusters_directory(tmp_path: Path)
 
 
 @pytest.mark.slow
-async def test_rejoin_refuses_another_clusters_directory_with_a_members_id(tmp_path: Path) -> None:
+async def test_rejoin_refuses_another_clusters_directory_with_a_members_id(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """``rejoin`` refuses another cluster's directory even if it is intact and n3 is a member here.
 
     Otherwise the operator would start a node that every peer rejects.
     """
+    shorten_founder_wait(monkeypatch)
     directory = directory_of_other_cluster(tmp_path / "left", 1, 2, 3)
     async with running_cluster(tmp_path, starts=False) as cluster:
         await cluster[1].start()

@@ -22,7 +22,7 @@ from replog.wire.version_negotiation import BASE_PROFILE, RELEASE, Profile
 from tests.polling import eventually
 from tests.unit.apply.accounts import Accounts, AccountsOnlyV2, AccountsV2, BrokenMigration
 
-from .in_process_cluster import InProcessCluster, Member, running_cluster
+from .in_process_cluster import InProcessCluster, Member, running_cluster, shorten_founder_wait
 from .transport.test_transport import is_dropped, say_hello
 
 NEW = NEWEST_CLUSTER_VERSION
@@ -61,7 +61,10 @@ async def handshake_with_all(cluster: InProcessCluster, hello: Hello) -> list[tu
 
 
 @pytest.mark.slow
-async def test_a_new_cluster_runs_its_first_command_at_the_newest_versions(tmp_path: Path) -> None:
+async def test_a_new_cluster_runs_its_first_command_at_the_newest_versions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shorten_founder_wait(monkeypatch)
     async with running_cluster(tmp_path, machine=lambda _: AccountsOnlyV2(), starts=False) as cluster:
         for member in cluster.members[:2]:
             member.log.identity = msgspec.structs.replace(member.log.identity, founding_version=NEW)

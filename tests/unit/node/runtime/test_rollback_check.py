@@ -27,7 +27,14 @@ from replog.wire.status import NodeStatus, encode_status
 from tests.certificates import cluster_certificates
 from tests.polling import eventually
 from tests.unit.node.drivers import DrivenNode, Drivers
-from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, MemoryLog, MemoryState, running_cluster
+from tests.unit.node.in_process_cluster import (
+    CLUSTER,
+    DEADLINE_S,
+    MemoryLog,
+    MemoryState,
+    running_cluster,
+    shorten_founder_wait,
+)
 
 N2 = NodeId(2)
 LONG_S = 1e6
@@ -218,8 +225,9 @@ async def test_the_status_distinguishes_a_suspected_rollback_from_a_damaged_disk
 
 
 @pytest.mark.slow
-async def test_the_rollback_query_needs_no_read_role(tmp_path: Path) -> None:
+async def test_the_rollback_query_needs_no_read_role(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The rollback query needs no read role, because a node without TLS has no identity to grant that role to."""
+    shorten_founder_wait(monkeypatch)
     async with running_cluster(tmp_path, count=2, starts=False) as cluster:
         for member in cluster.members:
             member.config = evolve(member.config, access={"anonymous": ["write"]})

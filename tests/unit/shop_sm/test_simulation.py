@@ -40,6 +40,5 @@ def test_a_run_that_differs_from_apply_is_caught(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.slow
 def test_a_shop_that_loses_stock_is_caught() -> None:
     """The simulator checks the shop's invariants and names the one that is violated."""
-    results = [run_seed(seed, state_machine="tests.unit.shop_sm.leaky_shop:LeakyShop") for seed in range(5)]
-    sentences = [result.violation.sentence for result in results if result.violation]
-    assert any("product tea" in sentence for sentence in sentences), sentences
+    results = (run_seed(seed, state_machine="tests.unit.shop_sm.leaky_shop:LeakyShop") for seed in range(5))
+    assert any("product tea" in result.violation.sentence for result in results if result.violation)

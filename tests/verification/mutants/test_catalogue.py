@@ -68,7 +68,14 @@ def test_the_core_assertions_can_be_disabled() -> None:
     assert (ROOT / "replog" / UNCHECKED.path).read_text().count(UNCHECKED.old) == 1
 
 
+@pytest.fixture
+def _without_plugins(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep each pytest that ``judge`` starts from importing installed plugins, which these projects do not use."""
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+
+
 @pytest.mark.slow
+@pytest.mark.usefixtures("_without_plugins")
 @pytest.mark.parametrize(
     ("holds", "first", "is_caught"),
     [
@@ -99,6 +106,7 @@ def run_seed(seed, changes):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("_without_plugins")
 @pytest.mark.parametrize(("endless_seed", "witness"), [(-1, None), (2, 2)])
 def test_an_endless_seed_catches_a_mutant_and_a_long_search_does_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, endless_seed: int, witness: int | None

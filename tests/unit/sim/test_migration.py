@@ -9,6 +9,7 @@ from replog.service.versions.postponed_timers import postpone_timer
 from replog.sim import shrinking
 from replog.sim.faults import upgrades
 from replog.sim.runner import run_seed
+from tests.unit.seeds import known_first
 
 pytestmark = pytest.mark.slow
 
@@ -17,7 +18,7 @@ def test_every_index_matches_its_table_during_a_migration(monkeypatch):
     monkeypatch.setattr(shrinking, "EXTRA_COMMANDS", 1)  # the sandbox that runs them starts at version 2
     migrated, steps, migrate_step = 0, [], migration.migrate_step
     monkeypatch.setattr(migration, "migrate_step", lambda *arguments: steps.append(1) or migrate_step(*arguments))
-    for seed in range(40):
+    for seed in known_first((0, 6, 13), range(40)):
         result = run_seed(seed, state_machine="tests.unit.service.migrating:Second", steps=10_000)
         assert result.violation is None, seed
         migrated += bool(steps)
@@ -28,14 +29,21 @@ def test_every_index_matches_its_table_during_a_migration(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("service", "habits", "wanted"),
+    ("service", "habits", "wanted", "known_seeds"),
     [
-        ("added_command", upgrades._HABITS, {"paused", "aborting", "activated after an abort", "command_added"}),
-        ("migrating", upgrades._HABITS[1:2], {"upgrade_passed", "second page"}),
+        (
+            "added_command",
+            upgrades._HABITS,
+            {"paused", "aborting", "activated after an abort", "command_added"},
+            (15, 1, 10),
+        ),
+        ("migrating", upgrades._HABITS[1:2], {"upgrade_passed", "second page"}, ()),
     ],
     ids=["awkward rows", "dry runs"],
 )
-def test_preparations_pause_and_are_aborted_and_a_command_is_added_during_faults(monkeypatch, service, habits, wanted):
+def test_preparations_pause_and_are_aborted_and_a_command_is_added_during_faults(
+    monkeypatch, service, habits, wanted, known_seeds
+):
     monkeypatch.setattr(upgrades, "_HABITS", habits)
     monkeypatch.setattr(shrinking, "EXTRA_COMMANDS", 1)
     seen, set_versions = set(), VersionGate._set
@@ -52,7 +60,7 @@ def test_preparations_pause_and_are_aborted_and_a_command_is_added_during_faults
 
     monkeypatch.setattr(VersionGate, "_set", record)
     monkeypatch.setattr(ConversionComparison, "add", compare)
-    for seed in range(100):
+    for seed in known_first(known_seeds, range(100)):
         result = run_seed(
             seed, replicas=3, changes=False, state_machine=f"tests.unit.service.{service}:Second", steps=6_000
         )

@@ -7,6 +7,7 @@ import pytest
 
 import replog
 from replog.sim import run_seed, shrinking
+from tests.unit.seeds import known_first
 
 ACCOUNTS = 3
 seen = set()
@@ -60,7 +61,7 @@ class Second(First, version=2):
 def test_atomic_blocks_and_an_old_form_hold_through_an_activation(monkeypatch):
     monkeypatch.setattr(shrinking, "EXTRA_COMMANDS", 1)  # the sandbox that runs them starts at version 2
     wanted = {"undone", ("old form", 1), ("old form", 2), ("new form", 2)}
-    for seed in range(40):
+    for seed in known_first([6], range(40)):
         seen.clear()
         assert run_seed(seed, state_machine=f"{__name__}:Second", steps=5000).violation is None, seed
         if seen >= wanted:

@@ -105,11 +105,7 @@ def check_seed(seed, logs, folder, restore):
 
 @pytest.mark.parametrize(
     "seeds",
-    [
-        range(30),
-        pytest.param(range(30, 300), marks=pytest.mark.slow),
-        pytest.param(range(300, 5000), marks=pytest.mark.long),
-    ],
+    [range(30), pytest.param(range(30, 5000), marks=pytest.mark.long)],
     ids=str,
 )
 def test_restores_of_generated_archives_match_the_true_log(logs, folder, restore, seeds):

@@ -110,11 +110,24 @@ PARTS: dict[str, Callable[[Member], tuple[Any, str]]] = {
     "sending": lambda member: (member.node.transport, "send"),
     "a flush": lambda member: (member.state, "flush"),
 }
+FOLLOWER_PARTS = ("a message of a peer", "the end of a write", "a write", "a row of a slot", "a flush")
+"""CI breaks these parts on a follower and the others on the leader. ``make long`` runs the remaining pairs."""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
-@pytest.mark.parametrize("part", PARTS)
+@pytest.mark.parametrize(
+    ("part", "is_leader"),
+    [
+        pytest.param(
+            part,
+            is_leader,
+            id=f"{part}-{role}",
+            marks=pytest.mark.long if is_leader == (part in FOLLOWER_PARTS) else (),
+        )
+        for part in PARTS
+        for role, is_leader in (("leader", True), ("follower", False))
+    ],
+)
 async def test_an_exception_in_a_driver_turn_stops_the_node_without_corruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, part: str, is_leader: bool
 ) -> None:

@@ -132,8 +132,14 @@ def run_history(seed: int, change: str, has_previous: bool) -> None:
 
 
 @pytest.mark.slow
-@both_styles
-@pytest.mark.parametrize(("seed", "change"), list(enumerate(CHANGES)))
+@pytest.mark.parametrize(
+    ("seed", "change", "has_previous"),
+    [
+        pytest.param(seed, change, has_previous, marks=() if has_previous == seed % 2 else pytest.mark.long)
+        for seed, change in enumerate(CHANGES)
+        for has_previous in (False, True)
+    ],
+)
 def test_both_clients_agree_with_a_model_through_a_deploy_a_rollback_and_the_activation(seed, change, has_previous):
     run_history(seed, change, has_previous)
 

@@ -13,7 +13,7 @@ import math
 import os
 import random
 from collections import Counter
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
@@ -31,6 +31,8 @@ from replog.service.calls.methods import NO_RESULT, decode_request, is_rejection
 from .log_fixtures import FastSandbox, Journal, Journal2, ListStore, Note
 
 SEEDS = int(os.environ.get("LOG_SEEDS", "100"))
+CI_SEEDS = (*range(12), 42)
+"""Seed 42 is the first in which a result is lost."""
 NOTES = Journal.notes
 
 
@@ -231,14 +233,21 @@ class History:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(0, SEEDS, 100))
-def test_histories_agree_with_a_list(first: int, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        pytest.param(CI_SEEDS, id="few"),
+        *(pytest.param(range(first, first + 100), marks=pytest.mark.long) for first in range(0, SEEDS, 100)),
+    ],
+    ids=str,
+)
+def test_histories_agree_with_a_list(seeds: Sequence[int], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checkpoint_transfer, "CHECKPOINT_CHUNK_BYTES", 60)
     monkeypatch.setattr(checkpoints, "SWEEP_CHUNKS", 2)
     monkeypatch.setattr(log, "SWEEP_RECORDS", 4)
     monkeypatch.setattr(log, "READ_RECORDS_MAX", 4)
     seen: Counter[str] = Counter()
-    for seed in range(first, first + 100):
+    for seed in seeds:
         monkeypatch.setattr(store_applier, "STORE_SLICE_S", math.inf if seed % 2 else 0)
         monkeypatch.setattr(Window, "on_answered", lambda one, *_, width=1 + seed % 3: setattr(one, "width", width))
         try:

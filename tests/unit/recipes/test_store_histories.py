@@ -30,6 +30,8 @@ from .log_fixtures import FastSandbox
 from .test_log_histories import FaultyClient, History
 
 SEEDS = int(os.environ.get("LOG_SEEDS", "25"))
+CI_SEEDS = (*range(6), 11)
+"""Seed 11 is the first in which a store loses a field."""
 TRIM_AFTER = timedelta(seconds=2)
 
 
@@ -261,14 +263,21 @@ class StoreHistory(History):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(0, SEEDS, 25))
-def test_histories_agree_with_a_list(first, monkeypatch):
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        pytest.param(CI_SEEDS, id="few"),
+        *(pytest.param(range(first, first + 25), marks=pytest.mark.long) for first in range(0, SEEDS, 25)),
+    ],
+    ids=str,
+)
+def test_histories_agree_with_a_list(seeds, monkeypatch):
     monkeypatch.setattr(checkpoint_transfer, "CHECKPOINT_CHUNK_BYTES", 60)
     monkeypatch.setattr(store_applier, "STORE_SLICE_S", 0)
     monkeypatch.setattr(checkpoint_scheduler, "Random", partial(random.Random, 0))
     seen = Counter()
     with capture_logs() as logs:
-        for seed in range(first, first + 25):
+        for seed in seeds:
             try:
                 with asyncio.Runner(loop_factory=SteppedLoop) as runner:
                     runner.run(asyncio.wait_for(StoreHistory(seed, seen).run(), 1000))

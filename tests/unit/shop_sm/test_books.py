@@ -117,7 +117,7 @@ class Bookkeeper:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.long] * (seed >= 6)) for seed in range(60)])
+@pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.long] * (seed >= 3)) for seed in range(60)])
 def test_the_books_and_the_stock_match_the_model(shop: Shop, log: MemoryLog, run_import: Import, seed: int) -> None:
     rng, zone = random.Random(seed), ["UTC", "America/Los_Angeles", "Asia/Kathmandu"][seed % 3]
     model = Bookkeeper(log.shop, rng, zone)

@@ -21,7 +21,7 @@ SHOES = SHOPIFY + "shoe,Shoe,40,S,1,5\nshoe,,41,S,2,5\n"
 ETSY = "TITLE,PRICE,CURRENCY_CODE,QUANTITY,SKU\n"
 PLAIN = "name,price,stock,sku\nMug,1,2,\nJug,2,3,\n"
 WOO = "ID,Name,Regular price\n7,{},1\n"
-SEEDS = [pytest.param(seed, marks=[pytest.mark.long] * (seed >= 8)) for seed in range(100)]
+SEEDS = [pytest.param(seed, marks=[pytest.mark.long] * (seed >= 4)) for seed in range(100)]
 
 
 def prices(log: MemoryLog) -> dict[str, int]:

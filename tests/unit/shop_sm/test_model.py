@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from shop_sm import commands as c
+from tests.unit.seeds import long_except
 
 from .comparison import CUSTOMERS, ORDERS, SKUS, differences, first_difference, step
 from .model import ModelShop
@@ -84,7 +85,7 @@ TestShopAndModel.settings = settings(max_examples=40, stateful_step_count=40, de
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", long_except(range(10), range(4)))
 def test_random_histories_agree_with_the_model(seed: int) -> None:
     """Long random histories give the same results, stock and money in the shop and in the model."""
     assert first_difference(seed, steps=400) is None

@@ -7,15 +7,18 @@ import functools
 import pytest
 
 from replog.sim import run_seed
+from tests.unit.seeds import known_first, long_except
 
 pytestmark = pytest.mark.slow
 
 LEASED = "replog.sim.leases:Leased"
 SEEDS = range(1, 31)
+CI_SEEDS = (1, 2, 3, 10, 20)
+"""These seeds catch mutants; see ``tests/verification/mutants/witnesses.json``."""
 result_of = functools.cache(functools.partial(run_seed, state_machine=LEASED))
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", long_except(SEEDS, CI_SEEDS))
 def test_workers_and_holders_keep_their_guarantees(seed: int) -> None:
     result = result_of(seed)
     assert result.violation is None
@@ -27,4 +30,5 @@ def test_a_seed_with_leases_is_repeatable() -> None:
 
 
 def test_the_seeds_have_batches_crashing_jobs_and_jobs_taken_ahead() -> None:
-    assert any({"job_batch", "job_crashes", "job_taken_ahead"} <= set(result_of(seed).faults) for seed in SEEDS)
+    seeds = known_first(CI_SEEDS, SEEDS)
+    assert any({"job_batch", "job_crashes", "job_taken_ahead"} <= set(result_of(seed).faults) for seed in seeds)

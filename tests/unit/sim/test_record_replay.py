@@ -144,8 +144,14 @@ def rewrite(path: Path, change: Callable[[Turn], Turn]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_with_contents", [False, True])
-@pytest.mark.parametrize("seed", [1, 2, 8, 20, 103])
+@pytest.mark.parametrize(
+    ("seed", "is_with_contents"),
+    [
+        pytest.param(seed, is_with_contents, marks=() if is_with_contents == (seed in (2, 20)) else pytest.mark.long)
+        for seed in (1, 2, 8, 20, 103)
+        for is_with_contents in (False, True)
+    ],
+)
 def test_every_simulated_node_run_can_be_replayed(tmp_path: Path, seed: int, is_with_contents: bool) -> None:
     """A recording holds everything needed to replay elections, snapshot installs, corruption and disk failures."""
     for path in record_runs(tmp_path, seed, is_with_contents=is_with_contents):

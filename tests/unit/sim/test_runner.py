@@ -301,7 +301,7 @@ def test_the_command_reports_in_json(capsys: pytest.CaptureFixture[str]) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("machine", [(), ("--state-machine", "shop_sm:Shop")])
+@pytest.mark.parametrize("machine", [(), pytest.param(("--state-machine", "shop_sm:Shop"), marks=pytest.mark.long)])
 def test_the_default_swarm_reports_membership_faults(
     machine: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:

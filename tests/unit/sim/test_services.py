@@ -17,13 +17,16 @@ from replog.recipes import Locks, Queue
 from replog.sim import ServiceWorkload, run_seed, shrinking
 from replog.sim.shrinking import check_service
 from replog.testing import InvariantViolated, Sandbox, TimerLoop
+from tests.unit.seeds import long_except
 from tests.unit.service.test_value_codecs import VALUES
 
 AUDITED = "tests.unit.recipes.audited:Audited"
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["replog.recipes:Store", "tests.unit.service.flags:Flags", AUDITED])
+@pytest.mark.parametrize(
+    "name", ["replog.recipes:Store", "tests.unit.service.flags:Flags", pytest.param(AUDITED, marks=pytest.mark.long)]
+)
 def test_a_correct_service_applies_commands_without_a_violation(name: str) -> None:
     results = [run_seed(seed, state_machine=name, steps=1000) for seed in (1, 2)]
     assert [result.violation for result in results] == [None, None]
@@ -181,7 +184,7 @@ def sandbox_example(service: type[replog.Service], seed: int = 0) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", long_except(range(3), {2}))
 def test_a_timer_of_a_day_is_reached_and_its_failure_is_shrunk(seed: int) -> None:
     program = sandbox_example(Expiring, seed)
     assert [line.partition("(")[0] for line in program.splitlines()[1:-1]] == ["sandbox.call", "sandbox.advance"]

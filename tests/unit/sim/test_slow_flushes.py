@@ -83,7 +83,7 @@ def test_writers_that_would_not_fill_the_buffer_never_wait(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("priorities", [{}, {1: 2, 3: 1}])
+@pytest.mark.parametrize("priorities", [pytest.param({}, marks=pytest.mark.long), {1: 2, 3: 1}])
 def test_a_leader_whose_disk_slows_gradually_hands_over_once(monkeypatch, seed, priorities):
     cluster = SlowDisks(monkeypatch, seed, power=0.5, priorities=priorities)
     cluster.start_load(50)
@@ -101,7 +101,7 @@ def test_a_leader_whose_disk_slows_gradually_hands_over_once(monkeypatch, seed, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("priorities", [{}, {1: 2, 3: 1}])
+@pytest.mark.parametrize("priorities", [{}, pytest.param({1: 2, 3: 1}, marks=pytest.mark.long)])
 def test_equally_slow_disks_keep_their_leader(monkeypatch, seed, priorities):
     cluster = SlowDisks(monkeypatch, seed, power=(1.0, 0.5, 0.8)[seed % 3], priorities=priorities)
     cluster.full_s = dict.fromkeys((1, 2, 3), 12.0)

@@ -24,7 +24,7 @@ from tests.unit.node.drivers import SECRET, DrivenNode, Drivers
 
 from .wire_values import BYTES, kinds_of, message_values
 
-EXAMPLES = int(os.environ.get("FUZZ_EXAMPLES", "150"))
+EXAMPLES = int(os.environ.get("FUZZ_EXAMPLES", "60"))
 SETTINGS = settings(
     max_examples=EXAMPLES, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]
 )

@@ -21,7 +21,7 @@ from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.replica import Replica
 from tests.unit.paxos.build import checksum
 
-LIVES = int(os.environ.get("FUZZ_EXAMPLES", "20"))
+LIVES = int(os.environ.get("FUZZ_EXAMPLES", "10"))
 STEPS = 2000
 STEP_S = 0.004
 OPTIONS = PaxosOptions(

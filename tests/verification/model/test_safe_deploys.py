@@ -9,7 +9,9 @@ from .safe_deploys import FAULTY, SMALL, Instance, search
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("instance", SMALL, ids=str)
+@pytest.mark.parametrize(
+    "instance", [pytest.param(one, marks=pytest.mark.long if one == Instance(1, 2) else ()) for one in SMALL], ids=str
+)
 def test_the_model_has_no_counterexample(instance: Instance) -> None:
     verdict = search(instance)
     assert verdict.counterexample == []

@@ -26,6 +26,7 @@ from replog.storage.lmdb.meta_pages import Read, read_roots
 from replog.storage.lmdb.page_check import Layout, PageReport, check_pages, check_roots, records_from
 from replog.storage.log.environment import LOG_LAYOUT
 from replog.storage.state.environment import STATE_LAYOUT
+from tests.unit.seeds import long_except
 
 PAGE_BYTES = min(mmap.PAGESIZE, 32_768)
 MAP_BYTES = 2**32
@@ -203,7 +204,7 @@ def key_of(database: Database, number: int) -> bytes:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", long_except(range(8), range(4)))
 def test_the_checker_accepts_the_file_after_any_transactions(database: Database, seed: int) -> None:
     Workload(database, seed).run(TRANSACTIONS)
 

@@ -2,7 +2,7 @@
 
 One bit of every byte in use is flipped, and every bit of root pages, page headers and record indexes. After a flip in a
 root page, the test runs ``verify``, opens the store and reads all of it. Other pages get the same checks on a file that
-is already open, which is cheaper.
+is already open, which is cheaper. CI takes a sample of the bytes, and ``make long`` the rest.
 """
 
 from __future__ import annotations
@@ -116,7 +116,8 @@ def test_bits_outside_the_pages_in_use_are_never_read(path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_flipped_bit_in_any_byte_is_detected_or_harmless(path: Path) -> None:
+@pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.long)])
+def test_a_flipped_bit_in_any_byte_is_detected_or_harmless(path: Path, stride: int) -> None:
     """No bit flip in a page in use changes the state's contents without being detected."""
     flipped = Flipped(path / DATA_FILE)
     places = [place for page in sorted(pages_in_use(flipped) - {0, 1}) for place in offsets_in(flipped, page)]
@@ -124,7 +125,7 @@ def test_a_flipped_bit_in_any_byte_is_detected_or_harmless(path: Path) -> None:
     detected = harmless = 0
     with pinned(path, STATE_LAYOUT, next_step="") as environment:
         before = read_contents(environment)
-        for place in places:
+        for place in places[::stride]:
             for bit in bits_in(place):
                 flipped.flip(place, bit)
                 try:

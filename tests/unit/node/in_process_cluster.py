@@ -9,10 +9,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
-import pytest
 import trio
 
 from replog.apply.deploys.revealed_record import RECORD_BYTES
@@ -35,6 +34,9 @@ from tests.polling import eventually
 from tests.ports import reserved_ports
 
 from .machines import Ledger
+
+if TYPE_CHECKING:
+    import pytest
 
 CLUSTER = bytes(range(16))
 DEADLINE_S = 30.0

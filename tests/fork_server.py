@@ -35,13 +35,23 @@ _LIBRARIES = ("anyio._backends._trio", "rich.markdown", "rich.table", "structlog
 _PACKAGES = ("replog", "shop_sm")
 _LEFT_OUT = ("replog.gateway", "replog.pki", "replog.pytest_plugin", "replog.sim", "shop_sm.web")
 """Few commands need these packages, and every fork would pay for their memory."""
-_MACHINES = ("shop_sm", "ledger", "catalog", "tests.system.processes.ledger_machine", "tests.unit.node.machines")
+_MACHINES = (
+    "shop_sm",
+    "ledger",
+    "catalog",
+    "tests.system.processes.account_machines",
+    "tests.system.processes.ledger_machine",
+    "tests.unit.node.machines",
+)
 """The server imports these modules when a node first needs them, and computes their code fingerprint once."""
-_STARTUP_VARIABLES = ("PYTHON", "LANG", "LC_", "LD_", "TZ", "TMPDIR", "COVERAGE")
+_STARTUP_VARIABLES = ("PYTHON", "LANG", "LC_", "LD_", "TZ", "TMPDIR", "COVERAGE", "IMITATED_SYSTEM")
 """An interpreter reads the variables with these prefixes when it starts, so each set of values has its own server."""
 _NODE_SERVERS = 3
 """Nodes take turns among this many servers, so that the replicas of a cluster have different hash seeds."""
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
+_CLONE_NEWNET = 0x40000000
+_SIGKILL = 9
+"""The imitation of Windows removes ``signal.SIGKILL``."""
 _REQUEST_BYTES_MAX = 2**17
 
 _execute_fresh = subprocess.Popen._execute_child
@@ -56,17 +66,23 @@ class _FreshPopen(subprocess.Popen):
 
 
 class ForkedPopen(subprocess.Popen):
-    """A ``Popen`` of ``python [-P] -m MODULE ...`` or ``python -P SCRIPT ...``. Other commands start as usual."""
+    """A ``Popen`` of ``python [-P] -m MODULE ...`` or ``python -P SCRIPT ...``. Other commands start as usual.
 
-    def _execute_child(self, args, executable, preexec_fn, close_fds, pass_fds, cwd, env, *rest):
+    The command may follow ``ip netns exec NAME``. It then gets that network, but not the files in ``/etc/netns``.
+    """
+
+    def _execute_child(self, args, executable, preexec_fn, close_fds, pass_fds, cwd, env, *rest, own_paths=()):
+        """Start the child. It adds ``own_paths``, which are entries of ``PYTHONPATH``, to the server's import path."""
         _startupinfo, _flags, shell, *pipes = rest[:9]
         _restore_signals, gid, gids, uid, umask, has_session, group = rest[9:]
         words = [] if shell or isinstance(args, str | bytes | os.PathLike) else [os.fsdecode(word) for word in args]
+        network, words = _split_network(words)
         streams = [number if one < 0 else one for number, one in enumerate((pipes[0], pipes[3], pipes[5]))]
         variables = dict(os.environ if env is None else env)
         is_safe_path = words[1:2] == ["-P"]
         program = words[1 + is_safe_path :]
-        request = json.dumps([program, is_safe_path, os.path.abspath(cwd or "."), variables, has_session, group])
+        folder = os.path.abspath(cwd or ".")
+        request = json.dumps([program, is_safe_path, folder, variables, has_session, group, network, own_paths])
         # The only ``preexec_fn`` that a forked process can imitate is the one that ends it with its parent.
         has_hook = preexec_fn and not preexec_fn.__qualname__.startswith("parent_death_hook")
         if (
@@ -78,6 +94,9 @@ class ForkedPopen(subprocess.Popen):
         ):
             return _execute_fresh(self, args, executable, preexec_fn, close_fds, pass_fds, cwd, env, *rest)
         turn = next(_nodes_started) % _NODE_SERVERS if "serve" in program and "PYTHONHASHSEED" not in variables else 0
+        if own_paths:
+            shared = [path for path in variables.pop("PYTHONPATH").split(os.pathsep) if path not in own_paths]
+            variables |= {"PYTHONPATH": os.pathsep.join(shared)} if shared else {}
         with _lock:
             self.pid = _adopt(_server(words[0], variables, turn), request, streams)
         self._child_created = True
@@ -88,20 +107,35 @@ class ForkedPopen(subprocess.Popen):
 def forking_commands(temporary_folder: Path) -> Iterator[None]:
     """Fork every ``python -m replog`` and ``python -m shop_sm`` that starts during the block, whoever starts it.
 
-    A command that imports from ``temporary_folder`` is not forked, because it would need a server of its own.
+    The entries of ``PYTHONPATH`` in ``temporary_folder`` need no server of their own, because the child adds them. If
+    one of them could replace a module that the server has imported, the command is not forked.
     """
 
     def execute(self, args, *rest):
         words = [word for word in args if word != "-P"] if isinstance(args, list | tuple) else []
-        is_ours = words[:3] in ([sys.executable, "-m", package] for package in _PACKAGES)
-        is_forked = is_ours and str(temporary_folder) not in (rest[5] or os.environ).get("PYTHONPATH", "")
-        return (ForkedPopen._execute_child if is_forked else _execute_fresh)(self, args, *rest)
+        is_ours = _split_network(words)[1][:3] in ([sys.executable, "-m", package] for package in _PACKAGES)
+        paths = (rest[5] or os.environ).get("PYTHONPATH", "").split(os.pathsep)
+        own_paths = [path for path in paths if str(temporary_folder) in path]
+        if is_ours and not any(map(_may_shadow_server, own_paths)):
+            return ForkedPopen._execute_child(self, args, *rest, own_paths=own_paths)
+        return _execute_fresh(self, args, *rest)
 
     subprocess.Popen._execute_child = execute
     try:
         yield
     finally:
         subprocess.Popen._execute_child = _execute_fresh
+
+
+def _split_network(words: list[str]) -> tuple[str, list[str]]:
+    """Return the namespace that ``ip netns exec`` names, or "" for another command, and the command that it runs."""
+    return (words[3], words[4:]) if words[:3] == ["ip", "netns", "exec"] else ("", words)
+
+
+def _may_shadow_server(path: str) -> bool:
+    """Return whether an entry of the import path may have its own version of a module that the server imports."""
+    imported = {name.partition(".")[0] for name in (*_LIBRARIES, *_PACKAGES, *_MACHINES, "sitecustomize")}
+    return not os.path.isdir(path) or any(name.partition(".")[0] in imported for name in os.listdir(path))
 
 
 def run_forked(
@@ -189,6 +223,14 @@ def _import_all(package: str) -> None:
                 (_import_all if found.ispkg else import_module)(found.name)
 
 
+def _import_packages() -> None:
+    for name in _PACKAGES:
+        _import_all(name)
+    library = sys.modules["replog"]
+    if not callable(library.local_cluster):  # in the first release, importing this module hides its function
+        library.local_cluster = library.local_cluster.local_cluster
+
+
 def _prepare_node(program: list[str], folder: str) -> None:
     """Import the state machine that a node's configuration file names, if it is one of ``_MACHINES``."""
     with suppress(Exception):  # the node will report it
@@ -206,17 +248,14 @@ def _serve(connection: socket.socket) -> None:
     atexit.register(_exit_without_teardown, exit_codes)  # the first handler runs last
     for name in _LIBRARIES:
         import_module(name)
-    for name in _PACKAGES:
-        _import_all(name)
-    library = sys.modules["replog"]
-    if not callable(library.local_cluster):  # in the first release, importing this module hides its function
-        library.local_cluster = library.local_cluster.local_cluster
+    if "IMITATED_SYSTEM" not in os.environ:  # otherwise each child must show that its own imports work on that system
+        _import_packages()
     caller_group = os.getpgid(os.getppid())
     while True:
         request, streams, _, _ = socket.recv_fds(connection, _REQUEST_BYTES_MAX, 3)
         if not request:
             return
-        program, is_safe_path, folder, variables, has_session, group = json.loads(request)
+        program, is_safe_path, folder, variables, has_session, group, network, own_paths = json.loads(request)
         if "serve" in program:
             _prepare_node(program, folder)
         elif program[1:2] == ["catalog"]:  # the compatibility suite's workload takes long to define its services
@@ -224,8 +263,9 @@ def _serve(connection: socket.socket) -> None:
         gc.freeze()  # a child's collector would otherwise touch, and so copy, every page of the server
         if (child := _fork_orphan(has_session, caller_group if group < 0 else group)) == 0:
             connection.close()
+            sys.path[:0] = own_paths
             try:
-                _run_as_main(program, is_safe_path, folder, variables, streams)
+                _run_as_main(program, is_safe_path, folder, variables, streams, network)
                 sys.exit()
             except SystemExit as end:
                 if isinstance(end.code, int | None):
@@ -258,7 +298,7 @@ def _fork_orphan(has_session: bool, group: int) -> int:
         os._exit(0)
     while os.getppid() == middle:
         time.sleep(0.001)
-    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    _prctl(_PR_SET_PDEATHSIG, _SIGKILL)
     if has_session:
         os.setsid()
     else:
@@ -270,11 +310,14 @@ def _fork_orphan(has_session: bool, group: int) -> int:
 
 
 def _run_as_main(
-    program: list[str], is_safe_path: bool, folder: str, variables: dict[str, str], streams: list[int]
+    program: list[str], is_safe_path: bool, folder: str, variables: dict[str, str], streams: list[int], network: str
 ) -> None:
     for number, stream in enumerate(streams):
         os.dup2(stream, number)
         os.close(stream)
+    if network:
+        with open(f"/run/netns/{network}") as namespace:
+            assert ctypes.CDLL(None).setns(namespace.fileno(), _CLONE_NEWNET) == 0
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(variables)

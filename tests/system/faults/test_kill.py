@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.fork_server import ForkedPopen
+
 from .acknowledged import Acknowledged, check_log, check_state
 from .directories import ROOT, formatted, workload
 
@@ -32,9 +34,7 @@ def test_repeated_sigkills_lose_no_acknowledged_write(quick_path: Path, words: t
 
 
 def _work_until_killed(directory: Path, words: tuple[str, ...], *, lines: int) -> str:
-    with subprocess.Popen(
-        workload(directory, 100_000, words=words), cwd=ROOT, stdout=subprocess.PIPE, text=True
-    ) as child:
+    with ForkedPopen(workload(directory, 100_000, words=words), cwd=ROOT, stdout=subprocess.PIPE, text=True) as child:
         assert child.stdout is not None
         text = "".join(child.stdout.readline() for _line in range(lines))
         child.kill()

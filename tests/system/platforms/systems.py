@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import replog
+from tests.fork_server import ForkedPopen
 
 IMITATION = Path(__file__).parent / "imitation"
 ROOT = Path(replog.__file__).parent.parent
@@ -22,13 +23,17 @@ def variables(system: str) -> dict[str, str]:
 
 
 def start(system: str, *arguments: object, environment: Mapping[str, str] = {}) -> subprocess.Popen[str]:
-    """Start Python with pipes for its three standard streams."""
+    """Start Python with pipes for its three standard streams.
+
+    For the imitation of Windows, ``-m MODULE`` is forked from a server that has not imported replog.
+    """
     command, added = [sys.executable], variables(system)
     if system == "windows" and WINE_PYTHON:
         command, added = ["wine", WINE_PYTHON], {"PYTHONPATH": f"{IMITATION.with_name('wine')};{ROOT}"}
     pipe = subprocess.PIPE
     env = {**os.environ, "WINEDEBUG": "-all", **added, **environment}
-    return subprocess.Popen([*command, *map(str, arguments)], env=env, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+    popen = ForkedPopen if system == "windows" and not WINE_PYTHON else subprocess.Popen
+    return popen([*command, *map(str, arguments)], env=env, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
 
 
 def python(

@@ -22,11 +22,13 @@ from structlog.testing import capture_logs
 
 from replog.cli.node.serve import run_until_signal
 from replog.config import ReplicaConfig
+from replog.local_cluster.cluster import replica_environment
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.sim.recording_replay import replay_record
 from replog.storage.datadir.layout import format_directory
 from shop_sm import Shop
+from tests.fork_server import ForkedPopen, run_forked
 from tests.ports import reserved_ports
 
 pytestmark = pytest.mark.processes
@@ -58,11 +60,11 @@ def environment() -> dict[str, str]:
 
 def refused(*words: object) -> tuple[int, str]:
     """Run a replica that must fail to start, and return its exit code and stderr."""
-    done = subprocess.run(
-        command(*words), capture_output=True, text=True, check=False, timeout=DEADLINE_S, env=environment()
-    )
-    assert "Traceback" not in done.stderr, done.stderr
-    return done.returncode, done.stderr
+    # With the environment of a local cluster's nodes, the command shares their fork servers.
+    done = run_forked(command(*words)[1:], env=replica_environment(), timeout_s=DEADLINE_S)
+    stderr = done.stderr.decode()
+    assert "Traceback" not in stderr, stderr
+    return done.returncode, stderr
 
 
 class Serving:
@@ -82,9 +84,12 @@ class Serving:
 
 
 @contextmanager
-def serving(*words: object, before: tuple[str, ...] = (), stdin: int | None = None) -> Iterator[Serving]:
+def serving(
+    *words: object, before: tuple[str, ...] = (), stdin: int | None = None, is_forked: bool = False
+) -> Iterator[Serving]:
     words = (*before, *command(*words))
-    with subprocess.Popen(words, stdin=stdin, stderr=subprocess.PIPE, text=True, env=environment()) as process:
+    popen, variables = (ForkedPopen, replica_environment()) if is_forked else (subprocess.Popen, environment())
+    with popen(words, stdin=stdin, stderr=subprocess.PIPE, text=True, env=variables) as process:
         try:
             yield Serving(process)
         finally:
@@ -181,7 +186,7 @@ def test_a_missing_certificate_exits_with_the_retryable_code(file: Path) -> None
 def test_a_directory_in_use_is_refused(file: Path) -> None:
     """Two processes never share a directory, and the first one goes on."""
     format_data(file)
-    with serving("--config", file) as replica:
+    with serving("--config", file, is_forked=True) as replica:
         replica.wait_for("serving")
         code, stderr = refused("--config", file, "--bind", "127.0.0.1:1")
         assert code == 3  # retryable: the previous process may still be shutting down
@@ -194,7 +199,7 @@ def test_the_record_option_writes_a_private_replayable_trace(file: Path) -> None
     """``--record`` writes a trace that only the owner can read, and that replays completely after a clean stop."""
     format_data(file)
     record = file.parent / "n1.record"
-    with serving("--config", file, "--record", record) as replica:
+    with serving("--config", file, "--record", record, is_forked=True) as replica:
         replica.wait_for("serving")
         replica.process.send_signal(signal.SIGTERM)
         replica.wait_for("stopped")

@@ -142,7 +142,8 @@ class PageRunner:
 
     def _close_terminals(self) -> None:
         for process in self._terminals:
-            os.killpg(process.pid, signal.SIGTERM)
+            if process.returncode is None:
+                os.killpg(process.pid, signal.SIGTERM)
         while self._terminals:
             self._terminals.pop().wait()
 
@@ -223,6 +224,15 @@ class PageRunner:
                 )
             )
         if command.startswith("replog dev"):
+            # Polling the screen is much cheaper than repeating ``replog status`` while the nodes start.
+            dev, output = self._terminals[-1], Path(screen.name)
+            wait_until(
+                lambda: dev.poll() is not None or "HEALTHY" in output.read_text(),
+                f"{command} is healthy",
+                deadline_s=PATIENCE_S,
+                interval_s=0.05,
+            )
+            assert dev.returncode is None, output.read_text()
             self._say(Block("console", "", 0), "replog status", "cluster ...  HEALTHY...")
         if command.startswith(("replog dev", "replog gateway")):
             wait_until(lambda: "gateway " in Path(screen.name).read_text(), f"{command} reports its gateway")

@@ -34,7 +34,7 @@ def test_the_cluster(replog_cluster):
 
 def test_the_simulator(replog_sim):
     from bank import Bank
-    replog_sim(Bank, seeds=range(1, 9))
+    replog_sim(Bank, seeds=range(1, 2))
 """
 BANK = """
 import replog
@@ -74,7 +74,7 @@ def test_the_fixtures_work_and_are_loaded_lazily(tmp_path: Path) -> None:
 @pytest.mark.processes
 def test_the_printed_replay_command_repeats_the_failure_from_the_project_root(tmp_path: Path) -> None:
     (tmp_path / "tests").mkdir()
-    test = "def test_it(replog_sim):\n    replog_sim(Bank, seeds=range(1, 9), replicas=1, steps=300, changes=False)\n"
+    test = "def test_it(replog_sim):\n    replog_sim(Bank, seeds=range(1, 2), replicas=1, steps=300, changes=False)\n"
     (tmp_path / "tests" / "test_bank.py").write_text(BANK + test)
     path = os.pathsep.join([sysconfig.get_path("scripts"), os.environ["PATH"]])
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PATH": path}

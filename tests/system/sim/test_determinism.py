@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ SEEDS = (2246, 2239)
 """The first seed changes membership and the second keeps it fixed."""
 
 
+@cache
 def trace_lines(seed: int, hash_seed: str) -> list[str]:
     """Replay ``seed`` in a subprocess with the given hash seed, and return the lines of its trace."""
     done = subprocess.run(

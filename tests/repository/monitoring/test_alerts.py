@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 import trio
+import yaml
 
 from replog import ask_status, local_cluster
 from replog.node.monitoring.metrics import METRICS
@@ -83,8 +84,24 @@ def test_prometheus_accepts_every_dashboard_query(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @needs_promtool
-def test_the_alert_rules_pass_their_unit_tests() -> None:
-    """Each alert fires when it should, and no other does."""
+def test_the_alert_rules_pass_their_unit_tests(tmp_path: Path) -> None:
+    """Each alert fires when it should, and no other does.
+
+    The rules are evaluated once for each sample, because evaluating a whole day minute by minute takes long.
+    """
+    tests = yaml.safe_load((FOLDER / "alerts_test.yml").read_text())["tests"]
+    for interval in {test["interval"] for test in tests}:
+        chosen = [test for test in tests if test["interval"] == interval]
+        rules = {"rule_files": [str(FOLDER / "alerts.yml")], "evaluation_interval": interval, "tests": chosen}
+        path = tmp_path / f"{interval}.json"
+        path.write_text(json.dumps(rules))
+        promtool("test", "rules", path)
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@needs_promtool
+def test_the_alert_rules_pass_their_unit_tests_when_evaluated_every_minute() -> None:
     promtool("test", "rules", FOLDER / "alerts_test.yml")
 
 

@@ -139,7 +139,8 @@ def test_a_transaction_changes_a_key_at_most_once(other: m.RequestOp) -> None:
 
 
 @pytest.mark.slow
-def test_the_service_keeps_its_invariants_under_simulated_faults(replog_sim: Callable[..., Any]) -> None:
-    report = replog_sim(Store, seeds=5)
+@pytest.mark.parametrize("seeds", [2, pytest.param(5, marks=pytest.mark.long)])
+def test_the_service_keeps_its_invariants_under_simulated_faults(replog_sim: Callable[..., Any], seeds: int) -> None:
+    report = replog_sim(Store, seeds=seeds)
     assert report.commands_applied > 0
     assert report.commands_failed == 0

@@ -60,7 +60,10 @@ def command(store: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     return run
 
 
-@pytest.mark.parametrize(("kind", "tls"), [("blocking", False), ("blocking", True), ("asyncio", True), ("trio", True)])
+@pytest.mark.parametrize(
+    ("kind", "tls"),
+    [("blocking", False), pytest.param("blocking", True, marks=pytest.mark.long), ("asyncio", True), ("trio", True)],
+)
 async def test_a_client_makes_its_main_calls_and_survives_the_leader(
     kind: str, tls: bool, counter: LocalCluster
 ) -> None:

@@ -37,7 +37,9 @@ def release(directory: Path, rate: int) -> Path:
 
 
 @pytest.mark.parametrize(
-    "layout", [Path, zipped, partial(compiled, is_reproducible=True)], ids=["installed", "zip", "pyc"]
+    "layout",
+    [Path, *(pytest.param(one, marks=pytest.mark.long) for one in (zipped, partial(compiled, is_reproducible=True)))],
+    ids=["installed", "zip", "pyc"],
 )
 async def test_a_change_in_a_second_package_is_guarded(
     tmp_path: Path, layout: Layout, monkeypatch: pytest.MonkeyPatch

@@ -35,17 +35,27 @@ async def command(*words):
     )
 
 
-async def test_a_deploy_of_changed_behaviour_takes_back_no_reply(folder):
+@pytest.mark.parametrize(
+    "ways",
+    [("sigterm", "kill, one late"), pytest.param(WAYS[1:], marks=pytest.mark.long)],
+    ids=["two ways", "every way"],
+)
+async def test_a_deploy_of_changed_behaviour_takes_back_no_reply(folder, ways):
     async with cluster_under_load(folder) as operator:
-        for way in WAYS[1:]:
+        for way in ways:
             await operator.deploy(way, is_changed=True)
             assert await operator.taken_back() == {}, way
         assert operator.alerts() == 0
 
 
-async def test_a_deploy_of_a_comment_needs_no_operator_and_raises_no_alert(folder):
+@pytest.mark.parametrize(
+    "ways",
+    [("sigterm", "kill"), pytest.param(("sigterm", "kill", "kill, one late"), marks=pytest.mark.long)],
+    ids=["two ways", "three ways"],
+)
+async def test_a_deploy_of_a_comment_needs_no_operator_and_raises_no_alert(folder, ways):
     async with cluster_under_load(folder) as operator:
-        for way in ("sigterm", "kill", "kill, one late"):
+        for way in ways:
             await operator.deploy(way, is_changed=False)
             assert await operator.taken_back() == {}, way
         assert operator.alerts() == operator.followed["start the previous code"] == 0

@@ -36,7 +36,8 @@ def test_the_readme_shows_the_output_of_the_demo() -> None:
 
 @pytest.mark.slow
 @pytest.mark.processes
-@pytest.mark.parametrize("kills", [pytest.param(0, marks=pytest.mark.long), 1, pytest.param(5, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("kills", [0, 1, 5])
 def test_the_demo_ends_with_the_known_totals_on_every_replica(kills: int) -> None:
     """The demo kills leaders under load, and all three replicas end with exactly the sample's totals.
 

@@ -1,6 +1,6 @@
-"""No query, page, API route or timer reads more rows in a lived-in shop that is ten times as large.
+"""No query, page, API route or timer reads more rows in a lived-in shop that is three or ten times as large.
 
-Every query class and every route needs an entry here. ``GROWING`` lists the exceptions, with their reasons.
+Every query class and every route needs an entry here. ``exemptions`` lists the exceptions, with their reasons.
 """
 
 from __future__ import annotations
@@ -39,9 +39,8 @@ from tests.unit.shop_sm.shop_under_test import ShopUnderTest
 
 from .asgi_clients import PASSWORD, QUICK, FakeBrowser, open_site
 
-SMALL, LARGE = 6_000, 60_000
-"""The numbers of orders. The smaller one already fills every page, including that of the regular customer's orders."""
-PRODUCTS = LARGE // shop_history.ORDERS_PER_PRODUCT
+SMALL, MEDIUM, LARGE = 6_000, 18_000, 60_000
+"""The numbers of orders. The smallest already fills every page, including that of the regular customer's orders."""
 ROWS_MAX = 2 * DAYS
 """The limit for what does not grow. The totals add up one row for each day."""
 OLD_ORDER = order_id(100)
@@ -171,36 +170,42 @@ class Exemption(NamedTuple):
     rows_max: int
 
 
-PRODUCT_SEARCH = Exemption("No index has the words of products, so a search reads each product once.", PRODUCTS + 10)
-ORDER_SEARCH = Exemption("No index has the text of orders. The page searches until its time limit.", 4 * LARGE)
-SEARCH_STEP = Exemption("One query of such a search reads a fixed number of orders.", 4 * SEARCHED_PER_QUERY_MAX)
-LOW_STOCK = Exemption("An index by stock would add writes to every line of every order.", PRODUCTS + 10)
-GROWING = {
-    ("product search", "ProductSearchQuery"): PRODUCT_SEARCH,
-    (f"GET /?q={RARE_WORD}", "ProductSearchQuery"): PRODUCT_SEARCH,
-    (f"GET /desk/products?q={RARE_WORD}", "ProductSearchQuery"): PRODUCT_SEARCH,
-    ("GET /desk/orders?q=nowhere", "OrdersQuery"): ORDER_SEARCH,
-    ("order search", "OrdersQuery"): SEARCH_STEP,
-    ("GET /api/orders?q=nowhere", "OrdersQuery"): SEARCH_STEP,
-    ("low stock", "LowStockQuery"): LOW_STOCK,
-    ("GET /desk", "LowStockQuery"): LOW_STOCK,
-    ("GET /desk", "RefundsDueQuery"): Exemption(
-        "No index has partial refunds, so the page reads the orders of the days that owe one.",
-        2 * shop_history.PENDING_REFUNDS * LARGE // DAYS,
-    ),
-    (f"GET /desk/products/{BEST_SELLER}", "AdjustmentsQuery"): Exemption(
-        "A product's stock ledger is stored by reference, and the page sorts it by time.",
-        LARGE // shop_history.ORDERS_PER_DELIVERY + 10,
-    ),
-    (f"POST /desk/customers/{REGULAR}/forget", "commands"): Exemption(
-        "Each of the customer's orders may have an address.", 3 * LARGE // 100
-    ),
-    ("shelves", "ShelvesQuery"): Exemption(
-        "A count reads two rows for each open order, which is one in nine.", LARGE // 4
-    ),
-    ("full audit", "FullAuditQuery"): Exemption("It checks every record and the records that it names.", 20 * LARGE),
-}
-"""The exceptions, by entry and query class. The other queries of the same page are still checked."""
+def exemptions(orders: int) -> dict[tuple[str, str], Exemption]:
+    """Return the exceptions, by entry and query class. The other queries of the same page are still checked."""
+    products = orders // shop_history.ORDERS_PER_PRODUCT
+    product_search = Exemption(
+        "No index has the words of products, so a search reads each product once.", products + 10
+    )
+    order_search = Exemption("No index has the text of orders. The page searches until its time limit.", 4 * orders)
+    search_step = Exemption("One query of such a search reads a fixed number of orders.", 4 * SEARCHED_PER_QUERY_MAX)
+    low_stock = Exemption("An index by stock would add writes to every line of every order.", products + 10)
+    return {
+        ("product search", "ProductSearchQuery"): product_search,
+        (f"GET /?q={RARE_WORD}", "ProductSearchQuery"): product_search,
+        (f"GET /desk/products?q={RARE_WORD}", "ProductSearchQuery"): product_search,
+        ("GET /desk/orders?q=nowhere", "OrdersQuery"): order_search,
+        ("order search", "OrdersQuery"): search_step,
+        ("GET /api/orders?q=nowhere", "OrdersQuery"): search_step,
+        ("low stock", "LowStockQuery"): low_stock,
+        ("GET /desk", "LowStockQuery"): low_stock,
+        ("GET /desk", "RefundsDueQuery"): Exemption(
+            "No index has partial refunds, so the page reads the orders of the days that owe one.",
+            2 * shop_history.PENDING_REFUNDS * orders // DAYS,
+        ),
+        (f"GET /desk/products/{BEST_SELLER}", "AdjustmentsQuery"): Exemption(
+            "A product's stock ledger is stored by reference, and the page sorts it by time.",
+            orders // shop_history.ORDERS_PER_DELIVERY + 10,
+        ),
+        (f"POST /desk/customers/{REGULAR}/forget", "commands"): Exemption(
+            "Each of the customer's orders may have an address.", 3 * orders // 100
+        ),
+        ("shelves", "ShelvesQuery"): Exemption(
+            "A count reads two rows for each open order, which is one in nine.", orders // 4
+        ),
+        ("full audit", "FullAuditQuery"): Exemption(
+            "It checks every record and the records that it names.", 20 * orders
+        ),
+    }
 
 
 class CountingView:
@@ -311,11 +316,13 @@ async def test_every_query_and_route_has_an_entry(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_the_rows_read_do_not_grow_with_the_shop(autojump_clock: trio.testing.MockClock) -> None:
+@pytest.mark.parametrize("orders", [MEDIUM, pytest.param(LARGE, marks=pytest.mark.long)])
+async def test_the_rows_read_do_not_grow_with_the_shop(orders: int, autojump_clock: trio.testing.MockClock) -> None:
     """The clock stands still during a request, so a page's time limit cannot hide a scan."""
-    small, large = await rows_read(SMALL), await rows_read(LARGE)
+    small, large = await rows_read(SMALL), await rows_read(orders)
+    exempt = exemptions(orders)
     # The orders of a page have a random number of lines, so equal pages differ a little.
     growing = {key for key, rows in large.items() if rows > min(1.25 * small[key] + 10, ROWS_MAX)}
-    faults = [key for key in growing if key not in GROWING or large[key] > GROWING[key].rows_max]
+    faults = [key for key in growing if key not in exempt or large[key] > exempt[key].rows_max]
     assert not faults, "\n".join(f"{key}: {small[key]:,} rows, then {large[key]:,}" for key in sorted(faults))
-    assert GROWING.keys() - growing == set(), "these exceptions are no longer needed"
+    assert exempt.keys() - growing == set(), "these exceptions are no longer needed"

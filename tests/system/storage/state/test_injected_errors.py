@@ -25,7 +25,8 @@ from tests.unit.storage.state_writer import Acknowledged, check, write
 pytestmark = [pytest.mark.slow, pytest.mark.injected]
 
 COUNT = 40
-PARTS = 4
+PARTS = 7
+"""Each part fails every seventh call. ``make slow`` runs the first part, and ``make long`` the others."""
 EACH_PART = [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, PARTS))]
 FILES = ("data.mdb", "fresh/data.mdb", "incoming/data.mdb")
 FLUSHES = 14

@@ -1,7 +1,8 @@
 """Warm the operating system's page cache with the state file, in the background.
 
-With a cold cache, each random key costs a disk read on the event loop, and a busy node stays slow for minutes. Reading
-the whole file takes seconds. The reads use neither LMDB's map nor a transaction, so no flush waits for them.
+With a cold cache, each random key costs a disk read on the event loop, and a busy node stays slow for minutes. A
+snapshot needs a read for each leaf. Reading the whole file takes seconds. The reads use neither LMDB's map nor a
+transaction, so no flush waits for them.
 """
 
 from __future__ import annotations
@@ -18,6 +19,12 @@ from replog.process.operating_system import disable_read_ahead
 
 PIECE_BYTES: Final = 256 * 1024
 """The size of one read. A log write on the same disk waits for at most one."""
+
+
+def start_warming(data_path: Path, used_bytes: int, stop: threading.Event) -> None:
+    """Run ``warm_cache`` in a thread that nothing waits for."""
+    with suppress(RuntimeError):  # the process is at its limit of threads
+        threading.Thread(target=warm_cache, args=(data_path, used_bytes, stop), name="replog-warm", daemon=True).start()
 
 
 def warm_cache(data_path: Path, used_bytes: int, stop: threading.Event) -> None:

@@ -6,6 +6,8 @@ takes. While a snapshot is open, the node's file grows by everything that the no
 
 from __future__ import annotations
 
+import os
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain, islice
@@ -19,11 +21,12 @@ from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.values import decode_membership
-from replog.storage.lmdb.meta_pages import UnfinishedCommit
+from replog.storage.lmdb.meta_pages import UnfinishedCommit, read_roots
 from replog.storage.lmdb.page_check import RecordProgress, no_progress
 from replog.storage.lmdb.prefetch import Prefetcher
 from replog.storage.lmdb.read_only import PinnedEnvironment, pinned, pinned_records, pinned_rows
 
+from .cache_warming import start_warming
 from .environment import POSITION_KEY, STATE_LAYOUT, decode_position
 from .errors import StateFile, UnknownFormat, describe_damaged, rebuild, unknown_format
 from .interface import BARE_KEY, GENESIS_KEY, MEMBERSHIP_KEY, TIMER_COUNT_KEY
@@ -134,6 +137,7 @@ class _Pinned(StateFile):
         super().__init__(path)
         self.trees, self.prefetcher = trees, prefetcher
         self._transaction = transaction
+        self._is_warming, self.closed = False, threading.Event()
 
     def begin_snapshot(self, _snapshot: object, _ahead_bytes: int) -> lmdb.Transaction[bytes]:
         return self._transaction
@@ -142,7 +146,11 @@ class _Pinned(StateFile):
         """Do nothing, because the caller closes the read transaction."""
 
     def expect_scan(self) -> None:
-        """Do nothing, because a read-only environment always reads ahead."""
+        """Start warming the cache once. For a file that fits in memory, that takes far fewer reads than prefetching."""
+        if not self._is_warming:
+            self._is_warming = True
+            root, _older = read_roots(self.prefetcher.read, os.fstat(self.prefetcher.descriptor).st_size)
+            start_warming(self.data_path, (root.last_page + 1) * root.page_size, self.closed)
 
 
 class ReadOnlyRecords:
@@ -209,6 +217,10 @@ def open_snapshot_read_only(path: Path) -> Iterator[LmdbStateSnapshot]:
     """
     try:
         with pinned_rows(path, STATE_LAYOUT, next_step=rebuild(path)) as opened:
-            yield LmdbStateSnapshot(_Pinned(path, *opened), 0, lambda _snapshot: None)
+            source = _Pinned(path, *opened)
+            try:
+                yield LmdbStateSnapshot(source, 0, lambda _snapshot: None)
+            finally:
+                source.closed.set()
     except UnknownFormat as error:
         raise unknown_format(path, error) from error

@@ -17,6 +17,7 @@ from replog.process.operating_system import evict_from_cache
 from replog.storage.state import cache_warming
 from replog.storage.state.cache_warming import PIECE_BYTES, warm_cache
 from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.read_only import open_snapshot_read_only
 from tests.polling import wait_until
 from tests.ports import reserved_ports
 from tests.unit.node.machines import Ledger
@@ -62,6 +63,28 @@ def test_each_used_page_is_read_once(store, tmp_path, monkeypatch):
         used_bytes = (env.info()["last_pgno"] + 1) * env.stat()["psize"]
     assert sorted(offset for offset, _ in reads) == list(range(0, used_bytes, PIECE_BYTES))
     assert sum(length for _, length in reads) == used_bytes < (tmp_path / "data.mdb").stat().st_size
+
+
+@pytest.mark.parametrize("is_read", [True, False])
+def test_a_snapshot_from_another_process_warms_the_file_once_it_is_read(store, tmp_path, monkeypatch, is_read):
+    used_bytes, reads = store._environment.space.used_bytes(), watch_reads(monkeypatch)
+    store.close()
+    with open_snapshot_read_only(tmp_path) as snapshot:
+        assert not is_read or snapshot.read(0, 2 * used_bytes)[1]
+        join_warming()
+    assert sum(length for _, length in reads) == used_bytes * is_read
+
+
+def test_closing_such_a_snapshot_ends_the_warming(store, tmp_path, monkeypatch):
+    store.close()
+    began, may_end = threading.Event(), threading.Event()
+    reads = watch_reads(monkeypatch, lambda: (began.set(), may_end.wait(60)))
+    with open_snapshot_read_only(tmp_path) as snapshot:
+        snapshot.read(0, 1000)
+        assert began.wait(60)
+    may_end.set()
+    join_warming()
+    assert len(reads) == 1
 
 
 def test_a_warmed_page_is_written_alone_although_another_reader_has_read_ahead(tmp_path):

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import fcntl
-import json
-import os
 import re
 import sys
 from collections.abc import Callable
@@ -14,15 +12,7 @@ import pytest
 
 from .fixtures import interface_path
 from .interface import Interface, breaking_changes
-from .outputs import describe_outputs
-from .recorded_interface import (
-    describe_commands,
-    describe_names,
-    describe_release,
-    describe_shop_routes,
-    describe_variables,
-    read_interface,
-)
+from .recorded_interface import ReleaseInterface, describe_release, read_interface, write_interface
 from .releases import RELEASES, TODAY, Release, Tree
 
 KNOWN_BREAKS = {
@@ -48,20 +38,21 @@ def assert_compatible(old: Interface, new: Interface, known: tuple[str, ...] = (
         assert any(re.fullmatch(pattern, change) for change in changes), f"no longer broken: {pattern}"
 
 
-def outputs_of_today(run_folder: Path) -> Interface:
-    """Describe today's outputs once in a run. That takes minutes, so the workers of the run share the result."""
-    with (run_folder / "outputs.json").open("a+") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        if not file.seek(0, os.SEEK_END):
-            json.dump(describe_outputs(TODAY, describe_commands(TODAY), run_folder / "today", has_http=True), file)
-        file.seek(0)
-        return json.load(file)
+def interface_of_today(run_folder: Path) -> ReleaseInterface:
+    """Describe today's code once in a run. That takes minutes, so the workers of the run share the result."""
+    path = run_folder / "interface.json.xz"
+    with (run_folder / "interface.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not path.exists():
+            released = tuple(name for one in RELEASES for name in read_interface(interface_path(one.commit)).public)
+            write_interface(path, describe_release(RELEASES[-1], TODAY, run_folder / "today", released))
+    return read_interface(path)
 
 
 @pytest.mark.timeout(1200)
 def test_todays_commands_print_json(run_folder: Path) -> None:
     """This comes first, so that no worker has to wait for the result later."""
-    assert any("replog status" in item for item in outputs_of_today(run_folder))
+    assert any("replog status" in item for item in interface_of_today(run_folder).outputs)
 
 
 @pytest.mark.timeout(1200)
@@ -73,9 +64,10 @@ def test_the_interface_of_a_release_still_exists(
     old = read_interface(interface_path(release.commit))
     if source == "live" or old.python != sys.implementation.cache_tag:
         old = describe_release(release, tree_of(release), tmp_path)
-    assert_compatible(old.names, describe_names(TODAY, old.public), KNOWN_BREAKS.get(release.commit, ()))
-    assert_compatible(old.commands, describe_commands(TODAY))
-    assert_compatible(old.variables, describe_variables(TODAY))
+    new = interface_of_today(run_folder)
+    assert_compatible(old.names, new.names, KNOWN_BREAKS.get(release.commit, ()))
+    assert_compatible(old.commands, new.commands)
+    assert_compatible(old.variables, new.variables)
     if release.has_http:
-        assert_compatible(old.shop_routes, describe_shop_routes(TODAY))
-    assert_compatible(old.outputs, outputs_of_today(run_folder))
+        assert_compatible(old.shop_routes, new.shop_routes)
+    assert_compatible(old.outputs, new.outputs)

@@ -136,7 +136,7 @@ def start(cluster: Cluster, tree: Tree) -> None:
 
 
 @pytest.mark.parametrize(
-    ("release", "machine"), live_cases(RELEASES[1:], lambda release: release.services or ["ledger"])
+    ("release", "machine"), live_cases(RELEASES[1:], lambda release: release.services or ["ledger"], ["events"])
 )
 @pytest.mark.timeout(1800)
 def test_rolling_upgrade_rollback_and_finalizing(

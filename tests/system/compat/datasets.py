@@ -88,13 +88,15 @@ def write_dataset(release: Release, tree: Tree, folder: Path, machine: str, endi
     (folder / "expected.json").write_text(json.dumps({name: attrs.asdict(each) for name, each in expected.items()}))
 
 
-def check_directories(release: Release, dataset: Path, machine: str, *, size: int) -> None:
+def check_directories(release: Release, dataset: Path, machine: str, *, size: int, is_used: bool) -> None:
     """Start today's code on the dataset's directories, at new addresses, and check the cluster."""
     with Cluster(dataset, machine, size) as cluster:
-        _check_cluster(release, cluster, _read_expected(dataset, "directories"))
+        _check_cluster(release, cluster, _read_expected(dataset, "directories"), is_used=is_used)
 
 
-def check_restore(release: Release, dataset: Path, machine: str, source: str, folder: Path, *, size: int) -> None:
+def check_restore(
+    release: Release, dataset: Path, machine: str, source: str, folder: Path, *, size: int, is_used: bool
+) -> None:
     """Restore a new cluster in ``folder`` with today's code, and check it. ``source`` is backup or archive."""
     backup, flags = dataset / "saved.backup", []
     if source == "archive":
@@ -107,7 +109,7 @@ def check_restore(release: Release, dataset: Path, machine: str, source: str, fo
         for node in cluster.addresses:
             words = ["restore", backup, folder / node, "--node", node, *cluster.member_flags, *flags, *cluster_id]
             cluster_id = ["--cluster", TODAY.replog(*words)["cluster_id"]]
-        _check_cluster(release, cluster, _read_expected(dataset, source))
+        _check_cluster(release, cluster, _read_expected(dataset, source), is_used=is_used)
 
 
 def check_recovery(release: Release, dataset: Path, machine: str, folder: Path) -> None:
@@ -118,7 +120,7 @@ def check_recovery(release: Release, dataset: Path, machine: str, folder: Path) 
         TODAY.replog("recover", "survey", dataset / "n1", "--plan", plan)
         for step in ("apply", "verify"):
             TODAY.replog("recover", step, plan, folder / "n1", "--config", folder / "n1.toml")
-        _check_cluster(release, cluster, _read_expected(dataset, "directories"))
+        _check_cluster(release, cluster, _read_expected(dataset, "directories"), is_used=True)
 
 
 def check_rehearsal(dataset: Path, machine: str) -> None:
@@ -210,8 +212,8 @@ def _contains(new: Any, old: Any) -> bool:
     return new == old
 
 
-def _check_cluster(release: Release, cluster: Cluster, expected: Expected) -> None:
-    """Check the data, write more, restart, finalize, and check again. The nodes must agree throughout."""
+def _check_cluster(release: Release, cluster: Cluster, expected: Expected, *, is_used: bool) -> None:
+    """Start the cluster and check all of its data. With ``is_used``, go on to use it, which takes twice as long."""
     if cluster.machine == "shop":  # Resume at the time of the last order, when no order is overdue.
         cluster.set_clock(max(order["placed_ms"] for order in _orders(expected.state)))
     cluster.start(TODAY)
@@ -220,6 +222,13 @@ def _check_cluster(release: Release, cluster: Cluster, expected: Expected) -> No
         expected = attrs.evolve(expected, state=catalog_data.after_timers(expected.state))
     state = dump_state(TODAY, cluster)
     check_state(cluster.machine, state, expected)
+    if is_used:
+        _check_use(release, cluster, state)
+    cluster.stop()
+
+
+def _check_use(release: Release, cluster: Cluster, state: dict[str, Any]) -> None:
+    """Write more, restart, finalize, and check the data again. The nodes must agree throughout."""
     if cluster.machine == "shop":
         state = _check_expiry(cluster, state)
     expected = Expected.after(state, TODAY.run(*cluster.workload("step", "new", NEW_SLOTS)))
@@ -238,7 +247,6 @@ def _check_cluster(release: Release, cluster: Cluster, expected: Expected) -> No
         assert audit["ok"], audit
     if cluster.machine in release.services:
         TODAY.run(*cluster.workload("resume"))
-    cluster.stop()
 
 
 def check_replicas_agree(cluster: Cluster) -> None:

@@ -63,21 +63,19 @@ def describe_names(tree: Tree, public: tuple[str, ...]) -> Interface:
     return _describe(tree, "api", *public)
 
 
-@functools.cache
 def describe_variables(tree: Tree) -> Interface:
     sources = [path for package in ("replog", "shop_sm", "bench") for path in (tree.path / package).rglob("*.py")]
     pattern = re.compile(r'"((?:REPLOG|SHOP|BENCH)_[A-Z_]+)"')
     return {f"variable {name}": {} for path in sources for name in pattern.findall(path.read_text())}
 
 
-@functools.cache
 def describe_shop_routes(tree: Tree) -> Interface:
     return _describe(tree, "shop-routes")
 
 
-def describe_release(release: Release, tree: Tree, folder: Path) -> ReleaseInterface:
+def describe_release(release: Release, tree: Tree, folder: Path, more_public: tuple[str, ...] = ()) -> ReleaseInterface:
     """Run the code of a release, with a cluster in ``folder``."""
-    public = (*PUBLIC, *documented_imports(tree))
+    public = tuple(dict.fromkeys((*PUBLIC, *documented_imports(tree), *more_public)))
     return ReleaseInterface(
         python=sys.implementation.cache_tag,
         public=public,

@@ -77,16 +77,22 @@ RELEASES = (
 """Oldest first. To add a release, add a row."""
 
 
-def live_cases(releases: Sequence[Release], machines: Callable[[Release], Sequence[str]] | None = None) -> list[Any]:
+def live_cases(
+    releases: Sequence[Release],
+    machines: Callable[[Release], Sequence[str]] | None = None,
+    long_machines: Sequence[str] = (),
+) -> list[Any]:
     """Return the parameters of a test that runs a cluster of each release, or of each of its ``machines``.
 
-    All but the oldest and the newest release are marked ``long``, so that CI does not grow with each release.
+    All but the oldest and the newest release are marked ``long``, so that CI does not grow with each release. So are
+    the cases of ``long_machines``.
     """
-    return [
-        pytest.param(one, *rest, id="-".join([one.commit, *rest]), marks=[pytest.mark.long] * (one in releases[1:-1]))
-        for one in releases
-        for rest in ([[name] for name in machines(one)] if machines else [[]])
-    ]
+    cases = []
+    for one in releases:
+        for rest in [[name] for name in machines(one)] if machines else [[]]:
+            is_long = one in releases[1:-1] or any(name in long_machines for name in rest)
+            cases.append(pytest.param(one, *rest, id="-".join([one.commit, *rest]), marks=[pytest.mark.long] * is_long))
+    return cases
 
 
 class MissingRelease(Exception):

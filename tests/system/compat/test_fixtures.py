@@ -1,4 +1,8 @@
-"""Today's code opens the stored fixtures of each release. These tests need no git history."""
+"""Today's code opens the stored fixtures of each release. These tests need no git history.
+
+CI reads every key of every fixture. It goes on to use only the killed directories, because the other fixtures of a
+release hold the same kinds of data. ``make long`` uses them all.
+"""
 
 from __future__ import annotations
 
@@ -13,39 +17,38 @@ from .datasets import ENDINGS, check_directories, check_restore
 from .fixtures import fixture_path, unpack
 from .releases import RELEASES, TODAY, Release
 
-QUICK = (RELEASES[-1], "ledger")
-
-# The tests of the migration have the fixtures of the first release.
-pytestmark = pytest.mark.parametrize(
-    ("release", "machine"),
-    [
-        pytest.param(
-            one, machine, id=f"{one.commit}-{machine}", marks=() if (one, machine) == QUICK else pytest.mark.slow
-        )
-        for one in RELEASES[1:]
-        for machine in one.machines
-    ],
+each_depth = pytest.mark.parametrize(
+    "is_used", [False, pytest.param(True, marks=pytest.mark.long)], ids=["read", "used"]
 )
 
+# The tests of the migration have the fixtures of the first release.
+CASES = [pytest.param(one, machine, id=f"{one.commit}-{machine}") for one in RELEASES[1:] for machine in one.machines]
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize(("release", "machine"), CASES)]
+
 
 @pytest.mark.processes
-@pytest.mark.parametrize("ending", [pytest.param("stopped", marks=pytest.mark.slow), "killed"])
-def test_a_directory_opens(release: Release, machine: str, ending: str, tmp_path: Path) -> None:
-    dataset = unpack(fixture_path(release.commit, machine, ending), tmp_path)
-    if ending == "killed":
-        assert TODAY.replog("inspect", dataset / "n1")["log"]["journaled_count"] > 0
-    check_directories(release, dataset, machine, size=1)
+@each_depth
+def test_a_stopped_directory_opens(release: Release, machine: str, is_used: bool, tmp_path: Path) -> None:
+    dataset = unpack(fixture_path(release.commit, machine, "stopped"), tmp_path)
+    check_directories(release, dataset, machine, size=1, is_used=is_used)
 
 
-@pytest.mark.slow
+@pytest.mark.processes
+def test_a_killed_directory_opens(release: Release, machine: str, tmp_path: Path) -> None:
+    dataset = unpack(fixture_path(release.commit, machine, "killed"), tmp_path)
+    assert TODAY.replog("inspect", dataset / "n1")["log"]["journaled_count"] > 0
+    check_directories(release, dataset, machine, size=1, is_used=True)
+
+
 @pytest.mark.processes
 @pytest.mark.parametrize("source", ["backup", "archive"])
-def test_a_cluster_is_restored(release: Release, machine: str, source: str, tmp_path: Path) -> None:
+@each_depth
+def test_a_cluster_is_restored(release: Release, machine: str, source: str, is_used: bool, tmp_path: Path) -> None:
     dataset = unpack(fixture_path(release.commit, machine, "stopped"), tmp_path / "dataset")
     python = TODAY.replog("backup", "inspect", dataset / "saved.backup")["terms"]["Python"]
     if source == "archive" and release.cluster_version < 10 and python != sys.implementation.cache_tag:
         pytest.skip(f"replog replays an archive only under the Python that wrote it, {python}")
-    check_restore(release, dataset, machine, source, tmp_path / "restored", size=1)
+    check_restore(release, dataset, machine, source, tmp_path / "restored", size=1, is_used=is_used)
 
 
 @pytest.mark.parametrize("ending", ENDINGS)

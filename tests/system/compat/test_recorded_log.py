@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import lzma
+from collections.abc import Collection
 from typing import Any
 
 import pytest
@@ -22,14 +23,17 @@ from .programs.client_replies import replies_in
 from .releases import RELEASES, Release
 
 NEWEST = {"catalog": (catalog.CatalogV3, 3), "events": (events.EventsV2, 2)}
-each_log = pytest.mark.parametrize(
-    ("release", "service"),
-    [
-        pytest.param(one, service, id=f"{one.commit}-{service}", marks=() if one is RELEASES[-1] else pytest.mark.slow)
+LAST_OF_EACH_CLUSTER_VERSION = {one.cluster_version: one for one in RELEASES}.values()
+
+
+def each_log(unmarked: Collection[Release], mark: pytest.MarkDecorator) -> pytest.MarkDecorator:
+    """Run a test on each recorded log, and give the other releases' cases ``mark``."""
+    cases = [
+        pytest.param(one, service, id=f"{one.commit}-{service}", marks=() if one in unmarked else mark)
         for one in RELEASES
         for service in one.services
-    ],
-)
+    ]
+    return pytest.mark.parametrize(("release", "service"), cases)
 
 
 def slots_of(release: Release, service: str) -> list[dict[str, Any]]:
@@ -48,7 +52,7 @@ def readable(replies: list[str | None]) -> list[bytes | str]:
 
 
 @pytest.mark.slow
-@each_log
+@each_log(LAST_OF_EACH_CLUSTER_VERSION, pytest.mark.long)
 def test_a_replica_that_restarts_after_every_slot_computes_the_same_results(release: Release, service: str) -> None:
     """The replica runs the version of the service that was deployed at each slot."""
     store = MemoryStateStore()
@@ -61,7 +65,7 @@ def test_a_replica_that_restarts_after_every_slot_computes_the_same_results(rele
     assert (applier.versions.cluster, applier.versions.machine) == (release.cluster_version, NEWEST[service][1])
 
 
-@each_log
+@each_log(RELEASES[-1:], pytest.mark.slow)
 def test_a_replica_with_the_newest_version_of_the_service_computes_the_same_results(
     release: Release, service: str
 ) -> None:

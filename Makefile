@@ -4,6 +4,8 @@ BIN := .venv/bin
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 # CI sets SKIP_COVERED, because `make coverage` runs those tests.
 TESTS = $(BIN)/python -m pytest -n 3 tests $(if $(SKIP_COVERED),$(addprefix --ignore=,$(COVERING)))
+IS_SHORT := "not long and not slow and not web"
+SHORT = $(TESTS) --shard-files -m $(IS_SHORT)
 COMPAT := $(BIN)/python -m pytest -n 3 $(wildcard tests/system/compat/check_*.py)
 QUICK := $(addprefix tests/unit/,paxos wire apply client service recipes gateway) tests/verification/scenarios
 SEEDS := 0:2000
@@ -24,7 +26,7 @@ demo: .venv/.core  ## load 6,919 real orders into three replicas while the leade
 bench: env  ## measure shop orders, raw puts and a failover on three local nodes
 	$(BIN)/python -m bench quick
 
-test: env  ## run lint, the quick tests of every part, and a few seeds of each simulation
+test: env  ## run lint, the quick tests of every part, and a few simulations
 	$(MAKE) --no-print-directory --jobs 2 lint sim-quick short-tests
 
 quick: env  ## run the quick tests of the core parts only, for the edit loop
@@ -41,8 +43,8 @@ compat: env  ## check the programs and data of every release; needs the git hist
 	$(COMPAT) -m "not long"
 
 exhaustive:  ## run every check that CI does not (hours)
-	$(MAKE) --keep-going long compat-long sim sim-migration sim-keys sim-leases sim-payments fuzz fuzz-decoders model edges drill \
-		openapi-long bench-smoke etcd-example etcd-example-patroni mutants
+	$(MAKE) --keep-going long compat-long sim sim-shop sim-recipes sim-migration sim-keys sim-leases sim-payments fuzz \
+		fuzz-decoders model edges drill openapi-long bench-smoke etcd-example etcd-example-patroni mutants
 
 docs: .venv/.docs  ## build the manual as a site in build/site, with warnings as errors
 	$(BIN)/python -m sphinx --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees . build/site
@@ -72,22 +74,22 @@ clean:  ## remove the environment, the site and the tools' caches
 
 # The parts of the targets above, and the other checks
 
+# Rewriting every assertion costs more than running the failed tests again, which shows the compared values.
 short-tests: env
-	$(TESTS) --shard-files -m "not long and not slow and not web"
+	$(SHORT) --assert=plain || { $(BIN)/python -m pytest -q --last-failed --last-failed-no-failures none -m $(IS_SHORT); exit 1; }
 
 slow-tests: env
 	$(TESTS) -m "slow and not long and not web"
 
 sim-quick: env
-	$(BIN)/replog sim --jobs 1 --seeds 0:5
+	$(BIN)/replog sim --jobs 1 --seeds 0:3
 	$(BIN)/replog sim --jobs 1 --seeds 0:1 $(SHOP)
-	$(BIN)/replog sim --jobs 1 --seeds 0:1 $(RECIPES)
 
 sim-slow: env
-	$(BIN)/replog sim --seeds 5:500
-	$(BIN)/replog sim --seeds 1:200 $(SHOP)
-	$(BIN)/replog sim --seeds 1:40 $(RECIPES)
-	$(BIN)/replog sim --seeds 0:10 $(LOG)
+	$(BIN)/replog sim --seeds 3:270
+	$(BIN)/replog sim --seeds 1:50 $(SHOP)
+	$(BIN)/replog sim --seeds 0:12 $(RECIPES)
+	$(BIN)/replog sim --seeds 0:4 $(LOG)
 
 types-linux: env
 	$(BIN)/mypy

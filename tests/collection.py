@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import gc
 import random
+import re
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import strategies
 from hypothesis.internal.constants_ast import constants_from_module
 
 from replog.cli_kit.runner import GARBAGE_OBJECTS
+
+_ALL_SLOW = re.compile(r"^pytestmark = \[?(pytest\.mark\.\w+, )*pytest\.mark\.slow\b", re.MULTILINE)
 
 
 def _worker(config: pytest.Config) -> str:
@@ -33,6 +37,14 @@ def pytest_collection() -> Iterator[None]:
     finally:
         gc.set_threshold(GARBAGE_OBJECTS)
         gc.enable()
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import a file whose tests are all slow, if the run excludes slow tests."""
+    is_excluded = "not slow" in config.option.markexpr.split(" and ") and " or " not in config.option.markexpr
+    if is_excluded and collection_path.match("test_*.py") and _ALL_SLOW.search(collection_path.read_text()):
+        return True
+    return None
 
 
 @pytest.hookimpl(wrapper=True)

@@ -27,5 +27,5 @@ def test_every_check_runs_in_ci_or_in_make_exhaustive() -> None:
     for name in reached:
         reached.extend(runs.get(name, ()))
     no_checks = {"help", "demo", "bench", "map", "clean"}
-    parts_of_others = {"quick", "unit", "types-linux", "sim-shop", "sim-recipes"}
+    parts_of_others = {"quick", "unit", "types-linux"}
     assert {name for name, _, recipe in rules if recipe} - set(reached) == no_checks | parts_of_others

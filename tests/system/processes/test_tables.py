@@ -38,6 +38,7 @@ def run(replog: Replog, endpoints: tuple[str, ...]) -> Run:
     return lambda *words: replog(*words, "--endpoints", endpoints[0], "--timeout", 120)
 
 
+@pytest.mark.slow
 def test_a_row_is_found_and_repaired(run: Run, client: blocking.Client) -> None:
     client.call(Billing.bill, 1, Invoice("\x1b[2Jé", Decimal(1990)))
     assert "mail.jobs" in run("table", "list").out
@@ -54,6 +55,7 @@ def test_a_row_is_found_and_repaired(run: Run, client: blocking.Client) -> None:
     assert run("table", "set", "notes", '["a", 1]', "--dryrun").code == 2
 
 
+@pytest.mark.slow
 def test_an_export_is_imported_from_a_pipe(
     run: Run, replog: Replog, endpoints: tuple[str, ...], client: blocking.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -76,6 +78,7 @@ def test_an_export_is_imported_from_a_pipe(
     assert 'table import(reason="ticket 7")' in history.out
 
 
+@pytest.mark.slow
 def test_a_timer_is_listed_and_cancelled(run: Run, client: blocking.Client) -> None:
     client.call(Billing.mail_later, "hello")
     (timer,) = run("timer", "list", "--method", "mail.push", "--json").fields["pending"]
@@ -109,10 +112,12 @@ def test_an_export_has_many_pages_and_a_row_above_the_size_of_a_request(
     assert [(row["key"][1], len(row["row"])) for row in rows] == [*((n, 100_000) for n in range(5)), (5, 1_500_000)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["table list", "table export t", "table delete t 1", "timer cancel t"])
 def test_an_unreachable_cluster(replog: Replog, words: str) -> None:
     assert replog(*words.split(), "--endpoints", "127.0.0.1:1", "--timeout", 0.1).code == 3
 
 
+@pytest.mark.slow
 def test_the_log_knows_an_internal_method_that_has_no_calls(run: Run) -> None:
     assert [run("log", "tail", "--method", name).code for name in ("kv._expire", "kv._expier")] == [0, 2]

@@ -35,6 +35,7 @@ async def test_the_login_rate_limit_holds_for_concurrent_attempts(site: ShopSite
     assert statuses[429] == 40 - statuses[401]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("stranger", "owner", "status"),
     [
@@ -57,6 +58,7 @@ async def test_failed_logins_from_another_network_do_not_lock_out_the_owner(
     assert (await ann.send("POST", "/api/sessions", json={"name": "Ann", "password": PASSWORD})).status == status
 
 
+@pytest.mark.slow
 async def test_failed_logins_are_limited_per_account_across_networks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -139,6 +141,7 @@ async def test_a_new_session_is_valid_despite_a_lagging_replica(
     assert (await visit.get("/orders")).status == 200
 
 
+@pytest.mark.slow
 async def test_logging_out_everywhere_ends_sessions_on_other_devices(site: ShopSite) -> None:
     """The account page's button to log out everywhere ends the sessions on other devices."""
     ann = await site.customer()

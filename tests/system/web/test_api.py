@@ -115,6 +115,7 @@ async def test_failed_logins_are_rate_limited(site: ShopSite) -> None:
     assert int(answers[-1].headers["retry-after"]) > 0
 
 
+@pytest.mark.slow
 async def test_a_failed_command_returns_503_or_504_depending_on_its_outcome(site: ShopSite) -> None:
     """A failed command returns 503 if it was not applied, and 504 if its outcome is unknown.
 
@@ -132,6 +133,7 @@ async def test_a_failed_command_returns_503_or_504_depending_on_its_outcome(site
     assert seen == {503, 504}
 
 
+@pytest.mark.slow
 async def test_a_504_says_whether_a_retry_is_safe(site: ShopSite) -> None:
     """A 504 warns that retrying an order without a key may duplicate it, and says that the other retries are safe."""
     ann, merchant = await site.customer(), await site.merchant()

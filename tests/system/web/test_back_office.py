@@ -40,6 +40,7 @@ async def listed(merchant: FakeBrowser, **query: str) -> list[str]:
     return re.findall(r'<td><a href="/desk/orders/[^"]*">([^<]*)<', page.text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [1, 2])
 async def test_the_merchant_finds_any_order(tmp_path: Path, version: int) -> None:
     site = await open_site(tmp_path, version=version)
@@ -252,6 +253,7 @@ async def test_the_pages_name_the_other_record_of_a_person(tmp_path: Path) -> No
     assert "Already forgotten" not in (await merchant.get("/desk/customers/bo@example.org/forget")).words
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_dashboard", [True, False])
 @pytest.mark.parametrize("is_during_the_click", [True, False])
 async def test_the_packer_learns_of_a_new_address(

@@ -197,6 +197,7 @@ async def test_the_feed_follower_starts_over_when_event_numbers_restart(
     assert site.payments() == {"o-1~1"}
 
 
+@pytest.mark.slow
 async def test_expire_overdue_releases_unpaid_stock_in_an_idle_shop(tmp_path: Path) -> None:
     """In version 1, ``expire_overdue`` releases the stock of unpaid orders even if no other command arrives."""
     site = await open_site(tmp_path, version=1)

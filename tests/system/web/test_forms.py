@@ -22,6 +22,7 @@ ODD_NUMBERS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", ODD_NUMBERS, ids=lambda number: number[:12] or "nothing")
 async def test_a_malformed_number_gets_422_and_the_expected_format(site: ShopSite, number: str) -> None:
     """The cart, stock and tax forms reject a malformed number with 422 and show the expected format."""

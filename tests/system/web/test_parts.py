@@ -354,6 +354,7 @@ async def test_shipping_after_a_partial_cancellation_needs_confirmation(site: Sh
     assert (await merchant.send("POST", f"{order}/shipment?units=3")).json["status"] == "shipped"
 
 
+@pytest.mark.slow
 async def test_a_status_change_resent_after_a_lost_reply_succeeds(
     site: ShopSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -502,6 +503,7 @@ async def test_an_unrecorded_authorisation_is_released_after_a_crash(
     assert (bank.kept > 0) == (ending == "paid")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["paid", "paid after a card was declined", "paid for less", "cancelled", "expired"])
 async def test_retrying_a_payment_without_a_leader_authorises_the_card_once(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, ending: str

@@ -54,6 +54,7 @@ async def test_the_provider_times_out_on_a_locked_ledger(tmp_path: Path, monkeyp
     assert not await provider.authorise("o-1~1", 100, "EUR", CARD)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("torn", [b'{"what": "captured", "refer', b'{"what": 1', b"7", b"[]\n", b"\xff\n"])
 async def test_the_entry_after_a_torn_ledger_line_starts_on_a_new_line(
     tmp_path: Path, torn: bytes, caplog: pytest.LogCaptureFixture

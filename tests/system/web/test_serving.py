@@ -34,6 +34,7 @@ async def slow_app(scope: Scope, receive: Receive, send: Send) -> None:
         await send({"type": "http.response.body"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("sent", "told"), HALVES)
 def test_an_idle_or_incomplete_request_times_out(monkeypatch: pytest.MonkeyPatch, sent: bytes, told: bytes) -> None:
     """An idle or incomplete request times out and is disconnected. The timeout does not apply to a slow response."""

@@ -95,6 +95,7 @@ async def http_request(address: str, *lines: str, method: str = "GET") -> tuple[
     return int(first.split()[1]), dict(line.lower().split(": ", 1) for line in rest), body
 
 
+@pytest.mark.slow
 async def test_known_routes_are_served_and_others_are_rejected() -> None:
     """The listener serves metrics, probes and the status page's files, and rejects other paths and methods."""
     node = Node()
@@ -207,6 +208,7 @@ async def test_a_handler_exception_gives_500_and_the_listener_continues(failure:
         assert (await http_request(address, "/livez"))[0] == 200
 
 
+@pytest.mark.slow
 async def test_handler_failure_logging_is_rate_limited() -> None:
     """Handler failures are logged at most once a minute, and a malformed URL is not logged as a failure."""
     node = Node(failure=RuntimeError("on purpose"))

@@ -49,6 +49,7 @@ def test_a_restore_refuses_the_archive_of_another_log(quick_path: Path) -> None:
         restored(path, quick_path / "other")
 
 
+@pytest.mark.slow
 def test_a_digest_mismatch_error_names_both_possible_causes(quick_path: Path) -> None:
     """If the replayed digest differs, the error names both causes: another state machine, or another log."""
     life = sample_history(quick_path / "life")

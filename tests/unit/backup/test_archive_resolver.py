@@ -133,6 +133,7 @@ def test_the_header_of_a_torn_segment_joins_two_chains_by_their_log_time(logs, f
     assert restore().stood.applied_through == 30
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [21, 22], ids=["a shared slot without a timestamp", "the next slot"])
 @pytest.mark.parametrize("has_digests", [True, False])
 @pytest.mark.parametrize("name", ["own", "later"])
@@ -192,6 +193,7 @@ def test_evidence_and_then_the_log_time_decide_between_two_chains(logs, folder, 
     assert restore().stood.digest.hex() == logs.own.digests[30]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["{}.tmp", "copy", "2027/01/{}"])
 def test_a_misplaced_segment_is_named_and_never_advised_to_replace_a_good_one(logs, folder, restore, name):
     path = logs.own.write(folder, 1, 20, 30)[1].path
@@ -210,6 +212,7 @@ def test_a_compressed_copy_or_a_checksum_file_is_named_only_if_its_segment_is_mi
     assert list_archive(folder).misnamed
 
 
+@pytest.mark.slow
 def test_the_commands_print_the_warnings_and_the_slot_that_works(logs, folder, replog):
     segments = [*logs.own.write(folder, 1, 3, 5, 15, 20), *logs.own.write(folder, 25, 30)]
     segments[1].path.unlink()

@@ -30,6 +30,7 @@ def state_of(life: ReplicaHistory) -> StatePiece:
         snapshot.close()
 
 
+@pytest.mark.slow
 def test_a_backup_includes_an_acknowledged_slot_not_yet_known_as_chosen(quick_path: Path) -> None:
     """A backup includes an acknowledged slot that no node knows to be chosen yet.
 
@@ -70,6 +71,7 @@ def test_the_total_of_the_progress_is_about_the_size_of_the_backup(quick_path: P
     assert 1 <= totals[-1] / len(state.data) <= 1.3
 
 
+@pytest.mark.slow
 def test_a_backup_times_out_without_a_leader(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a leader, the backup times out and leaves no backup file."""
     monkeypatch.setattr(create, "COMPARE_TIMEOUT_S", 0.3)

@@ -91,6 +91,7 @@ def summary(done: CommandResult) -> list[tuple[Any, ...]]:
     ]
 
 
+@pytest.mark.slow
 def test_history_has_each_write_of_the_row_and_no_undone_one(replog: Replog, new_log: NewLog) -> None:
     log = new_log(BillingV2())
     log.submit(create(1), create(11), add(1, 1), add(1, 5000), call(Billing.void, 1, True), add(1, 2))
@@ -123,6 +124,7 @@ def test_history_has_a_repair_but_not_a_refused_one(replog: Replog, new_log: New
     assert done.fields["writes"][1]["arguments"] == {"reason": "a test"}
 
 
+@pytest.mark.slow
 def test_history_says_where_it_begins_and_keeps_text_harmless(replog: Replog, new_log: NewLog) -> None:
     log = new_log(Billing())
     log.submit(create(1))
@@ -160,6 +162,7 @@ def test_a_plain_state_machine_has_a_history_of_keys_and_bytes(replog: Replog, n
     assert (write["arguments"], write["existed"], write["after"]) == ({"payload": "b"}, False, "v1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "message"),
     [
@@ -237,6 +240,7 @@ def test_a_gap_is_reported(replog: Replog, new_log: NewLog) -> None:
     assert (done.code, done.out, "add --backup" in done.err) == (4, "", True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("guilty", range(6))
 def test_bisect_names_the_call_within_its_slot(replog: Replog, new_log: NewLog, guilty: int) -> None:
     log = new_log(Billing())
@@ -270,6 +274,7 @@ def test_bisect_needs_a_good_start_and_a_bad_end(replog: Replog, new_log: NewLog
     assert run(replog, log, Billing, "bisect").code == 2
 
 
+@pytest.mark.slow
 def test_bisect_does_not_blame_an_activation_for_an_earlier_call(replog: Replog, new_log: NewLog) -> None:
     log = new_log(BillingV2())
     log.submit(create(1), add(1, -11), create(2))
@@ -300,6 +305,7 @@ def test_bisect_never_says_that_an_unchecked_invariant_holds(
     assert (done.code, done.out, "cannot be checked" in done.err) == (4, "", True)
 
 
+@pytest.mark.slow
 def test_bisect_passes_over_an_invariant_that_a_later_version_has_dropped(replog: Replog, new_log: NewLog) -> None:
     log = new_log(BillingV2())
     log.submit(create(1))

@@ -79,6 +79,7 @@ def log_of(path: Path) -> Iterator[LogStore]:
     opened.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["none", "another", "damaged"])
 def test_install_replaces_the_state_and_compacts_the_log(quick_path: Path, backup: Path, state: str) -> None:
     """The backup replaces a missing, different or corrupt state, and the log is compacted through its slot."""
@@ -124,6 +125,7 @@ def test_a_refused_install_keeps_the_state(quick_path: Path, backup: Path) -> No
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("commands", "later_s"), [(1, 3_600), (3, 3_600), (9, 3_600), (3, -3_600), (9, -3_600)])
 def test_a_backup_of_another_cluster_with_the_same_name_is_refused(
     quick_path: Path, backup: Path, commands: int, later_s: int

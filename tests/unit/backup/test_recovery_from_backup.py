@@ -78,6 +78,7 @@ def test_archive_digests_detect_recovery_with_the_wrong_state_machine(quick_path
         verify_recovered(plan, quick_path / "new", make_machine=OlderLedger, **given)
 
 
+@pytest.mark.slow
 def test_recovery_refuses_an_archive_without_segments_of_the_cluster(quick_path: Path, survivor: Path) -> None:
     plan = make_plan([survivor], backup=write_sample_backup(quick_path / "one.backup", 6))
     (quick_path / "log").mkdir()
@@ -116,6 +117,7 @@ def test_recovery_is_refused_if_a_quorum_survives_even_with_a_backup(quick_path:
         make_plan([logged(quick_path / "n3")], backup=backup)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later_s", [3_600, -3_600])
 def test_a_backup_of_another_cluster_is_refused(quick_path: Path, survivor: Path, later_s: int) -> None:
     """Recovery refuses a backup of a recreated cluster with the same id. It would mix the commands of both."""

@@ -69,6 +69,7 @@ def rehearse(replog: Replog, folder: Path, machine: str, *more: object) -> Comma
     return replog("upgrade", "rehearse", *files, "--state-machine", name, *more)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("digests", ["header", "certificate"])
 def test_the_recorded_digests_show_whether_the_code_differs(replog: Replog, tmp_path: Path, digests: str) -> None:
     history(tmp_path, digests=digests)

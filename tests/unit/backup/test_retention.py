@@ -35,6 +35,7 @@ def at(log_time: datetime, made: datetime, name: str, cluster_id: str = "c", slo
     return StoredBackup(int(log_time.timestamp() * 1000), slot, made, Path(name), cluster_id)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("always_intact")
 def test_the_newest_backup_of_each_period_is_kept() -> None:
     """``7d4w12m`` keeps the newest backup of each of 7 days, 4 weeks and 12 months. One may count for several."""
@@ -153,6 +154,7 @@ def test_backups_without_a_genesis_expire_with_their_cluster_except_the_newest()
     assert surplus(backups, parse_keep("3d"))[0] == backups[4:]
 
 
+@pytest.mark.slow
 def test_pruning_generated_folders_keeps_the_newest_intact_backup_of_each_log(quick_path: Path) -> None:
     samples = {}
     for log in range(3):

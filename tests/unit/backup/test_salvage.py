@@ -134,6 +134,7 @@ def test_a_log_ending_in_untimed_slots_is_not_taken_for_another_cluster(
     assert survey([short, long], lambda _text: None).judgement.chosen_through == 10 + STAMPS_SLOTS
 
 
+@pytest.mark.slow
 def test_a_log_without_its_first_slot_is_not_taken_for_another_cluster(quick_path: Path) -> None:
     """If a log lacks slot 1, the survey does not take its second slot for the genesis."""
     whole = logged(quick_path / "n1", membership=FIVE, node=NodeId(1))
@@ -141,6 +142,7 @@ def test_a_log_without_its_first_slot_is_not_taken_for_another_cluster(quick_pat
     assert survey([whole, lacking], lambda _text: None).through == 10
 
 
+@pytest.mark.slow
 def test_the_plan_reports_a_possibly_chosen_membership_change(quick_path: Path) -> None:
     """The plan reports a membership change that was accepted and may have been chosen.
 

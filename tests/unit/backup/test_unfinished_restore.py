@@ -82,6 +82,7 @@ def test_each_build_continues_and_a_wrong_one_changes_nothing(history: History) 
     assert (history.restore(Ledger), history.saved.exists()) == (history.digests[10], False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("slot", [5, 6])
 @pytest.mark.parametrize("is_by_time", [False, True])
 def test_the_saved_state_is_not_taken_past_the_target(history: History, slot: int, is_by_time: bool) -> None:

@@ -73,6 +73,7 @@ def _flat(hint: Any) -> list[Any]:
     return [hint]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", _commands(), ids=lambda command: f"{command.__module__}.{command.__name__}")
 def test_every_numeric_option_has_a_converter_or_validator(command: Callable[..., object]) -> None:
     """Each numeric option needs a converter or validator, because cyclopts accepts nan and rounds fractional counts."""

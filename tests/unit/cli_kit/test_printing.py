@@ -175,6 +175,7 @@ def test_done_suppresses_only_errors_on_stdout() -> None:
         raise OSError(28, "No space left on device", "data")
 
 
+@pytest.mark.slow
 def test_commands_print_only_through_cli_kit_and_use_no_markup() -> None:
     """Commands print only through ``cli_kit``, which takes styles separately and never parses text as markup."""
     root = Path(__file__).parents[3]

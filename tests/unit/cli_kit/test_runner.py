@@ -224,6 +224,7 @@ def test_the_help_hint_names_the_program_as_it_was_started(replog: Replog, monke
     assert "next:  python -m shop_sm leader --help" in replog("leader", "tranfer").err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "sentence"),
     [

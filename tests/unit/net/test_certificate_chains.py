@@ -127,6 +127,7 @@ def test_pem_files_may_have_comments_crlf_and_the_key(tmp_path: Path) -> None:
     assert [link.common_name for link in credentials.chain.links] == [NODE, "middle", "root"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_trusted", [False, True])
 @pytest.mark.parametrize("short", range(4))
 def test_expiry_is_the_earliest_in_the_chain(tmp_path: Path, short: int, is_trusted: bool) -> None:

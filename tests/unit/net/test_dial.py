@@ -105,6 +105,7 @@ def live(port: int) -> Iterator[None]:
         yield
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hosts", [(FULL, LIVE), (LIVE, FULL), (FULL, NOBODY, LIVE)])
 async def test_an_address_that_drops_packets_does_not_block_the_others(
     names: Callable[..., None], hosts: Sequence[str]
@@ -118,6 +119,7 @@ async def test_an_address_that_drops_packets_does_not_block_the_others(
         sock.close()
 
 
+@pytest.mark.slow
 async def test_after_a_timeout_the_next_dial_starts_at_the_next_address(names: Callable[..., None]) -> None:
     """A dial that timed out makes the next dial start at the next address.
 
@@ -168,6 +170,7 @@ async def test_the_next_dial_skips_an_address_that_accepts_and_closes(names: Cal
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_silent", [False, True])
 async def test_a_one_shot_request_falls_back_to_the_other_addresses(
     names: Callable[..., None], is_silent: bool
@@ -279,6 +282,7 @@ async def test_a_name_without_addresses_is_an_unknown_host(names: Callable[..., 
         await connected_socket(NAME, 9)
 
 
+@pytest.mark.slow
 async def test_a_cancelled_dial_closes_all_its_sockets() -> None:
     """The caller's deadline cancels the dial, which closes all its sockets. Pytest would report a leaked one."""
     with blackhole_listener() as port, pytest.raises(trio.TooSlowError), trio.fail_after(2.5 * ATTEMPT_S):

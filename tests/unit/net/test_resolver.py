@@ -81,6 +81,7 @@ async def test_a_lookup_outlives_the_dial_that_began_it(resolver: FakeDns) -> No
     assert resolver.asked == 1
 
 
+@pytest.mark.slow
 async def test_cached_addresses_are_used_while_a_lookup_hangs(
     resolver: FakeDns, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -275,6 +275,7 @@ def test_a_handshake_split_into_too_many_records_is_rejected(certificates: Path)
     assert node.bytes_received < 500
 
 
+@pytest.mark.slow
 def test_a_peer_that_floods_session_tickets_is_disconnected(certificates: Path) -> None:
     """A peer that floods the connection with key updates, or with session tickets as here, is disconnected.
 

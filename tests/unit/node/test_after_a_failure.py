@@ -332,6 +332,7 @@ async def test_an_exception_in_a_query_does_not_stop_the_node(tmp_path: Path) ->
         link.close()
 
 
+@pytest.mark.slow
 async def test_overflowing_request_ids_close_the_connection(tmp_path: Path) -> None:
     """The node closes a connection whose query has request ids that overflow 64 bits, and keeps serving."""
     async with running_cluster(tmp_path, count=1) as cluster:
@@ -390,6 +391,7 @@ async def test_an_error_handling_a_peers_messages_closes_only_its_connection(
         await cluster.wait_until_converged()
 
 
+@pytest.mark.slow
 async def test_a_status_request_succeeds_without_package_metadata(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

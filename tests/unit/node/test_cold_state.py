@@ -228,6 +228,7 @@ def test_a_small_watch_waits_for_one_page_of_a_large_snapshot(cold, monkeypatch)
     assert 2 in served
 
 
+@pytest.mark.slow
 def test_a_query_over_unflushed_deletes(tmp_path, monkeypatch):
     with closing(LmdbStateStore.open(tmp_path)) as store:
         cold = ColdNode(store, monkeypatch, 600, 1500)
@@ -236,6 +237,7 @@ def test_a_query_over_unflushed_deletes(tmp_path, monkeypatch):
         cold.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "step"), [(1, 2), (7, 16), (15, 16), (49, 50)])
 def test_a_query_finds_the_rows_between_unflushed_deletes(tmp_path, monkeypatch, first, step):
     with closing(LmdbStateStore.open(tmp_path)) as store:

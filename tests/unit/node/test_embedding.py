@@ -258,6 +258,7 @@ async def test_a_replica_logs_its_failure_immediately(tmp_path: Path, unused_por
     assert [line["reason"] for line in lines if line["event"] == "failed"] == ["on purpose"]
 
 
+@pytest.mark.slow
 async def test_run_replica_serves_until_it_is_cancelled(tmp_path: Path, unused_ports: list[int]) -> None:
     """``run_replica`` serves clients as a task in the program's own nursery."""
     config = formatted(tmp_path, 1, unused_ports[:1])
@@ -479,6 +480,7 @@ async def test_the_blocking_client_can_be_called_from_many_threads(tmp_path: Pat
         await trio.to_thread.run_sync(program, cluster.endpoints)
 
 
+@pytest.mark.slow
 async def test_the_blocking_client_raises_unavailable_if_no_node_is_reachable(unused_ports: list[int]) -> None:
     """The blocking client raises ``Unavailable``, like the async client, when no node is reachable."""
 

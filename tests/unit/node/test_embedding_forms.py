@@ -213,6 +213,7 @@ def test_a_traced_replica_still_reads_locally(single: replog.ReplicaConfig) -> N
     asyncio.run(program())
 
 
+@pytest.mark.slow
 async def test_a_trio_program_may_combine_its_own_node_and_client(single: replog.ReplicaConfig) -> None:
     async with trio.open_nursery() as nursery:
         node = await nursery.start(replog.run_replica, single, Ledger())
@@ -402,6 +403,7 @@ def test_opening_an_unformatted_directory_raises_refused(run: Run, tmp_path: Pat
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.slow
 def test_one_asyncio_task_may_open_a_replica_and_another_close_it(single: replog.ReplicaConfig) -> None:
     """The startup and shutdown hooks of a framework may run in different tasks."""
 
@@ -450,6 +452,7 @@ def test_a_failure_interrupts_a_blocking_with_block_in_the_main_thread(single: r
     assert caught.value.__context__ is None or caught.value.__suppress_context__
 
 
+@pytest.mark.slow
 def test_a_failure_reaches_another_thread_through_its_calls(single: replog.ReplicaConfig) -> None:
     noticed = []
 

@@ -31,6 +31,7 @@ def config(tmp_path: Path) -> replog.ReplicaConfig:
     return replog.ReplicaConfig(data_dir=str(tmp_path / "n1"), members=members)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", [replog.open_replica, replog.run_replica])
 @pytest.mark.parametrize(
     ("machine", "said"),

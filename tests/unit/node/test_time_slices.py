@@ -82,6 +82,7 @@ def one_row_in_each_slice(monkeypatch):
     monkeypatch.setattr(change_feed, "_BYTES_PER_CLOCK_CHECK", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("event", ["writes", "a cancellation", "an expiry", "a full connection"])
 def test_first_pages_match_the_model(monkeypatch, event, seed):

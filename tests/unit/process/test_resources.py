@@ -94,6 +94,7 @@ def checked_message(error: ReplogError) -> str:
     return text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", LACKS)
 def test_opening_files_raises_lacking_while_a_resource_is_exhausted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int

@@ -168,6 +168,7 @@ def test_update_replaces_the_untouched_orders(run_import: Import, shop: Shop, lo
     assert (exported(shop, "order", "order", "currency"), log.shop.violations()) == (["C11 EUR", "10 EUR", "9 USD"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("charge", "revenue_minor"),
     [("order_shipping", 3_500), ("order_tax", 3_500), ("order_discount", 2_500), ("order_refunded", 2_500)],
@@ -182,6 +183,7 @@ def test_update_corrects_an_order_that_differs_only_in_one_charge(
     assert (log.shop.totals().currencies[0].revenue_minor, log.shop.violations()) == (revenue_minor, [])
 
 
+@pytest.mark.slow
 def test_cluster_failures_neither_lose_nor_duplicate_an_order(
     run_import: Import, log: MemoryLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -407,6 +409,7 @@ def test_the_last_line_has_the_totals_of_the_whole_shop(run_import: Import) -> N
     assert [text.count("the shop holds") for text in products + orders] == [1] * 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chosen", ["ID Type SKU Published Stock", "SKU", "SKU Parent", "Type SKU", "ID Stock"])
 def test_a_woocommerce_export_needs_only_some_columns(run_import: Import, shop: Shop, chosen: str) -> None:
     cells = {"ID": "11", "Type": "simple", "SKU": "mug-11", "Published": "1", "Stock": "4", "Parent": ""}

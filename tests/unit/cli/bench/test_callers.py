@@ -97,6 +97,7 @@ def templates(words: str) -> dict[str, RecordingTemplate]:
     return {name: RecordingTemplate(text, run=7) for name, text in parse_arguments(words.split()).items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "is_local"),
     [

@@ -28,6 +28,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> mock.AsyncMock:
     return client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["submit", "query"])
 def test_only_the_named_call_is_sent(replog: Replog, client: mock.AsyncMock, kind: str) -> None:
     successes = replog("bench", f"--{kind}", "x", "--seconds", 0.01, "--json").fields["successes"]
@@ -72,6 +73,7 @@ def test_a_note_says_when_a_success_may_be_no_work(
     assert {one for one in ("raw payload", "same arguments") if one in printed} == notes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("words", "callers"), [("", 16), ("--rate 0.5", 100_000), ("--rate 0.5 --callers 3", 3)])
 def test_the_report_states_the_bound_on_calls_in_flight(
     replog: Replog, client: mock.AsyncMock, words: str, callers: int
@@ -86,6 +88,7 @@ def test_an_invalid_load_submits_nothing(replog: Replog, client: mock.AsyncMock,
     assert not client.method_calls
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rate", [0.001, 1_000_000])
 def test_unsent_calls_cause_a_warning(replog: Replog, client: mock.AsyncMock, rate: float) -> None:
     result = replog("bench", "--submit", "x", "--seconds", 0.01, "--json", "--callers", 1, "--rate", rate)

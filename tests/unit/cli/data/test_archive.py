@@ -15,6 +15,7 @@ from tests.unit.cli.conftest import Replog
 NOBODY = ("--endpoints", "127.0.0.1:9")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["'", " ", "/nowhere/carry {}", "no-such-program"])
 def test_an_invalid_command_option_is_rejected_at_startup(replog: Replog, tmp_path: Path, command: str) -> None:
     """A ``--command`` that is malformed or names no program is rejected at startup."""

@@ -56,6 +56,7 @@ def test_verify_accepts_an_intact_backup_and_locates_corruption(replog: Replog, 
     assert str(backup) in fields["problem"]
 
 
+@pytest.mark.slow
 def test_prune_keeps_the_requested_backups(replog: Replog, backup: Path, quick_path: Path) -> None:
     """``backup prune`` keeps the requested backups, and a dry run deletes none. ``verify`` accepts the directory."""
     shelf = quick_path / "shelf"
@@ -126,6 +127,7 @@ def test_invalid_or_inconsistent_options_are_rejected(
     assert not (quick_path / "n1").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 100, 16_400])
 @pytest.mark.parametrize(("torn", "code"), [("monday", 0), ("tuesday", 5)])
 def test_a_cut_off_backup_is_named_and_fails_verify_if_it_is_the_newest(replog, quick_path, torn, code, size):
@@ -156,6 +158,7 @@ def test_prune_keeps_and_names_the_backup_of_a_recreated_cluster(replog, quick_p
     assert [path.name in warning for path in paths] == [True, False]
 
 
+@pytest.mark.slow
 def test_root_is_told_how_to_return_the_files_to_their_owner(replog, backup, quick_path, monkeypatch):
     directory, owner = logged(quick_path / "my data"), os.geteuid() or 4321
     assert "chown" not in replog("backup", "install", backup, directory).err

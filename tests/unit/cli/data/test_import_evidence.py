@@ -66,6 +66,7 @@ def test_missing_or_contrary_evidence_needs_an_option(run_import: Import, lines:
     assert (done.code, state_of(target), option in done.err) == (2, {}, True), done.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lines", "first"),
     [

@@ -177,6 +177,7 @@ class Order:
     note: str | None = "none"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -190,6 +191,7 @@ def test_names_find_their_fields(run_import: Import, text: str) -> None:
     assert target.rows(target.table) == {1: Order(7), 2: Order(8, None)}, done.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "cells"),
     [

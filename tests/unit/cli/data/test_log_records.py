@@ -108,6 +108,7 @@ def shell(monkeypatch, capsys):
     return Shell(monkeypatch, capsys)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bad", ["1,2", "[1", '"a"', "1.5", "NaN", '1],"expect":[0', "-1", "-2", "9" * 3000], ids=len)
 def test_the_log_has_exactly_the_lines_before_a_bad_one(shell, bad):
     chance = random.Random(bad)

@@ -128,6 +128,7 @@ def assert_comes_back(run_import: Import, key: Any, row: Any, rows: dict[Any, An
         assert (done.code, state_of(target)) == (0, state_of(source)), (done.err, text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["jsonl", "csv"])
 def test_an_export_comes_back_with_its_indexes(run_import: Import, kind: str) -> None:
     source, target = billed(), Sandbox(Billing())
@@ -198,6 +199,7 @@ def test_an_empty_enum_value_and_none_are_two_keys(run_import: Import) -> None:
     assert_comes_back(run_import, region | None, int, {None: 0, region.UNKNOWN: 1, region.NULL: 2})
 
 
+@pytest.mark.slow
 def test_a_field_whose_name_looks_like_a_formula_comes_back(run_import: Import) -> None:
     row = TypedDict("row", {"@id": str, "'+1": int, "count": int})
     assert_comes_back(run_import, int, row, {1: {"@id": "a", "'+1": 2, "count": 3}})
@@ -214,6 +216,7 @@ def test_an_export_that_quotes_every_name_is_not_misread(run_import: Import, hin
     assert (run_import(target, "rows", file, "--unescape").code, state_of(target)) == (0, state_of(source))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["jsonl", "csv"])
 def test_an_unfinished_export_is_refused(run_import: Import, kind: str) -> None:
     *lines, last = exported(billed(), "invoices", kind).splitlines(keepends=True)
@@ -221,6 +224,7 @@ def test_an_unfinished_export_is_refused(run_import: Import, kind: str) -> None:
     assert (run_import(target, "invoices", "".join(lines) + last[0]).code, state_of(target)) == (2, {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hint", "same", "quoted"),
     [
@@ -418,6 +422,7 @@ def test_an_invalid_file_writes_nothing(run_import: Import, content: str | bytes
     assert cause in done.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rows", "options", "code"),
     [
@@ -525,6 +530,7 @@ class User:
     email: str = attrs.field(converter=str.lower)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hint", "form"),
     [
@@ -547,6 +553,7 @@ def test_a_value_that_the_constructor_would_change_is_refused(run_import: Import
 # --- the table's rows ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "code", "customers"),
     [
@@ -585,6 +592,7 @@ def test_the_check_foresees_what_a_unique_index_does(run_import: Import, lines: 
     assert (done.code, bool(client.batches)) == (code, code == 0)
 
 
+@pytest.mark.slow
 def test_an_index_function_may_take_the_key(run_import: Import) -> None:
     class Users(replog.Service):
         names = replog.Table[tuple[str, int], str]()
@@ -806,6 +814,7 @@ def test_an_import_before_any_step_of_an_activation_leaves_the_indexes_right(
     assert seen == {1, 2}
 
 
+@pytest.mark.slow
 def test_a_row_that_down_cannot_restore_is_found_before_any_is_replaced(run_import: Import) -> None:
     class Cents(replog.Service):
         prices = replog.Table[str, int]()

@@ -124,6 +124,7 @@ def test_an_unformatted_directory_is_a_problem(replog: Replog, file: Path) -> No
     assert "is not a data directory of replog" in problems(replog, file)[0]
 
 
+@pytest.mark.slow
 def test_session_settings_that_differ_from_the_clusters_give_a_warning(replog: Replog, file: Path) -> None:
     """Session settings that differ from the cluster's produce a warning.
 
@@ -335,6 +336,7 @@ def test_an_own_host_name_that_resolves_to_loopback_produces_a_warning(
     assert warnings(replog, file) == []
 
 
+@pytest.mark.slow
 def test_a_dns_timeout_produces_a_warning_and_the_check_finishes(
     replog: Replog, file: Path, resolver: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:

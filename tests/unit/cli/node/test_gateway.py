@@ -10,6 +10,7 @@ import pytest
 from tests.unit.cli.conftest import Replog
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "named"),
     [

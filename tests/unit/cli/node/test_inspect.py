@@ -227,6 +227,7 @@ def test_a_directory_name_that_is_not_valid_utf8_works(replog: Replog, tmp_path:
         assert (told.code, "d\\udcff" in told.out) == (0, True), told.err
 
 
+@pytest.mark.slow
 def test_a_partially_formatted_directory_is_recognised(replog: Replog, tmp_path: Path) -> None:
     """``init`` and ``inspect`` recognise a partially formatted directory. One with other files is "not empty"."""
     (tmp_path / "half" / "log").mkdir(parents=True)
@@ -248,6 +249,7 @@ def test_an_unusable_path_is_refused_and_is_not_a_storage_failure(replog: Replog
         assert (told.code, "can't be formatted" in told.err) == (4, True), told.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["inspect", "verify"])
 def test_a_long_check_shows_its_progress_on_stderr(
     replog: Replog, directory: Path, monkeypatch: pytest.MonkeyPatch, command: str

@@ -66,6 +66,7 @@ class FailingClient:
         return [Receipt(payload, 1, 0) for payload in payloads]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "code"), [(0, 3), (1, 6)])
 def test_a_failure_after_some_lines_were_applied_exits_with_6(
     replog: Replog, pieces: Callable[..., None], monkeypatch: pytest.MonkeyPatch, count: int, code: int

@@ -72,12 +72,14 @@ class LimitedLeader:
         return self.node.driver.dispatcher.held_up_s(link.number, self.cluster.clock.now_s)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_of", [command, reads, stale_read, watch])
 def test_every_kind_of_request_is_charged_its_bytes(request_of: MakeRequest) -> None:
     leader = LimitedLeader()
     assert leader.admitted(leader.node.connect_client(NAME), request_of, 30) == BURST
 
 
+@pytest.mark.slow
 def test_the_allowance_returns_at_the_configured_rate_up_to_one_burst() -> None:
     """Refused requests cost nothing, and an idle client saves up no more than one second's allowance."""
     leader = LimitedLeader()

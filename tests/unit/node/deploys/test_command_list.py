@@ -219,6 +219,7 @@ def test_a_command_that_only_another_version_had_is_new(
     assert call(cluster, "added")
 
 
+@pytest.mark.slow
 def test_all_members_wait_for_a_command_if_only_the_later_version_of_one_drops_it() -> None:
     cluster = running()
     deploy(cluster, New, 1, 2)
@@ -252,6 +253,7 @@ def test_a_plain_machine_that_wraps_the_service_is_not_bound_to_the_last_list() 
     assert call(cluster, "added")
 
 
+@pytest.mark.slow
 def test_one_member_with_wrong_code_takes_no_command_away() -> None:
     cluster = running()
     deploy(cluster, Wrong, follower_of(cluster).number)

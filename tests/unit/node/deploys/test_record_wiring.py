@@ -31,6 +31,7 @@ def unknown_through(member, memory):
     return member.new_node(memory).applier.hold_results(0, 0).unknown_through
 
 
+@pytest.mark.slow
 async def test_a_node_does_not_rely_on_the_record_of_an_earlier_boot(tmp_path, monkeypatch):
     monkeypatch.setattr(server, "boot_id", lambda: b"first")
     async with running_cluster(tmp_path, count=1, starts=False) as cluster:
@@ -40,6 +41,7 @@ async def test_a_node_does_not_rely_on_the_record_of_an_earlier_boot(tmp_path, m
         assert unknown_through(cluster[1], memory) >= slot
 
 
+@pytest.mark.slow
 async def test_a_node_without_a_record_may_have_revealed_its_whole_log(tmp_path):
     async with running_cluster(tmp_path, count=1, starts=False) as cluster:
         slot = await crashed_after_a_reply(cluster, bytearray(RECORD_BYTES))

@@ -32,6 +32,7 @@ def idle_cluster(code: str) -> Drivers:
     return cluster
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_sends_only_heartbeats() -> None:
     cluster = idle_cluster("code")
     wait(cluster, 1.0)
@@ -71,6 +72,7 @@ def test_an_idle_leader_asks_a_member_that_reconnects_until_it_answers() -> None
     assert sum(peer == member.number and isinstance(message, DigestRequest) for peer, message in leader.sent) >= 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["code", "verify_always"])
 def test_an_idle_leader_guards_replies_when_a_member_restarts_with_a_change(change: str) -> None:
     cluster = idle_cluster("code")

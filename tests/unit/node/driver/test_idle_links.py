@@ -147,6 +147,7 @@ async def test_the_dialing_node_closes_a_silent_connection_and_redials(tmp_path:
         await listener.aclose()
 
 
+@pytest.mark.slow
 async def test_the_accepting_node_closes_a_silent_connection(tmp_path: Path) -> None:
     """Otherwise a half-open connection would keep buffering messages for a peer that is gone."""
     async with running_cluster(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:

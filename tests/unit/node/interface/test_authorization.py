@@ -137,6 +137,7 @@ def ask(node: DrivenNode, link: FakeClientLink, *messages: ClientMessage) -> Non
     node.driver.put(ClientMessages(link.number, list(messages)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("message", CLIENT_MESSAGES, ids=lambda message: type(message).__name__)
 def test_requests_from_a_client_without_a_role_are_refused_with_a_reason(message: ClientMessage) -> None:
     """Each message type except ``Ping`` is refused with a reason.

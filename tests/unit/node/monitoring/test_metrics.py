@@ -75,6 +75,7 @@ async def test_every_metric_is_exported_in_valid_syntax(tmp_path: Path) -> None:
         assert 'replog_submissions_total{outcome="overloaded"} 0\n' in text
 
 
+@pytest.mark.slow
 async def test_the_memory_metric_is_omitted_if_it_cannot_be_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -92,6 +93,7 @@ async def test_the_memory_metric_is_omitted_if_it_cannot_be_read(
     assert "\nprocess_cpu_seconds_total " in text
 
 
+@pytest.mark.slow
 async def test_the_disk_with_the_least_free_space_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The log and the state may be on separate disks, and either one stops the node when it is full."""
     free = {"log": 9, "state": 5, "n1": 7}

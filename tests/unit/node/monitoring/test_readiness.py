@@ -41,6 +41,7 @@ def test_a_node_that_returns_from_a_partition_reports_lag_immediately() -> None:
     assert tracker.slots_behind(60.0, 5000, 100) == 4900
 
 
+@pytest.mark.slow
 async def test_the_probe_fails_for_a_backlog_and_for_an_expired_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -56,6 +57,7 @@ async def test_the_probe_fails_for_a_backlog_and_for_an_expired_certificate(
             assert [check.name for check in ready_checks(node) if check.problem] == ["certificate"]
 
 
+@pytest.mark.slow
 async def test_status_tolerates_a_short_lag_only_after_the_node_has_been_current(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -214,6 +214,7 @@ async def test_a_rollback_claim_over_tls_stops_the_node_immediately(tmp_path: Pa
         assert isinstance(await member.ended(), SetBack)
 
 
+@pytest.mark.slow
 async def test_the_status_distinguishes_a_suspected_rollback_from_a_damaged_disk(tmp_path: Path) -> None:
     """The status marks a suspected rollback, so that an operator does not recover a node that may be healthy."""
     async with running_cluster(tmp_path, count=1) as cluster:

@@ -59,6 +59,7 @@ def test_a_job_reads_several_chunks_unless_the_disk_is_slow_and_sends_each_once(
     assert data == job.snapshot.read(0, len(data))[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("urgency", ["none", "requested", "stopping", "half full", "cheap"])
 def test_a_routine_flush_waits_for_a_snapshot_but_not_for_ever(urgency: str) -> None:
     sender = Sender(unflushed_keys_max=CHEAP_FLUSH_KEYS * (2 if urgency == "half full" else 100))

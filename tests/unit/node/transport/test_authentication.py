@@ -284,6 +284,7 @@ async def test_a_tls_mismatch_gives_a_clear_error(tmp_path: Path, certificates: 
             await dial(plain[1].address, b"", "", timeout_s=DEADLINE_S, credentials=credentials)
 
 
+@pytest.mark.slow
 async def test_an_abandoned_handshake_is_not_logged_as_a_refusal(tmp_path: Path, certificates: Path) -> None:
     """A client that dials several nodes hangs up on the slowest, so this happens in a healthy cluster."""
     context = Credentials(TlsOptions.in_folder(certificates / "ops")).context(is_server=False)

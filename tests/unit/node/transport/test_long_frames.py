@@ -59,6 +59,7 @@ def test_a_slow_peer_frame_does_not_time_out_while_it_makes_progress() -> None:
     assert len(told) == 3  # every part but the first and the last
 
 
+@pytest.mark.slow
 def test_a_fast_frame_causes_no_progress_reports() -> None:
     """A frame that arrives quickly causes no progress reports, so they cost nothing on a fast network."""
     told: list[float] = []

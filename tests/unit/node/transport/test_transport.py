@@ -161,6 +161,7 @@ async def test_a_connection_without_a_handshake_times_out(tmp_path: Path, beginn
         assert await is_serving(cluster[1])
 
 
+@pytest.mark.slow
 async def test_an_incomplete_frame_times_out(tmp_path: Path) -> None:
     """An incomplete frame times out, also after a complete one. A connection may stay idle between frames."""
     whole = encode_frame(Kind.CLIENT, [Ping(1)])
@@ -178,6 +179,7 @@ async def test_an_incomplete_frame_times_out(tmp_path: Path) -> None:
         idle.close()
 
 
+@pytest.mark.slow
 async def test_a_slowly_arriving_frame_does_not_time_out(tmp_path: Path) -> None:
     """``frame_timeout_s`` limits stalls and not the total time, which can be long on a slow link."""
     frame = encode_frame(Kind.CLIENT, [Ping(1)])
@@ -244,6 +246,7 @@ async def test_a_client_is_served_alongside_five_hundred_idle_connections(tmp_pa
         await eventually(lambda: not list(leader.node.driver.clients.links))
 
 
+@pytest.mark.slow
 async def test_an_idle_client_connection_is_closed(tmp_path: Path) -> None:
     """The node closes an idle connection, whose client may be dead. A live client reconnects for its next request."""
     async with running_cluster(tmp_path, count=1, node={"idle_timeout_s": 0.2}) as cluster, cluster.client() as client:
@@ -304,6 +307,7 @@ async def test_backpressure_bounds_the_reply_buffer_of_a_client_that_does_not_re
         lazy.close()
 
 
+@pytest.mark.slow
 async def test_a_received_frame_is_deferred_under_backpressure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Under backpressure, the node defers a frame that it has already received, and sends ``Pong(0)`` meanwhile."""
     async with running_cluster(tmp_path, count=1) as cluster:

@@ -92,6 +92,7 @@ def test_rejoin_keeps_the_state_and_discards_promises_and_acceptances(directory:
     found.close()
 
 
+@pytest.mark.slow
 def test_rejoin_can_be_rerun_after_a_crash_at_any_step(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After each crash, the directory is still n3's, is refused until the rejoin is rerun, or is already n4's."""
     seen = set()
@@ -157,6 +158,7 @@ def test_rejoin_refuses_a_locked_missing_or_unidentifiable_directory(directory: 
     assert (directory / STATE_FOLDER).is_dir()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_witness", [False, True])
 def test_a_witness_keeps_its_state_only_if_it_rejoins_as_a_witness(directory: Path, is_witness: bool) -> None:
     """A witness's state has no rows, so a node that rejoins as a full member must fetch a snapshot.

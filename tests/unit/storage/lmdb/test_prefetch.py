@@ -89,6 +89,7 @@ def test_a_snapshot_has_the_same_bytes_with_and_without_page_faults(
     assert not advice
 
 
+@pytest.mark.slow
 def test_the_page_check_and_a_compaction_prefetch_too(path: Path, advice: Advice) -> None:
     data = (path / DATA_FILE).read_bytes()
     inspect_state(path)

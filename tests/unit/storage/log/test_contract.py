@@ -207,6 +207,7 @@ def read(store: LogStore, first: int, last: int, *, slots_max: int = 1000, bytes
 # --- a new store, and what survives a restart ---
 
 
+@pytest.mark.slow
 def test_a_new_store_contains_only_the_founding_membership(disk: Disk) -> None:
     """Formatting gives ballot zero, no slots, and the membership the cluster was founded with."""
     store, recovered = opened(disk)

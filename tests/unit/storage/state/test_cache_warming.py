@@ -138,6 +138,7 @@ def test_the_available_memory_counts_the_cgroup(tmp_path, monkeypatch, limit_byt
     assert cgroup.available_memory_bytes(tmp_path / "self") == available_bytes
 
 
+@pytest.mark.slow
 def test_a_node_starts_serves_and_stops_while_it_warms_its_state(tmp_path, monkeypatch):
     members = {"n1": f"127.0.0.1:{reserved_ports(1)[0]}"}
     replog.format_directory(tmp_path / "n1", node="n1", members=members, cluster="test")

@@ -194,6 +194,7 @@ def test_reads_stay_correct_while_the_memory_map_grows(path: Path) -> None:
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_reverse", [False, True])
 def test_a_scan_does_not_load_large_values_outside_its_range(path: Path, is_reverse: bool) -> None:
     """A scan of small rows must not load the large values next to its range into memory."""

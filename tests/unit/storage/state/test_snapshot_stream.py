@@ -61,6 +61,7 @@ def test_a_valid_stream_is_installed(tmp_path: Path) -> None:
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "bodies",
     [

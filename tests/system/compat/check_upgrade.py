@@ -135,8 +135,10 @@ def start(cluster: Cluster, tree: Tree) -> None:
         tree.run(*cluster.workload("seed"))
 
 
+# In CI, check_shop_upgrade.py rolls the oldest of these releases, whose only machine here is the ledger.
 @pytest.mark.parametrize(
-    ("release", "machine"), live_cases(RELEASES[1:], lambda release: release.services or ["ledger"], ["events"])
+    ("release", "machine"),
+    live_cases(RELEASES[1:], lambda release: release.services or ["ledger"], ["ledger", "events"]),
 )
 @pytest.mark.timeout(1800)
 def test_rolling_upgrade_rollback_and_finalizing(

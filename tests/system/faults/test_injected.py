@@ -91,7 +91,8 @@ def traced(
     ("first", "end"),
     [
         (0, 3),
-        pytest.param(3, 10, marks=pytest.mark.slow),
+        pytest.param(3, 6, marks=pytest.mark.slow),
+        pytest.param(6, 10, marks=pytest.mark.long),
         *(pytest.param(first, first + 10, marks=pytest.mark.long) for first in range(10, COUNT, 10)),
     ],
 )

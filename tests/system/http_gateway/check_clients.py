@@ -69,9 +69,9 @@ def test_a_generated_python_client_runs(url: str, tmp_path: Path, monkeypatch: p
 @pytest.mark.parametrize(
     ("machine", "selection"),
     [
-        pytest.param(BANK, [], id="bank"),
-        pytest.param(SHOP, ["--exclude-path-regex", OTHER_QUEUES], id="shop"),
-        pytest.param(SHOP, ["--include-path-regex", OTHER_QUEUES], id="other queues", marks=pytest.mark.long),
+        pytest.param(BANK, ["--max-examples", "50"], id="bank"),
+        pytest.param(SHOP, ["--max-examples", "10", "--exclude-path-regex", OTHER_QUEUES], id="shop"),
+        pytest.param(SHOP, ["--max-examples", "50"], id="whole shop", marks=pytest.mark.long),
     ],
 )
 def test_schemathesis_finds_nothing(
@@ -81,4 +81,4 @@ def test_schemathesis_finds_nothing(
     monkeypatch.setenv("SCHEMATHESIS_HOOKS", str(Path(__file__).with_name("schemathesis_hooks.py")))
     command = [sys.executable, "-m", "schemathesis.cli", "run", f"{url}/openapi.json", "--no-color", "--checks", "all"]
     command += ["-H", f"Authorization: Bearer {TOKEN}", "--exclude-tag", "watches", "--seed", "1"]
-    print(run(tmp_path, *command, *selection, "--max-examples", "50"))
+    print(run(tmp_path, *command, *selection))

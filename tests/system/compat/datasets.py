@@ -102,8 +102,7 @@ def check_restore(
     if source == "archive":
         assert TODAY.replog("archive", dataset / "archive", "--check")["is_intact"]
         flags = ["--archive", dataset / "archive", "--state-machine", MACHINES[machine]]
-    else:
-        TODAY.replog("backup", "verify", backup, "--state-machine", MACHINES[machine])
+    TODAY.replog("backup", "verify", backup, "--state-machine", MACHINES[machine])
     with Cluster(folder, machine, size) as cluster:
         cluster_id = []
         for node in cluster.addresses:

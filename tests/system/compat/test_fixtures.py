@@ -1,7 +1,7 @@
 """Today's code opens the stored fixtures of each release. These tests need no git history.
 
-CI reads every key of every fixture. It goes on to use only the killed directories, because the other fixtures of a
-release hold the same kinds of data. ``make long`` uses them all.
+CI opens every fixture and reads every key. It goes on to use only the killed directories, because the other fixtures of a
+release hold the same kinds of data. It restores a backup only together with its archive. ``make long`` runs the rest.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def test_a_killed_directory_opens(release: Release, machine: str, tmp_path: Path
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("source", ["backup", "archive"])
+@pytest.mark.parametrize("source", [pytest.param("backup", marks=pytest.mark.long), "archive"])
 @each_depth
 def test_a_cluster_is_restored(release: Release, machine: str, source: str, is_used: bool, tmp_path: Path) -> None:
     dataset = unpack(fixture_path(release.commit, machine, "stopped"), tmp_path / "dataset")

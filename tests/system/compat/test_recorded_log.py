@@ -23,7 +23,7 @@ from .programs.client_replies import replies_in
 from .releases import RELEASES, Release
 
 NEWEST = {"catalog": (catalog.CatalogV3, 3), "events": (events.EventsV2, 2)}
-LAST_OF_EACH_CLUSTER_VERSION = {one.cluster_version: one for one in RELEASES}.values()
+OLDEST_AND_NEWEST = (next(one for one in RELEASES if one.services), RELEASES[-1])
 
 
 def each_log(unmarked: Collection[Release], mark: pytest.MarkDecorator) -> pytest.MarkDecorator:
@@ -52,7 +52,7 @@ def readable(replies: list[str | None]) -> list[bytes | str]:
 
 
 @pytest.mark.slow
-@each_log(LAST_OF_EACH_CLUSTER_VERSION, pytest.mark.long)
+@each_log(OLDEST_AND_NEWEST, pytest.mark.long)
 def test_a_replica_that_restarts_after_every_slot_computes_the_same_results(release: Release, service: str) -> None:
     """The replica runs the version of the service that was deployed at each slot."""
     store = MemoryStateStore()

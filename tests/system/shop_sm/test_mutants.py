@@ -9,7 +9,10 @@ from tests.unit.shop_sm.mutants import MUTANTS, Mutant, what_catches
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize(
+    "mutant",
+    [pytest.param(one, id=one.name, marks=pytest.mark.long if place % 5 else ()) for place, one in enumerate(MUTANTS)],
+)
 def test_every_mutant_is_caught(mutant: Mutant) -> None:
     """Each mutant differs from the model or breaks an invariant within four random histories."""
     assert what_catches(mutant) is not None

@@ -86,7 +86,9 @@ sim-quick: env
 	$(BIN)/replog sim --jobs 1 --seeds 0:1 $(SHOP)
 
 sim-slow: env
-	$(BIN)/replog sim --seeds 3:270
+	$(BIN)/replog sim --seeds 0:110 --membership fixed
+	$(BIN)/replog sim --seeds 0:60 --membership changing
+	$(BIN)/replog sim --seeds 170:270
 	$(BIN)/replog sim --seeds 1:50 $(SHOP)
 	$(BIN)/replog sim --seeds 0:12 $(RECIPES)
 	$(BIN)/replog sim --seeds 0:4 $(LOG)

@@ -4,6 +4,13 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
+from replog.sim.scheduler import Scheduler
+from replog.sim.swarm import MEMBERSHIP_CHANGE_RATE
+from tests.verification.mutants.__main__ import read_witnesses
+from tests.verification.mutants.catalogue import CATALOGUE
+
 from .imports import ROOT, files
 
 STARTS_A_PROCESS = re.compile(
@@ -15,6 +22,20 @@ def test_no_unit_test_starts_a_process() -> None:
     """Such a test belongs under ``tests/system``."""
     tests = (path for path in files("tests/unit") if path.name.startswith("test_"))
     assert not [str(path.relative_to(ROOT)) for path in tests if STARTS_A_PROCESS.search(path.read_text())]
+
+
+@pytest.mark.slow
+def test_ci_runs_every_seed_that_catches_a_mutant() -> None:
+    """A seed catches its mutant only with the membership that ``make mutants`` gives it."""
+    pattern = r"replog sim --seeds (\d+):(\d+)(?: --membership (\w+))?$"
+    runs = set()
+    for first, end, membership in re.findall(pattern, (ROOT / "Makefile").read_text(), re.MULTILINE):
+        for seed in range(int(first), int(end)):
+            is_drawn = Scheduler(seed).stream("membership changes").random() < MEMBERSHIP_CHANGE_RATE
+            runs.add((seed, membership == "changing" if membership else is_drawn))
+    witnesses = read_witnesses()
+    needed = {(witnesses.get(one.name), area == "members") for area, mutants in CATALOGUE.items() for one in mutants}
+    assert {(seed, is_changing) for seed, is_changing in needed if isinstance(seed, int)} <= runs
 
 
 def test_every_check_runs_in_ci_or_in_make_exhaustive() -> None:

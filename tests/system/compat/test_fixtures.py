@@ -1,7 +1,7 @@
 """Today's code opens the stored fixtures of each release. These tests need no git history.
 
-CI opens every fixture and reads every key. It goes on to use only the killed directories, because the other fixtures of a
-release hold the same kinds of data. It restores a backup only together with its archive. ``make long`` runs the rest.
+CI opens every fixture and reads every key. It goes on to use only the killed directories, because the other fixtures
+of a release hold the same kinds of data. It restores a backup only with its archive. ``make long`` runs the rest.
 """
 
 from __future__ import annotations

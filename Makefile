@@ -27,7 +27,7 @@ bench: env  ## measure shop orders, raw puts and a failover on three local nodes
 	$(BIN)/python -m bench quick
 
 test: env  ## run lint, the quick tests of every part, and a few simulations
-	$(MAKE) --no-print-directory --jobs 2 short-tests lint sim-quick
+	$(MAKE) --no-print-directory --jobs 2 lint sim-quick short-tests
 
 quick: env  ## run the quick tests of the core parts only, for the edit loop
 	$(BIN)/python -m pytest -q -n 2 $(QUICK) -m "not long and not slow"

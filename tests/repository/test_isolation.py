@@ -10,6 +10,10 @@ import time
 import pytest
 import trio
 
+from replog.node.monitoring.event_loop_stalls import EventLoopStalls
+from replog.process.logger import Logger
+from tests.slow_machine import without_delay_reports
+
 CALLER = """
 import os, signal, sys
 numbers = [signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1]
@@ -59,3 +63,13 @@ async def test_a_deadline_expires_while_tasks_are_always_runnable() -> None:
     with pytest.raises(trio.TooSlowError), trio.fail_after(0.01):  # noqa: PT012 - the loop is what times out
         while True:
             await trio.lowlevel.checkpoint()
+
+
+def test_only_reports_of_delays_are_removed_from_an_output(capsys: pytest.CaptureFixture[str]) -> None:
+    stalls = EventLoopStalls(log := Logger("replog.node.server").bind(node="n1"))
+    stalls.on_turn(0.107, 1.0, 6)
+    stalls.before_turn(2.0, 3.0)
+    log.warning("slot_damaged", slot=6)
+    *delays, damage = capsys.readouterr().err.splitlines(keepends=True)
+    assert len(delays) == 2
+    assert without_delay_reports("".join([*delays, damage, "3 of 4 seeds after 10 s\n", "done\n"])) == f"{damage}done\n"

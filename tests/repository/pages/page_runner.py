@@ -38,11 +38,10 @@ from pathlib import Path
 import attrs
 
 from tests.polling import wait_until
+from tests.slow_machine import without_delay_reports
 
 ROOT = Path(__file__).parents[3]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-_PROGRESS = re.compile(r"^\d+ of \d+ seeds after \d+ s\n", re.MULTILINE)
-"""Progress lines, which only a slow machine prints."""
 _NEW_ENVIRONMENT = "python3 -m venv .venv && . .venv/bin/activate"
 PATIENCE_S = 120.0
 LINE_S = 240.0
@@ -198,7 +197,7 @@ class PageRunner:
                 timeout=LINE_S,
                 check=False,
             )
-            if done.returncode == 0 and matches_expected_output(expected, _PROGRESS.sub("", done.stdout)):
+            if done.returncode == 0 and matches_expected_output(expected, without_delay_reports(done.stdout)):
                 return
             if time.monotonic() >= deadline_s:
                 raise AssertionError(

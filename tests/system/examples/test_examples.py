@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.slow_machine import without_delay_reports
+
 pytestmark = pytest.mark.processes
 
 ROOT = Path(__file__).parents[3]
@@ -28,7 +30,7 @@ def lines_of(*arguments: str) -> list[str]:
         timeout=DEADLINE_S,
         check=False,
     )
-    assert (done.returncode, done.stderr) == (0, ""), done.stderr
+    assert (done.returncode, without_delay_reports(done.stderr)) == (0, ""), done.stderr
     return done.stdout.splitlines()
 
 

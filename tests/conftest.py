@@ -24,6 +24,7 @@ FORKED = tuple(
         "system/cli/data/",
         "system/cli/node/test_start.py",
         "system/cli/test_bench.py",
+        "system/cli/test_completion.py",
         "system/client/",
         "system/http_gateway/",
         "system/log_format_3/",

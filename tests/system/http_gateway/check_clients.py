@@ -69,7 +69,8 @@ def test_a_generated_python_client_runs(url: str, tmp_path: Path, monkeypatch: p
 @pytest.mark.parametrize(
     ("machine", "selection"),
     [
-        pytest.param(BANK, ["--max-examples", "50"], id="bank"),
+        pytest.param(BANK, ["--max-examples", "10"], id="bank"),
+        pytest.param(BANK, ["--max-examples", "50"], id="whole bank", marks=pytest.mark.long),
         pytest.param(SHOP, ["--max-examples", "10", "--exclude-path-regex", OTHER_QUEUES], id="shop"),
         pytest.param(SHOP, ["--max-examples", "50"], id="whole shop", marks=pytest.mark.long),
     ],

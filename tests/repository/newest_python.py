@@ -1,4 +1,4 @@
-"""Run pytest with the given arguments on the newest Python that can be found or installed, for ``make newest-python``.
+"""Create an environment with the newest Python that can be found or installed, for ``make coverage``.
 
 The environment is kept inside this one, so a later Python from conda-forge arrives after ``make clean``.
 """
@@ -16,7 +16,7 @@ from .imports import ROOT
 _FOLDER = Path(sys.prefix) / "newest-python"
 
 
-def main() -> int:
+def main() -> None:
     newest = max([Path(sys.executable), *interpreters(_FOLDER / "conda")], key=version_of)
     subprocess.run([newest, "--version"], check=True)
     python = _FOLDER / "venv/bin/python"
@@ -26,8 +26,7 @@ def main() -> int:
     pins = ["--require-hashes", "-r", "constraints/core.txt", "-r", "constraints/dev.txt"]
     subprocess.run([*install, *pins], check=True, cwd=ROOT)
     subprocess.run([*install, "--no-deps", "--no-build-isolation", "-e", "."], check=True, cwd=ROOT)
-    return subprocess.run([python, "-m", "pytest", *sys.argv[1:]], check=False, cwd=ROOT).returncode
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -105,7 +105,7 @@ def test_a_code_change_changes_the_fingerprint(projects: Projects, changes: File
     assert projects.fingerprint({**FILES, **changes}) != projects.fingerprint(FILES)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_the_fingerprint_ignores_location_data_files_and_unrelated_modules(projects: Projects) -> None:
     others = {
         "bank/notes.txt": "other",
@@ -172,7 +172,7 @@ def test_every_layout_is_covered(projects: Projects, layout: Layout) -> None:
     assert projects.is_covered(files, "taxes/rates/table.py", layout)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_an_archive_and_a_directory_agree(projects: Projects) -> None:
     assert projects.fingerprint(FILES, zipped) == projects.fingerprint(FILES)
 
@@ -288,7 +288,7 @@ def test_ordinary_code_is_sure(projects: Projects, source: str) -> None:
     assert not projects.examine({"bank.py": source + MACHINE, "broken.py": "exec(]"}).doubt
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_the_python_version_and_the_release_change_the_fingerprint(monkeypatch: pytest.MonkeyPatch) -> None:
     before = fingerprint_of(StateMachine, "1.0")
     assert fingerprint_of(StateMachine, "1.1") != before

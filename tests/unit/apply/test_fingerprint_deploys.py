@@ -46,7 +46,7 @@ def test_a_loaded_file_that_changed_is_named(tmp_path: Path, name: str, is_remov
         assert name in examine(bank.Bank).doubt
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_replaced_archive_is_a_doubt(tmp_path: Path) -> None:
     releases(tmp_path)
     old, new = (shutil.make_archive(str(tmp_path / name), "zip", tmp_path / name) for name in ("old", "new"))
@@ -70,7 +70,7 @@ def test_stale_bytecode_is_a_doubt(tmp_path: Path, mode: PycInvalidationMode, st
     assert ("__pycache__" in doubt()) == (mode is not PycInvalidationMode.CHECKED_HASH)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_reload_of_changed_code_is_a_doubt(tmp_path: Path) -> None:
     with imported(releases(tmp_path) / "old") as bank:
         assert not examine(bank.Bank).doubt
@@ -79,7 +79,7 @@ def test_a_reload_of_changed_code_is_a_doubt(tmp_path: Path) -> None:
         assert examine(bank.Bank).doubt
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_function_from_an_earlier_import_is_a_doubt(tmp_path: Path) -> None:
     write(tmp_path, {"bank.py": "from taxes import rate" + MACHINE, "taxes.py": "def rate(): return 10"})
     with imported(tmp_path) as bank:
@@ -88,7 +88,7 @@ def test_a_function_from_an_earlier_import_is_a_doubt(tmp_path: Path) -> None:
         assert "bank.py differs from the code in memory" in examine(bank.Bank).doubt
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_module_from_outside_its_package_is_a_doubt(tmp_path: Path) -> None:
     extend = f"__path__.append({str(tmp_path / 'plugins')!r})\nfrom . import extra"
     write(tmp_path, {"bank/__init__.py": "from . import rules" + MACHINE, "bank/rules/__init__.py": extend})
@@ -97,7 +97,7 @@ def test_a_module_from_outside_its_package_is_a_doubt(tmp_path: Path) -> None:
         assert "extra.py" in examine(bank.Bank).doubt
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_machine_that_is_loaded_by_name_may_be_newer_than_the_process(tmp_path: Path) -> None:
     with imported(write(tmp_path, {"empty.py": ""}), module="empty"):
         write(tmp_path, {"bank.py": MACHINE})

@@ -298,7 +298,7 @@ def answer(nested: int, *, warm: bool) -> list[bytes | str]:
     return run(b"%d" % nested)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.skipif(sys.gettrace() is not None, reason="under a tracer, as coverage has one, nothing is specialized")
 def test_cold_and_specialized_code_reach_the_same_stack_depth() -> None:
     """CPython needs more stack for a call until it has specialized it. That must not change a replay's replies."""

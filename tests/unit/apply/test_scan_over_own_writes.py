@@ -176,7 +176,7 @@ class ComparedKey(bytes):
         return bytes.__lt__(self, other)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", [b"index/", b"item/"])
 def test_scan_cost_does_not_grow_with_staged_writes(prefix: bytes) -> None:
     """A scan's cost does not grow with the command's writes, so alternating writes and scans is not quadratic."""

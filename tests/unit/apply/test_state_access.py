@@ -383,7 +383,7 @@ def test_a_failed_scan_does_not_affect_the_next_command(monkeypatch: pytest.Monk
     assert Run(apply)(b"fail", b"k") == [b"", b"k"]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["put", "delete"])
 def test_a_rejected_write_has_no_effect(kind: str) -> None:
     """A write that raised has no effect, even if the state machine catches the error and continues."""
@@ -406,7 +406,7 @@ def test_a_rejected_write_has_no_effect(kind: str) -> None:
     assert (run.applier.query(b"0"), run.applier.query(b"1")) == (b"again", b"")
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_rejected_write_does_not_count_towards_the_byte_limit() -> None:
     """Only successful writes count towards a command's byte limit."""
 
@@ -495,7 +495,7 @@ def test_a_leaked_view_is_unusable_after_its_query() -> None:
     assert run(b"") == [b"2"]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_the_stack_depth_of_a_read_does_not_depend_on_the_last_flush(tmp_path: Path) -> None:
     """An unflushed row is found with fewer nested calls. That must not change a reply near the recursion limit."""
 

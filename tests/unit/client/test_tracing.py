@@ -37,7 +37,7 @@ def children(spans: InMemorySpanExporter, parent: ReadableSpan) -> list[Readable
     ]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_a_call_span_contains_non_overlapping_child_spans(tmp_path: Path, spans: InMemorySpanExporter) -> None:
     """A call's child spans lie inside it and do not overlap, and ``status --slow`` shows its trace id."""
     async with running_cluster(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
@@ -64,7 +64,7 @@ def slot_of(slow: list, number: int) -> list:  # type: ignore[type-arg]
     return [slot for slot in slow if slot.slot == number]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_a_failed_span_records_only_the_error_type(tmp_path: Path, spans: InMemorySpanExporter) -> None:
     """A failed span records only the error type, because the error text may be confidential."""
     async with running_cluster(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
@@ -75,7 +75,7 @@ async def test_a_failed_span_records_only_the_error_type(tmp_path: Path, spans: 
     assert call.events == ()
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_nodes_record_no_trace_id_without_a_tracer_provider(tmp_path: Path) -> None:
     """Without a tracer provider, the nodes record no trace id."""
     assert isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)

@@ -435,7 +435,7 @@ def test_the_result_of_a_queue_without_one_is_just_null() -> None:
     assert [one.result for one in description.methods if one.name == "mails.result_of"] == [{"type": "null"}]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_the_document_leaves_out_the_internal_tables_of_parts_which_still_answer() -> None:
     class Office(replog.Service):
         notes = replog.Table[int, str]()
@@ -641,7 +641,7 @@ def is_refused(parameters: UrlParameters, url: str, arguments: Sequence[str] = (
     return False
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_only_a_url_parameter_that_looks_like_an_argument_or_a_filter_is_refused() -> None:
     cluster = Cluster(RiskyBank())
     parameters = UrlParameters(cluster._calls._connection)

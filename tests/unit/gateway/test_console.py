@@ -79,7 +79,7 @@ def site() -> Site:
     return Site()
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES)
 def test_a_page_escapes_every_text_and_needs_nothing_from_elsewhere(site: Site, page: str) -> None:
     found = site.get(page)
@@ -100,7 +100,7 @@ def test_the_root_leads_to_the_console(site: Site) -> None:
     assert [site.get("", folder=path).headers["location"] for path in ("/", "/console")] == ["console/"] * 2
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_names_with_an_underscore_are_not_reachable(site: Site) -> None:
     assert not re.search(
         "_secrets|_audits|_prepare", "".join(site.get(page).html for page in ("", "queues", "methods"))
@@ -109,7 +109,7 @@ def test_names_with_an_underscore_are_not_reachable(site: Site) -> None:
     assert [site.get(page).status for page in hidden] == [404] * 4
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_table_is_paged_and_filtered(site: Site) -> None:
     first = site.get("table?name=invoices")
     assert first.rows[0] == ["1", "Ann Okafor", "open", "2030-01-31", '[{"product": "Green tea", "price": "4.50"}]']
@@ -120,7 +120,7 @@ def test_a_table_is_paged_and_filtered(site: Site) -> None:
     assert [row[1] for row in by_index.rows] == ["Björn Lund"] * 10
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_every_key_links_to_its_row(site: Site) -> None:
     links = site.get("table?name=visits").links("row?")
     assert ['data-key="row">1<' in site.get(link).html for link in links] == [True] * 4
@@ -148,7 +148,7 @@ def test_a_parameter_cannot_become_an_argument_of_a_template(site: Site) -> None
     assert site.get("table?name=invoices&page=x&self=y&status=500").status == 200
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_jobs_are_listed_by_state(site: Site) -> None:
     values = {state: [row[2] for row in site.get(f"jobs?queue=mail&state={state}").rows] for state in ("ready", "dead")}
     assert values == {"ready": ["released", MARKUP], "dead": ["bounced"]}
@@ -157,14 +157,14 @@ def test_jobs_are_listed_by_state(site: Site) -> None:
     ]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_the_page_of_a_queue_with_dead_jobs_leads_to_the_bulk_commands(site: Site) -> None:
     for method in ("requeue_dead", "discard_dead"):
         (link,) = site.get("jobs?queue=mail").links(f"method?name=mail.{method}")
         assert site.get(link).status == 200
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_job_shows_the_exception_of_its_handler() -> None:
     class App(replog.Service):
         mail = Queue[str]()
@@ -198,7 +198,7 @@ def test_timers_show_their_calls_and_failures(site: Site) -> None:
     assert (rows[-1][0], MARKUP in rows[-1][3]) == ("pay", True)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_form_has_an_input_that_fits_each_parameter(site: Site) -> None:
     pages = [site.get(f"method?name={name}").html for name in ("bill", "describe")]
     assert dict(re.findall(r'data-name="(\w+)" data-kind="(\w+)"', "".join(pages))) == {
@@ -221,7 +221,7 @@ def test_a_page_says_when_the_cluster_is_down(site: Site, monkeypatch: pytest.Mo
     assert (found.status, "no leader" in found.html, "<main data-live>" in found.html) == (503, True, True)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_table_with_an_underscore_is_hidden_whatever_its_stored_name() -> None:
     class Vault(replog.Part):
         _codes = replog.Table[str, str](name="codes")

@@ -115,7 +115,7 @@ def patterns(past: RandomHistory) -> Iterator[tuple[NodeId, ...]]:
         yield from combinations(past.membership.voters, count)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", [3, 4, 5])
 def test_recovered_slots_are_correct_and_possible_loss_is_reported(voters: int) -> None:
     """Slots reported as chosen have the chosen values, and a result that lacks a chosen value is not complete.

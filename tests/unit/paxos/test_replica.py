@@ -167,7 +167,7 @@ def test_a_candidate_keeps_waiting_while_promise_chunks_arrive() -> None:
     assert trio.replicas[leader].chosen_through > 30
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("round_trip_s", "rounds"), [(0.09, 3), (0.11, 3), (0.19, 3), (0.28, 4)])
 def test_a_leader_is_stable_when_a_round_trip_exceeds_a_heartbeat_interval(round_trip_s: float, rounds: int) -> None:
     """A reply counts in the round in which it arrives, so a round trip may take more than one heartbeat interval."""
@@ -196,7 +196,7 @@ def test_a_node_that_stepped_down_does_not_report_itself_as_leader() -> None:
         trio.run(0.01)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_three_replicas_elect_one_leader_and_keep_it() -> None:
     """Without failures, exactly one election succeeds in 30 seconds."""
     trio = ThreeReplicas()

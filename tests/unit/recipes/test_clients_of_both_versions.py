@@ -144,7 +144,7 @@ def test_both_clients_agree_with_a_model_through_a_deploy_a_rollback_and_the_act
     run_history(seed, change, has_previous)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @both_styles
 def test_no_client_loses_what_only_the_new_type_holds(has_previous):
     old, new = services("record", has_previous)
@@ -160,7 +160,7 @@ def test_no_client_loses_what_only_the_new_type_holds(has_previous):
         sandbox.call(old.kv.put, "a", sandbox.call(old.kv.get, "a"))
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_only_the_first_call_under_each_version_needs_another_request():
     _, new = services("record", False)
     sandbox = Sandbox(new(), version=1)
@@ -173,7 +173,7 @@ def test_only_the_first_call_under_each_version_needs_another_request():
         then()
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @both_styles
 def test_a_repeated_take_returns_the_first_job_in_the_callers_type(has_previous):
     old, new = services("unit", has_previous)
@@ -186,7 +186,7 @@ def test_a_repeated_take_returns_the_first_job_in_the_callers_type(has_previous)
     assert [one.call(cls.queue.take).value for one in (before, after) for cls in (new, old)] == [1000, 1, 2000, 2]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_nodes_convert_for_a_previous_class_only_from_cluster_version_14():
     old, new = services("unit", True)
     sandbox = unfinalized(old(), 13)
@@ -277,7 +277,7 @@ class Applied(list):
     def restore(self, file): ...
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @both_styles
 async def test_async_stores_and_watches_continue_across_the_activation(has_previous):
     old, new = services("unit", has_previous)
@@ -294,7 +294,7 @@ async def test_async_stores_and_watches_continue_across_the_activation(has_previ
     assert (cents, millicents) == ([1, 2, 1, 2], [1000, 2000, 1000, 2000])
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("active", [1, 202612, 202700])
 def test_the_number_of_requests_does_not_grow_with_the_version_numbers(active, monkeypatch):
     class Old(replog.Service, version=active):

@@ -34,7 +34,7 @@ def services(change, has_previous=False, recipe=KV):
     return Old, New
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize("has_previous", [False, True])
 @pytest.mark.parametrize("change", CHANGES)

@@ -35,7 +35,7 @@ def random_field(random: Random, first: int, last: int, *special: str) -> str:
     return random.choice(["*", f"*/{random.randint(1, last // 2)}", item(), f"{item()},{item()}"])
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_random_expressions_agree_with_cronsim() -> None:
     random, compared = Random(1), 0
     for _ in range(500):

@@ -160,7 +160,7 @@ def test_a_job_stays_dead_after_on_dead(app: Sandbox) -> None:
     assert len(events(app)) == 1
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["literal", "address", "rejection", "in place", "recursion", "exit"])
 @pytest.mark.parametrize("handler", ["on_done", "on_dead"])
 def test_a_failed_handler_is_undone_and_requeue_runs_only_it(app: Sandbox, handler: str, fault: str) -> None:
@@ -214,7 +214,7 @@ def failing(error: Exception) -> tuple[Sandbox, Any]:
     return app, App
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_only_a_query_sees_the_exception_of_a_handler() -> None:
     digests = set()
     for error, text in [
@@ -319,7 +319,7 @@ def test_a_block_chooses_its_retry(app: Sandbox, error: Exception, state: str, d
     assert (job.state, job.until and job.until - app.now) == (state, delay)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_below_version_12_a_retry_option_is_an_ordinary_failure() -> None:
     class App(replog.Service):
         jobs = Queue[str]()
@@ -356,7 +356,7 @@ def test_a_retry_option_that_a_subclass_lacks_is_an_ordinary_failure(error: Exce
     assert (job.state, job.until) == ("delayed", app.now + SECOND)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_batch_skips_a_job_for_which_a_subclass_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_module, "BATCH_JOBS_MAX", 2)
     app, jobs = Sandbox(Subclassed()), Subclassed.jobs
@@ -368,7 +368,7 @@ def test_a_batch_skips_a_job_for_which_a_subclass_fails(monkeypatch: pytest.Monk
     assert ([job.id for job in app.call(jobs.scan)], len(app.timer_failures)) == ([3], 1)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_handler_that_takes_no_result_keeps_none() -> None:
     class App(replog.Service):
         jobs = Queue[str, Receipt]()
@@ -421,7 +421,7 @@ def test_json_has_no_private_field(app: Sandbox) -> None:
     assert set(shown) == {field.name for field in attrs.fields(Job) if not field.name.startswith("_")}
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("action", ["requeue", "discard"])
 def test_one_command_reaches_the_jobs_that_were_dead_then(action: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_module, "BATCH_JOBS_MAX", 2)
@@ -559,7 +559,7 @@ def report(old: Any, new: Any) -> Any:
     return compare(new._replog_layout, Deployed("", layout.version, schema_at(layout, layout.version)))
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_handler_on_a_deployed_queue_needs_a_version() -> None:
     found = report(V1, unversioned := next_version(1))
     assert [one.subject for one in found.changes if one.verdict == "missing"] == ["handler charges.on_done"]
@@ -573,7 +573,7 @@ def test_a_handler_on_a_deployed_queue_needs_a_version() -> None:
     assert report(unversioned, next_version(1)).changes == []
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_another_result_type_needs_the_previous_class() -> None:
     def changed(**keywords: Any) -> Any:
         class V3(replog.Service, **keywords):
@@ -597,7 +597,7 @@ def test_another_result_type_needs_the_previous_class() -> None:
         app.upgrade()
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("keywords", [{"since": 2}, {"since": 1, "previous": V1}])
 def test_a_new_worker_works_across_the_activation(keywords: dict[str, Any]) -> None:
     new = next_version(version=2, **keywords)
@@ -624,7 +624,7 @@ def test_a_new_queue_with_handlers_takes_no_job_below_version_12() -> None:
         unfinalized(Billing(), 11).call(charges.push, "a")
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_part_has_handlers_and_a_subclass_overrides_them() -> None:
     class Outbox(replog.Part):
         jobs = Queue[str]()

@@ -75,7 +75,7 @@ def test_async_workers_end_only_when_all_are_idle(app: Sandbox, library: str) ->
     assert (done, app.now) == ([2, 2, 1, 1, 0, 0, 0, 0], start + 2 * HOUR)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_threads_wait_for_jobs_until_the_test_lets_them_end(app: Sandbox) -> None:
     def work(queue: Queue[int]) -> int:
         count = 0

@@ -60,7 +60,7 @@ async def run_workers(client: SandboxClient, count: int, each: int = 1, ahead: i
     return sorted(done)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @both_libraries
 @pytest.mark.parametrize("replies_to_lose", [0, 5])
 def test_workers_share_commands_and_take_no_spare_job(library: str, replies_to_lose: int) -> None:
@@ -74,7 +74,7 @@ def test_workers_share_commands_and_take_no_spare_job(library: str, replies_to_l
     run(library, body)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_jobs_are_taken_ahead_in_the_same_commands(monkeypatch: Any) -> None:
     monkeypatch.setitem(vars(App.mail), "_attempts_max", 2)
 
@@ -122,7 +122,7 @@ def test_a_failed_handler_and_a_lost_lease_affect_no_other_job(monkeypatch: Any,
     run("asyncio", body, lambda _: Sandbox(Sums()))
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @both_libraries
 @pytest.mark.parametrize("seed", range(6))
 def test_cancelled_workers_leave_no_job_taken_and_hold_up_no_other(library: str, seed: int) -> None:
@@ -145,7 +145,7 @@ def test_cancelled_workers_leave_no_job_taken_and_hold_up_no_other(library: str,
     run(library, body)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_a_batch_leaves_the_same_jobs_as_single_commands(seed: int) -> None:
     draw, mail, held = random.Random(seed), App.mail, []
@@ -178,7 +178,7 @@ def test_jobs_that_have_expired_together_are_leased_one_by_one() -> None:
     assert [take("cde"), take("fgh"), take("ijk")] == [[1], [2], [3, 4, 5]]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_result_that_down_does_not_restore_fails_only_its_own_handler() -> None:
     class Old(replog.Service):
         mail = Queue[str, Receipt]()
@@ -207,7 +207,7 @@ def test_a_result_that_down_does_not_restore_fails_only_its_own_handler() -> Non
     assert app.call(Old.mail.result_of, 2) == Receipt(22)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_threads_share_commands() -> None:
     client = BlockingSandboxClient()
     client.on_applied = partial(time.sleep, 0.02)
@@ -296,7 +296,7 @@ def test_no_job_is_on_its_way_when_a_suspect_begins_its_last_attempt(library: st
     run(library, body, lambda _: Sandbox(Twice()))
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_suspect_that_a_subclass_takes_ahead_loses_its_attempt() -> None:
     class Skipping(Queue[str]):
         def take(self, taker: str = "") -> Job[str] | None:
@@ -336,7 +336,7 @@ def test_a_subclass_that_rejects_one_acknowledgement_affects_no_other() -> None:
     run("asyncio", body, lambda _: Sandbox(Guarded()))
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_jobs_that_do_not_fit_in_one_reply_are_delivered() -> None:
     async def body(client: SandboxClient, _: object) -> None:
         for size in (2**19, queue_module.JOB_BYTES_MAX - 1000):
@@ -355,7 +355,7 @@ def test_a_batch_that_leaves_a_job_unfinished_takes_none_ahead(monkeypatch: Any)
     assert app.call(batch, [(1, 1), (2, 1)], [], [("c", ""), ("d", "")], [1, 1], 1) == ([True], [])
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_batch_runs_more_handlers_only_while_its_replies_are_quick() -> None:
     async def finish(job: Any) -> None:
         async with job:
@@ -403,7 +403,7 @@ def test_only_nearby_workers_wait_for_another_workers_command(latency_s: float, 
     run("trio", body)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_distance_does_not_count_as_the_time_of_handlers() -> None:
     async def finish(job: Any) -> None:
         async with job:

@@ -35,7 +35,7 @@ def test_an_interrupted_take_makes_its_job_ready_again(client: BlockingSandboxCl
     assert [(job.state, job.failures) for job in client.call(App.mail.scan)] == [("ready", 0)]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_short_jobs_start_no_thread_of_their_own(
     client: BlockingSandboxClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -499,7 +499,7 @@ def test_a_worker_stops_trusting_its_own_lease_length_when_the_cluster_is_finali
     run("trio", body, unfinalized)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_running", [False, True])
 def test_a_worker_learns_the_time_limit_when_the_cluster_is_finalized(is_running: bool) -> None:
     async def body(client: SandboxClient, _: object) -> None:
@@ -578,7 +578,7 @@ def test_a_worker_that_cannot_watch_asks_again() -> None:
     run("trio", body)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_full_disk_is_logged_once_a_minute() -> None:
     async def body(client: SandboxClient, _: object) -> None:
         client.error = replog.StorageFull

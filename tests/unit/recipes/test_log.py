@@ -93,7 +93,7 @@ def test_a_trim_keeps_what_the_checkpoint_needs() -> None:
     assert caught.value.first_position == 5
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_a_trim_by_time_deletes_the_earlier_records_up_to_the_checkpoint(seed: int) -> None:
     chance, sandbox = random.Random(seed), FastSandbox(Journal())
@@ -487,7 +487,7 @@ async def test_a_waiting_reader_learns_that_its_log_was_dropped(autojump_clock: 
         await anext(reader)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_an_older_reader_gets_the_records_before_one_that_down_refuses() -> None:
     def to_euros(cents: int) -> int:
         if cents % 100:

@@ -140,7 +140,7 @@ def test_a_worker_that_cannot_decode_any_job_uses_up_no_attempt() -> None:
     assert sandbox.call(WithPrevious.mails.get, job).attempt == 0
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_value_passes_through_two_migrations() -> None:
     class Third(Methods, replog.Service, version=3):
         mails = Queue[Mail]()
@@ -155,7 +155,7 @@ def test_a_value_passes_through_two_migrations() -> None:
     assert [sandbox.call(service.sizes.get, "a") for service in (Old, WithDown, Third)] == [2, "2", b"2"]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_job_that_up_refuses_stops_the_activation() -> None:
     class Failing(Methods, replog.Service, version=2, previous=Old):
         mails = Queue[Mail]()

@@ -143,7 +143,7 @@ def test_a_released_job_can_be_discarded(app: Sandbox) -> None:
 # --- leases and the time limit ---
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_worker_learns_of_a_job_that_it_cannot_decode() -> None:
     channels = enum.Enum("Channel", "MAIL SMS")
 
@@ -200,7 +200,7 @@ def test_a_repeated_request_gets_the_same_job_with_the_whole_time_limit(app: San
         app.advance(9 * SECOND)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_new_version_decides_the_length_of_new_leases_and_shortens_none(app: Sandbox) -> None:
     class Hasty(replog.Service, version=2, previous=App):
         mail = Queue[str](lease=2 * SECOND)
@@ -227,7 +227,7 @@ def test_the_longest_time_limit_works() -> None:
     assert app.call(Patient.mail._next, "me", "").term == LeasePeriod(30 * SECOND)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_the_largest_job_can_be_taken_and_a_larger_one_is_rejected(app: Sandbox) -> None:
     assert "value must" in app.call(App.push_large, JOB_BYTES_MAX)
     assert app.call(mail.scan) == []

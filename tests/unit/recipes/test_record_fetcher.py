@@ -67,7 +67,7 @@ async def reach_watch(client, reader):
         await pass_through(client, reader, "early")
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_a_remote_reader_at_the_end_gets_records_without_a_query(tmp_path):
     async with journal(tmp_path, count=1) as (cluster, client), NOTES.follow(client) as reader:
         await reach_watch(client, reader)
@@ -78,7 +78,7 @@ async def test_a_remote_reader_at_the_end_gets_records_without_a_query(tmp_path)
         assert counts(cluster) == before
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_a_reader_of_the_earlier_version_gets_new_records_through_down(tmp_path):
     async with journal(tmp_path, Journal2, count=1) as (_, client), NOTES.follow(client) as reader:
         await reach_watch(client, reader)
@@ -86,7 +86,7 @@ async def test_a_reader_of_the_earlier_version_gets_new_records_through_down(tmp
         assert (await anext(reader)).value == Note("new")
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_a_reader_that_has_left_the_history_of_changes_reads_pages(tmp_path):
     async with journal(tmp_path, count=1) as (cluster, client), NOTES.follow(client) as reader:
         await reach_watch(client, reader)
@@ -96,7 +96,7 @@ async def test_a_reader_that_has_left_the_history_of_changes_reads_pages(tmp_pat
         assert cluster[1].node.driver.watchers.cursors_missed
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("width", [1, 4])
 async def test_only_the_first_page_needs_a_quorum_and_no_page_is_read_twice(tmp_path, monkeypatch, width):
     monkeypatch.setattr(log, "READ_RECORDS_MAX", 3)
@@ -142,7 +142,7 @@ async def test_a_node_that_no_quorum_has_confirmed_gives_a_reader_no_record(monk
     assert [(await anext(reader)).value.text for _ in range(2)] == ["a", "certified"]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_a_waiting_reader_notices_that_all_disks_were_rolled_back(tmp_path):
     async with journal(tmp_path, count=1) as (cluster, client), cluster.client() as other:
         await (member := cluster[1]).stop()
@@ -156,7 +156,7 @@ async def test_a_waiting_reader_notices_that_all_disks_were_rolled_back(tmp_path
             await anext(reader)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_an_embedded_store_needs_no_watch_and_no_quorum_for_its_records_and_chunks(tmp_path, monkeypatch):
     monkeypatch.setattr(checkpoint_transfer, "CHECKPOINT_CHUNK_BYTES", 4)
     async with journal(tmp_path, count=1) as (cluster, _), embedded(cluster, cluster[1]) as replica:
@@ -173,7 +173,7 @@ async def test_an_embedded_store_needs_no_watch_and_no_quorum_for_its_records_an
         await eventually(lambda: not state.awaits_commits and cluster[1].node.after_turn is None)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_other_commands_do_not_wake_an_embedded_reader(tmp_path):
     async with journal(tmp_path, count=1) as (cluster, client), embedded(cluster, cluster[1]) as replica:
         await pass_through(client, reader := NOTES.follow(replica), "a")
@@ -303,7 +303,7 @@ async def test_a_batch_that_lacks_or_repeats_rows_gives_the_right_records(sent):
         assert [(await anext(reader)).value.text for _ in range(3)] == list("abc")
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_the_pages_of_a_distant_reader_do_not_overflow_a_small_send_buffer(tmp_path, monkeypatch):
     monkeypatch.setattr(Window, "on_answered", lambda window, *_: setattr(window, "width", 8))
     monkeypatch.setattr("replog.client.core.reads.REQUESTS_MAX", 1)  # as when the pages are asked for one by one
@@ -362,7 +362,7 @@ async def test_start_skips_only_the_records_that_were_trimmed_before_the_first_s
         await anext(reader)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_start_waits_for_the_next_record_of_a_log_that_is_trimmed_to_its_end(tmp_path):
     async with journal(tmp_path, count=1) as (_, client), NOTES.follow(client, after="start") as reader:
         await client.call(NOTES.trim, await client.call(NOTES.append, Note("old")))

@@ -48,7 +48,7 @@ async def test_a_stuck_store_is_behind_until_it_recovers(clock, events, sandbox)
             assert len(events("store_fell_behind")) == warnings
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("apply_s", "is_behind"), [(0.9, False), (1.5, True)])
 async def test_a_busy_store_is_behind_only_if_it_is_slower_than_the_writers(clock, events, sandbox, apply_s, is_behind):
     async with NOTES.replicate(Link(sandbox), store := Slow()) as replicated:
@@ -179,7 +179,7 @@ async def test_a_start_without_a_leader_says_so(clock, events, sandbox):
     assert ["leader" in one["reason"] for one in events("store_start_delayed")] == [True]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_the_node_reports_its_worst_store_as_a_warning_while_the_block_lasts(tmp_path):
     def fail(file):
         raise OSError("no file \udcff")

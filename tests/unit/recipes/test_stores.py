@@ -179,7 +179,7 @@ async def test_a_store_without_a_kind_goes_on_and_never_spreads_its_loss(autojum
     assert (await checkpoint(newer.orders, sandbox, store, after=store.cursor), store.units) == (3, 53)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("type_of", "value_of"),
     [
@@ -354,7 +354,7 @@ async def test_an_inherited_list_of_fields_does_not_grow(autojump_clock, events)
     assert once.call(current).writer == twice.call(current).writer
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["units", None])
 @pytest.mark.parametrize(
     ("old_type", "new_type", "unused", "used"),
@@ -408,7 +408,7 @@ async def test_only_the_same_store_and_version_inherit_fields_in_a_trimmed_log(
     assert sandbox.call(After.orders._checkpoints.current).kind == "units"
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_used", [False, True])
 @pytest.mark.parametrize("trims", [(), (False,), (True,), (False, False), (True, True)])
 @pytest.mark.parametrize(
@@ -560,7 +560,7 @@ def test_invalid_arguments_are_refused_at_once(sandbox, options):
 # --- scheduled checkpoints ---
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_a_checkpoint_needs_age_and_weight_and_a_trim_needs_age_and_a_checkpoint(autojump_clock, events, sandbox):
     async with NOTES.replicate(link := Link(sandbox), ListStore(), **SCHEDULED):
         assert await after(sandbox, 0.9 * HOUR) == (0, 0)
@@ -616,7 +616,7 @@ async def test_a_failed_snapshot_is_retried_with_backoff_and_ends_no_block(autoj
     assert (progress(sandbox), len(events("checkpoint_failed"))) == ((4, 3), 7)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("chunk_s", "restore_s"), [(4, 0), (0, 30)])
 async def test_a_slow_store_catches_up_although_checkpoints_are_due(
     autojump_clock, events, sandbox, monkeypatch, chunk_s, restore_s
@@ -784,7 +784,7 @@ async def test_a_standby_and_a_restarted_store_with_a_kind_have_the_first_result
         assert await standby.submit(Note("d"), idempotency_key="k") == (4, "d")
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_only_an_outage_ends_the_wait_for_a_slow_store(autojump_clock, events):
     class Slow(ListStore):
         async def apply(self, record):

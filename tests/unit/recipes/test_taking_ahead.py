@@ -67,7 +67,7 @@ def test_one_command_acknowledges_and_takes(ahead: int, version: int, sent: str)
     run("trio", body, partial(unfinalized, cluster_version=version))
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @both_libraries
 @pytest.mark.parametrize("end", ["stop", "break", "a long job"])
 @pytest.mark.parametrize("is_reply_lost", [False, True])
@@ -162,7 +162,7 @@ def test_a_blocking_worker_gives_back_at_break() -> None:
     assert states(client.app) == [("ready", 0)] * 2
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("attempts_max", [1, 2, 3, 5])
 @pytest.mark.parametrize("time_limit", [None, LEASE / 2])
 @pytest.mark.parametrize("queue_class", [Queue, OwnTake])

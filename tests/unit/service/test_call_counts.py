@@ -117,7 +117,7 @@ class Counted(App):
                 gc.enable()
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "arguments", "calls_max"),
     [

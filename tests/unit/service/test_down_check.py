@@ -90,7 +90,7 @@ def deployed(cluster_version=13):
     return sandbox
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["table", "caught", "value", "record", "job", "argument"])
 def test_a_command_cannot_set_a_new_field_until_the_activation(way):
     sandbox = deployed()

@@ -355,7 +355,7 @@ class Tally(replog.Part):
         return [key for key, _ in self.by_count.find(1)]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_renamed_parts_keep_their_rows_timers_and_callers() -> None:
     class Old(replog.Service):
         tally, locks, mails = Tally(), Locks(), Queue[str]()

@@ -73,7 +73,7 @@ def test_the_log_names_the_method_and_no_argument(card: str, error: str) -> None
     assert "-4711" not in repr(events)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_only_the_newest_failures_are_kept() -> None:
     sandbox = Sandbox(Billing())
     sandbox.call(Billing.plan, [f"lost{number:03}" for number in range(KEPT_MAX + 5)])

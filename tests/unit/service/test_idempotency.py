@@ -273,7 +273,7 @@ def test_a_key_expires_24_hours_after_its_first_call(bank: Sandbox) -> None:
     assert keyed(bank)(Bank.add, 6) == 11
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_slot_deletes_a_bounded_number_of_keys_and_the_rest_are_free_already(bank: Sandbox) -> None:
     count = 3 * IDEMPOTENCY_EXPIRIES_PER_SLOT_MAX
     for number in range(count):

@@ -84,7 +84,7 @@ def filled(monkeypatch, cluster_version=11):
     return sandbox
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("cluster_version", "is_bounded"), [(10, False), (11, True)])
 def test_no_lookup_computes_the_entries_of_other_rows(monkeypatch, cluster_version, is_bounded):
     sandbox, entries, most = filled(monkeypatch, cluster_version), [], 0
@@ -117,7 +117,7 @@ def test_a_kept_index_is_never_rewritten(monkeypatch):
     assert all(kept() == before for _ in steps(sandbox))
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_write_behind_the_cursor_can_show_that_an_index_has_changed(monkeypatch):
     sandbox = filled(monkeypatch)
     last = max(versions.migration.steps for versions in steps(filled(monkeypatch)) if versions.is_preparing)

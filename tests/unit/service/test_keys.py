@@ -60,7 +60,7 @@ def test_encoded_keys_sort_like_the_values_and_decode_to_them(hint: Any, data: s
             assert keys.encode(one).startswith(keys.encode(other)) == (one == other)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @settings(derandomize=True)
 @given(TEXT, TEXT)
 def test_a_prefix_selects_the_strings_that_start_with_it(text: str, prefix: str) -> None:

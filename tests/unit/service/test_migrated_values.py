@@ -73,7 +73,7 @@ def test_a_log_refuses_them_also_at_cluster_version_12():
         sandbox.call(Old.fees.append, 5)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_timer_with_such_a_value_is_converted_or_holds_the_activation_back():
     (sandbox := Sandbox(Cents())).call(Cents.put_later)
     with pytest.raises(replog.CommandFailed, match=r"calls prices\.put"):

@@ -130,7 +130,7 @@ def progress(sandbox):
     return dict(sandbox.rows(Old.done)), sandbox._applier.timers_pending
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "name"),
     [

@@ -117,7 +117,7 @@ def test_the_values_of_a_part_are_tried():
     sandbox.restart(Before())
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("new", "write", "reported"),
     [
@@ -137,7 +137,7 @@ def test_a_bad_write_before_any_step_succeeds_and_keeps_the_old_version(new, wri
         assert reported in versions(sandbox).migration.error
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_duplicates_that_are_repaired_meanwhile_do_not_pause_the_preparation():
     sandbox = deployed(numbers(value_of=abs, unique=True), *range(12))
     for _ in steps(sandbox):
@@ -187,20 +187,20 @@ def test_a_unique_value_that_changes_when_it_is_stored_is_refused():
     assert "by_value changes" in run(deployed(numbers(row=float, value_of=repr, unique=True), 1))
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_row_that_grows_beyond_the_limit_is_found_beforehand():
     sandbox = deployed(numbers(up=lambda text: bytes(int(text)), row=bytes), 2**24)
     assert "the limit" in run(sandbox)
     assert versions(sandbox).machine == 1
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_rows_that_grow_do_not_exceed_the_write_limit_of_a_step(monkeypatch):
     monkeypatch.setattr(migration, "STEP_KEYS_MAX", 256)
     assert run(deployed(numbers(up=lambda text: bytes(int(text)), row=bytes), *[2**23] * 9)) == ""
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("cluster_version", "rows_max"), [(11, 256), (12, 64)])
 def test_a_step_converts_few_rows_so_that_heartbeats_go_on(monkeypatch, cluster_version, rows_max):
     monkeypatch.setattr(migration, "STEP_KEYS_MAX", 256)
@@ -281,7 +281,7 @@ def test_corrected_code_computes_the_same_writes_while_the_preparation_is_paused
     assert len(found) == digests
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_finalizing_before_any_step_of_cluster_version_12_gives_the_same_rows_and_entries(monkeypatch):
     count = len(list(steps(expected := after_a_plain_machine({}))))
     monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 12)
@@ -447,7 +447,7 @@ def after_a_plain_machine(plain_keys):
     return sandbox
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_aborted", [False, True])
 def test_an_activation_deletes_only_its_own_keys(is_aborted):
     used, clean = after_a_plain_machine(PLAIN_KEYS), after_a_plain_machine({})

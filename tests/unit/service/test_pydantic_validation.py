@@ -229,7 +229,7 @@ class StrictDataclass:
     when: datetime
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_pydantic_gets_the_types_that_it_does_not_support_by_itself() -> None:
     assert echoed(Options, {"text": "a"}) == {"text": "a!"}
     assert echoed(Node[Marked], Node("a", (Node("b"),))) == Node("a!", (Node("b!"),))
@@ -433,7 +433,7 @@ def _allowed(value: Any, info: pydantic.ValidationInfo) -> Any:
     return value
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "validator",
     [

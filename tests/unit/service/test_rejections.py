@@ -174,7 +174,7 @@ def test_a_retry_after_a_restart_with_other_wording_gets_the_stored_rejection(fi
     assert nodes[0].applier.digest == nodes[1].applier.digest
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "count"), [(REPLIES_PIECE_BYTES, 20), (REPLY_BYTES_MAX, 2), (5000, 1100)])
 def test_the_size_of_a_rejection_decides_neither_which_commands_run_nor_their_groups(size: int, count: int) -> None:
     nodes = Node(Shop()), Node(raising(lambda: replog.Rejected("x" * size)))

@@ -291,7 +291,7 @@ def migrating(steps: int, **sizes: int) -> Sandbox:
     return sandbox
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 async def test_a_repair_after_any_step_of_a_migration_leaves_the_indexes_right() -> None:
     expected = state_of(migrating(100, a=17, c=5))
     for steps in range(100):

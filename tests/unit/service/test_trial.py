@@ -134,7 +134,7 @@ def test_a_call_that_only_a_row_after_the_sample_reaches_is_refused(kind, monkey
     assert "uuid5" in refusal(filled(), new(lambda name: User(name, IMPURE[kind](name) if name == "ann" else "")))
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_an_impure_conversion_of_an_empty_queue_is_refused():
     class Mailer(replog.Service, version=2):
         mails = Queue[str]()
@@ -316,7 +316,7 @@ def keep_a_result(sandbox):
     return job
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_kept_result_holds_back_code_that_would_misread_it():
     job = keep_a_result(sandbox := Sandbox(Charging()))
     for harmless in (charging(Extended), Charging):
@@ -332,7 +332,7 @@ def test_a_kept_result_holds_back_code_that_would_misread_it():
     sandbox.upgrade()
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("down", [lambda new: Receipt(new.cents), lambda new: Receipt()])
 def test_a_result_that_is_a_migrated_row_is_kept_as_the_old_code_keeps_it(down):
     old, deployed = Sandbox(Charging()), Sandbox(Charging())
@@ -342,13 +342,13 @@ def test_a_result_that_is_a_migrated_row_is_kept_as_the_old_code_keeps_it(down):
     assert old.digest == deployed.digest
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_kept_result_holds_back_a_migration_that_only_fills_a_default():
     keep_a_result(sandbox := Sandbox(Charging()))
     assert "charges.requeue" in refusal(sandbox, charging(Extended, lambda new: Receipt(new.fee), version=2))
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_result_that_cluster_version_12_has_kept_in_the_new_type_stays_readable():
     (sandbox := unfinalized(Charging(), 12)).restart(charging(Renamed, lambda new: Receipt(new.cents), version=2)())
     job = keep_a_result(sandbox)
@@ -418,7 +418,7 @@ def test_a_validator_may_read_the_clock_in_a_table_that_is_not_converted():
     assert sandbox.rows(Second.people) == {1: person}
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster_version", [12, 13])
 def test_a_kept_result_that_fits_both_types_is_never_converted_twice(cluster_version):
     @dataclass(frozen=True)

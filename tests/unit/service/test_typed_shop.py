@@ -71,7 +71,7 @@ def test_a_receipt_that_could_not_be_sent_is_sent_again(shop: Sandbox, monkeypat
     assert shop.call(Shop.receipts.scan) == []
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_charge_whose_replies_are_all_lost_is_voided_by_its_key(shop: Sandbox) -> None:
     class Mute(Bank):
         async def charge(self, customer: str, cents: int, *, key: int) -> str:

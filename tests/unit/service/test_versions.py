@@ -172,7 +172,7 @@ def test_new_code_behaves_like_the_old_until_it_is_activated(new: Any) -> None:
     assert upgraded.call(new.having, 7) == [1]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("new", [WithDown, WithPrevious])
 def test_calls_between_migration_steps_see_all_rows(new: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(migration, "STEP_KEYS_MAX", 2)

@@ -43,7 +43,7 @@ def read_or_refuse(data: bytes) -> list[object] | None:
         return None
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @given(st.binary(max_size=200))
 @example(b"GET / HTTP/1.1\r\n\r\n")
 @example(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")
@@ -52,7 +52,7 @@ def test_random_bytes_never_decode_to_a_message(data: bytes) -> None:
     assert not read_or_refuse(data)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @given(NAMES, st.data())
 def test_a_bit_flip_never_yields_a_different_message(name: str, data: st.DataObject) -> None:
     """The header checks and the payload checksum detect any flipped bit outside the kind byte."""
@@ -64,7 +64,7 @@ def test_a_bit_flip_never_yields_a_different_message(name: str, data: st.DataObj
         assert position // 8 == 2
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @given(NAMES, st.data())
 def test_a_partial_frame_yields_no_message_and_no_error(name: str, data: st.DataObject) -> None:
     """The prefix of a frame causes no error and yields no message."""
@@ -85,7 +85,7 @@ def checked(kind: Kind, payload: bytes) -> None:
     assert decode_payload(kind, encode_frame(kind, content)[HEADER_BYTES:], object) == content  # type: ignore[arg-type]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @given(KINDS, st.binary(max_size=300))
 @settings(max_examples=300)
 def test_any_payload_is_a_message_or_an_error(kind: Kind, payload: bytes) -> None:

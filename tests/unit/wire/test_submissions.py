@@ -97,7 +97,7 @@ def test_a_valid_submission_decodes_at_any_stack_depth(number: int) -> None:
         assert at_depth(depth, lambda: verdict(GOOD[number])) == SUBMISSIONS[number]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @given(st.binary(max_size=60), st.sampled_from([b"", *(good[:2] for good in GOOD)]))
 @example(b"\x01" + DEEP, b"\x96\x00")
 def test_decoding_any_bytes_raises_only_malformed_submission(data: bytes, start: bytes) -> None:
@@ -116,7 +116,7 @@ def test_a_mutated_submission_decodes_the_same_near_the_recursion_limit(good: by
     assert at_depth(stack_left(), lambda: verdict(bent)) == verdict(bent)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @given(st.integers(0, NUMBER_MAX), st.integers(1, NUMBER_MAX), st.integers(0, NUMBER_MAX), st.binary(max_size=9))
 def test_a_submission_with_numbers_in_range_round_trips(
     session: int, first: int, acknowledged: int, payload: bytes

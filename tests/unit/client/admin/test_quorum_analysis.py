@@ -78,7 +78,7 @@ def test_fault_tolerance_matches_brute_force_on_random_networks(monkeypatch: pyt
     assert network.survives() <= min(map(len, fatal)) - 1
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_the_analysis_finishes_for_101_voters() -> None:
     """The analysis finishes for 101 voters. A node's status can name any number of them."""
     missing = list(chain(combinations(range(1, 6), 2)))

@@ -242,7 +242,7 @@ def test_random_scenarios_cover_resends_and_new_sessions() -> None:
     assert repeats_met > 100
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_command_that_a_read_shows_as_not_applied_is_never_applied_later() -> None:
     """Despite refusals and leader changes, a command that a read shows as not applied is never applied later."""
     weights = {

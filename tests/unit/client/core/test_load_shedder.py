@@ -70,7 +70,7 @@ def test_a_lasting_overload_is_served_at_capacity(times: float, clients: int, ti
     assert counts["success"] >= 0.95 * 20 * CAPACITY_PER_S, counts
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_few_calls_are_late_when_the_overload_begins() -> None:
     counts = outcomes(lambda _: 2)
     assert counts["late"] < 0.01 * counts["success"], counts
@@ -154,13 +154,13 @@ def test_shedding_ends_although_the_round_trip_takes_most_of_the_timeout() -> No
     assert set(counts) == {"success"}
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_an_outage_ends_shedding_but_a_failover_does_not() -> None:
     assert not outcomes(lambda _: 3, speed=lambda at_s: at_s < 20, judged_s=(26, 30))
     assert not outcomes(lambda _: 10, speed=lambda at_s: not 30 < at_s < 32, judged_s=(25, 50))["late"]
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_exempt_calls_and_calls_without_a_deadline_are_admitted() -> None:
     assert not outcomes(lambda _: 3, timeouts_s=[math.inf])["shed"]
     with never_shed():

@@ -24,7 +24,7 @@ def report(node: DrivenNode, flush_ms: int, *, is_paced: bool = False) -> None:
     health.flush_ms, health.is_paced = flush_ms, is_paced
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("is_paced", "other_ms", "is_other_behind"),
     [(False, 10, False), (True, 3000, False), (True, 0, False), (True, 10, True)],

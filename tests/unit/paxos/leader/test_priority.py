@@ -39,7 +39,7 @@ class Prioritized(Drivers):
         return sum(isinstance(message, TransferLeadership) for node in self.nodes for _, message in node.sent)
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_leadership_moves_to_the_preferred_node_once_it_is_stable_and_stays_there() -> None:
     cluster = Prioritized(0, 1, 2)
     assert cluster.until(lambda: cluster.last.is_leading) >= WAIT_S - 0.2
@@ -54,7 +54,7 @@ def test_equal_priorities_cause_no_leadership_transfer() -> None:
     assert cluster.transfers == 0
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_a_flapping_preferred_node_never_gets_leadership() -> None:
     cluster = Prioritized(0, 0, 1)
     for _ in range(4):
@@ -83,7 +83,7 @@ def test_a_preferred_node_that_does_not_keep_up_never_gets_leadership(reports_la
     assert cluster.transfers == 0
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_the_wait_doubles_if_the_preferred_node_loses_leadership_again() -> None:
     cluster = Prioritized(0, 0, 1)
     first_s = cluster.until(lambda: cluster.last.driver.replica.fence)

@@ -187,7 +187,7 @@ def test_an_earlier_agreement_does_not_resolve_a_later_contradiction() -> None:
     assert role.contradiction is None
 
 
-@pytest.mark.slow(newest_python=True)
+@pytest.mark.slow
 def test_the_number_of_stored_digests_is_bounded() -> None:
     """A node keeps at most 1,024 digests of its own and 1,024 of peers, whichever slots the peers report."""
     role = divergence(N1, THREE)

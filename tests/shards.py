@@ -35,9 +35,13 @@ class _Worker:
     def pytest_ignore_collect(self, collection_path: Path, config: pytest.Config) -> bool | None:
         """Ignore the files of other shards, and leave the decision on all other paths to pytest."""
         name = collection_path.relative_to(config.rootpath).as_posix()
-        key = "forked" if name.startswith(self._forked) else name
-        is_foreign = name.endswith(".py") and zlib.crc32(key.encode()) % self._shard_count != self._shard
-        return is_foreign or None
+        return (name.endswith(".py") and self._shard_of(name) != self._shard) or None
+
+    def _shard_of(self, name: str) -> int:
+        """The last shard has the forked files, so it gets two of the other files where each other shard gets three."""
+        if name.startswith(self._forked):
+            return self._shard_count - 1
+        return zlib.crc32(name.encode()) % (3 * self._shard_count - 1) % self._shard_count
 
 
 class _Controller:

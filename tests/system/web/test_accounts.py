@@ -152,6 +152,7 @@ async def test_logging_out_everywhere_ends_sessions_on_other_devices(site: ShopS
     assert (await telephone.get("/orders")).location == "/sign-in?next=/orders"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", ["name", "password"])
 @pytest.mark.parametrize("button", [{}, {"new": "yes"}])
 async def test_overlong_credentials_are_rejected_before_normalization(

@@ -14,6 +14,7 @@ from .asgi_clients import FakeBrowser, ShopSite
 TEA = {"lines": [{"sku": "sencha", "quantity": 2}]}
 
 
+@pytest.mark.slow
 async def test_an_idempotency_key_places_one_order(site: ShopSite) -> None:
     """A retry with the same idempotency key returns the original response.
 
@@ -30,6 +31,7 @@ async def test_an_idempotency_key_places_one_order(site: ShopSite) -> None:
     assert len((await ann.get("/api/orders")).json["orders"]) == 2
 
 
+@pytest.mark.slow
 async def test_an_order_from_cart_to_delivery(site: ShopSite) -> None:
     """The customer pays the cart's total once, and only a merchant can ship the order."""
     ann, merchant = await site.customer(), await site.merchant()

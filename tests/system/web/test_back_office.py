@@ -94,6 +94,7 @@ async def test_a_refund_needs_confirmation_and_is_paid_once(
     assert site.log.shop.violations() == []
 
 
+@pytest.mark.slow
 async def test_a_manual_refund_is_recorded_for_the_confirmed_amount(site: ShopSite) -> None:
     shop, merchant, path = site.log.shop, await site.merchant(), "/desk/orders/o-1/refund"
     shop.do(PlaceOrder("o-1", "m-1", [Wanted("sencha", 2)]))
@@ -107,6 +108,7 @@ async def test_a_manual_refund_is_recorded_for_the_confirmed_amount(site: ShopSi
     assert shop.totals().currencies[0].refund_due_minor == 0
 
 
+@pytest.mark.slow
 async def test_the_payment_page_requires_an_address(site: ShopSite) -> None:
     ann = await site.customer()
     where = (await ann.send("POST", "/api/orders", json=NO_ADDRESS)).location[4:]
@@ -136,6 +138,7 @@ async def test_version_1_hides_and_refuses_features_that_need_an_upgrade(tmp_pat
     assert (await merchant.send("POST", f"/api{where}/shipping-refund")).json["code"] == "NeedsUpgrade"
 
 
+@pytest.mark.slow
 async def test_imported_history_is_listed_but_not_packed_or_sold(site: ShopSite) -> None:
     shop, merchant = site.log.shop, await site.merchant()
     apron = ImportedLine("APRON/S", 2, 2_900, "Linen apron")
@@ -159,6 +162,7 @@ async def test_imported_history_is_listed_but_not_packed_or_sold(site: ShopSite)
     assert sorted(await listed(merchant))[:3] == ["#2001", "2023/7?", "C-3"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sku", ["JUG 01/W", "CRÈME-1", "50%25=a;b", "#1?/stock"])
 async def test_a_product_with_an_imported_sku_is_sold_and_edited(site: ShopSite, sku: str) -> None:
     site.log.shop.do(ImportProduct(PutProduct(sku, "Jug", 1_299, "EUR"), stock=7))
@@ -273,6 +277,7 @@ async def test_the_packer_learns_of_a_new_address(
     assert (await merchant.post(action, ship="yes", **page.fields(action))).status == 303
 
 
+@pytest.mark.slow
 async def test_the_proposed_currency_is_one_of_the_catalogue(site: ShopSite) -> None:
     site.log.shop = ShopUnderTest(version=2)
     merchant = await site.merchant()

@@ -120,6 +120,7 @@ async def test_a_hung_provider_call_does_not_block_other_payments(
     assert site.payments() == {"good~1-500"}
 
 
+@pytest.mark.slow
 async def test_a_new_feed_follower_resumes_from_the_last_settled_event(
     site: ShopSite, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:

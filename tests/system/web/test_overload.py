@@ -38,6 +38,7 @@ async def test_a_password_change_finishes(site: ShopSite, monkeypatch: pytest.Mo
     assert (await ann.get("/account")).status == 503
 
 
+@pytest.mark.slow
 async def test_a_sign_up_merges_the_guest_cart(site: ShopSite, monkeypatch: pytest.MonkeyPatch) -> None:
     guest = site.visit()
     await guest.post("/cart", **{f"quantity:{await some_sku(site)}": "1"})
@@ -51,6 +52,7 @@ async def test_an_api_call_reads_its_result(site: ShopSite, monkeypatch: pytest.
     assert [(await ann.send("PUT", url, json={"quantity": 1})).status for _ in range(2)] == [200, 503]
 
 
+@pytest.mark.slow
 async def test_forgetting_a_customer_finishes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shop_sm.handlers.erasure.ERASED_PER_COMMAND_MAX", 1)
     site = await open_site(tmp_path, version=4)

@@ -88,6 +88,7 @@ async def test_login_merges_carts_and_keeps_the_larger_quantity(site: ShopSite) 
     assert {line["sku"]: line["quantity"] for line in cart["lines"]} == {"sencha": 3, "matcha": 2, "kyusu": 1}
 
 
+@pytest.mark.slow
 async def test_resubmitted_forms_give_one_order_and_one_payment(site: ShopSite) -> None:
     """Submitting the checkout and payment forms repeatedly gives one order and one payment."""
     visit = site.visit()
@@ -333,6 +334,7 @@ async def test_checkout_is_refused_after_a_currency_change(site: ShopSite) -> No
     assert (await ann.send("POST", "/api/orders", json=line | {"currency": "GBP"})).status == 201
 
 
+@pytest.mark.slow
 async def test_checkout_is_refused_after_a_product_is_renamed(site: ShopSite) -> None:
     """Checkout is refused if a product was renamed after the page was shown. An order keeps the confirmed name."""
     ann, merchant, shop = await site.customer(), await site.merchant(), site.log.shop
@@ -353,6 +355,7 @@ async def test_checkout_is_refused_after_a_product_is_renamed(site: ShopSite) ->
     assert [line["name"] for line in (await ann.get(f"/api{where}")).json["lines"]] == ["Morning mug, pink"]
 
 
+@pytest.mark.slow
 async def test_a_declined_card_may_be_followed_by_another(site: ShopSite) -> None:
     """After a declined card, the page says that nothing was charged, and its form starts a new attempt."""
     visit = site.visit()
@@ -395,6 +398,7 @@ async def test_a_provider_timeout_offers_a_retry_of_the_same_attempt(tmp_path: P
     assert answer.fields(pay) == form
 
 
+@pytest.mark.slow
 async def test_the_error_page_of_a_failed_payment_links_to_the_order(
     site: ShopSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -441,6 +445,7 @@ async def test_login_cannot_redirect_to_another_site(site: ShopSite, where: str)
     assert answer.location == "/"
 
 
+@pytest.mark.slow
 async def test_pages_enforce_access_control_and_escape_names(site: ShopSite) -> None:
     """A customer cannot see the merchant's pages or another customer's order, and names are HTML-escaped."""
     visit = site.visit()
@@ -552,6 +557,7 @@ async def test_a_cart_form_is_applied_atomically(site: ShopSite, monkeypatch: py
     assert (after["quantity:sencha"], after["quantity:kyusu"]) == ("2", "3")
 
 
+@pytest.mark.slow
 async def test_forms_loaded_before_an_upgrade_are_accepted(site: ShopSite) -> None:
     """Forms loaded before an upgrade are accepted, although they lack the fields that the new release added."""
     ann, merchant = await site.customer(), await site.merchant()

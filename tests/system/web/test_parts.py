@@ -263,6 +263,7 @@ async def test_a_zero_amount_needs_no_provider_call(tmp_path: Path, autojump_clo
     assert (await ann.get(there)).json["status"] == "paid"
 
 
+@pytest.mark.slow
 async def test_a_return_submitted_twice_restocks_the_item_once(site: ShopSite) -> None:
     """The merchant records a return on the order page. Submitting the form twice restocks the item once."""
     ann, merchant = await site.customer(), await site.merchant()
@@ -288,6 +289,7 @@ async def test_a_return_submitted_twice_restocks_the_item_once(site: ShopSite) -
     assert site.log.shop.violations() == []
 
 
+@pytest.mark.slow
 async def test_recording_a_return_again_under_another_reference_gets_409(site: ShopSite) -> None:
     """If two clerks record the same return under different references, the second gets 409 and the current count."""
     ann, merchant = await site.customer(), await site.merchant()
@@ -325,6 +327,7 @@ async def test_a_partial_cancellation_or_return_needs_lines_and_a_reference(site
     assert (await ann.get(where)).json["units"] == 1
 
 
+@pytest.mark.slow
 async def test_shipping_a_cancelled_order_gets_409(site: ShopSite) -> None:
     """Shipping an order that was cancelled during packing gets 409. Shipping a paid order twice is harmless."""
     ann, merchant = await site.customer(), await site.merchant()

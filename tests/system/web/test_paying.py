@@ -30,6 +30,7 @@ async def test_another_process_cannot_authorise_or_capture_a_released_payment(tm
     assert steps == ["authorised", "released"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["captured", "released"])
 async def test_two_processes_settle_a_payment_only_once(tmp_path: Path, step: str) -> None:
     """When two processes settle one payment at once, the second waits for the ledger lock and then adds nothing."""
@@ -42,6 +43,7 @@ async def test_two_processes_settle_a_payment_only_once(tmp_path: Path, step: st
     assert [json.loads(line)["what"] for line in ledger.read_text().splitlines()] == [step]
 
 
+@pytest.mark.slow
 async def test_the_provider_times_out_on_a_locked_ledger(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """If a backup or a stopped process holds the ledger's ``flock``, the provider times out instead of hanging."""
     monkeypatch.setattr(payments, "LEDGER_WITHIN_S", 0.1)

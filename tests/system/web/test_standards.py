@@ -57,6 +57,7 @@ async def test_preconditions_on_a_missing_product(site: ShopSite) -> None:
     assert statuses == [200, 412]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "url",
     ["/api/products", "/api/orders", "/api/cart", "/api/openapi.json", "/static/shop.css", "/pictures/tin-2f6b4f.svg"],

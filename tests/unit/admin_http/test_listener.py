@@ -129,6 +129,7 @@ async def test_head_has_no_body() -> None:
         assert (status, headers["content-length"], body) == (200, "19", b"")
 
 
+@pytest.mark.slow
 async def test_concurrent_status_requests_share_one_query(monkeypatch: pytest.MonkeyPatch) -> None:
     """Concurrent requests for ``/status.json`` share one status query."""
     monkeypatch.setattr("replog.admin_http.routes.time", SimpleNamespace(monotonic=trio.current_time))
@@ -157,6 +158,7 @@ def test_local_host_names_are_recognized_with_or_without_a_port(host: str, is_ow
     assert is_name_of_this_machine(host) is is_own
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "garbage",
     [

@@ -296,6 +296,7 @@ def test_the_python_version_and_the_release_change_the_fingerprint(monkeypatch: 
     assert fingerprint_of(StateMachine, "1.0") != before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["no_such_module", "typed_in", __name__])
 def test_a_class_without_a_file_is_a_doubt(module: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "typed_in", ModuleType("typed_in"))

@@ -142,6 +142,7 @@ def change_or_report_settings(state: State, command: Command) -> bytes:
     return f"{deepest()} {decimal.Decimal(1) / 3} {was_rounded} {VARIABLE.get()} {digits}".encode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("left", LEFT_BEHIND)
 def test_interpreter_state_does_not_leak_between_commands(left: bytes) -> None:
     """Otherwise a reply would depend on where the clock interrupted the slot, and replicas would diverge."""

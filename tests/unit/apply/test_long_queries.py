@@ -181,6 +181,7 @@ def may_poll(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
     return event
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["BLOCKED_POLLS_MAX", "BUSY_POLLS_MAX", "POLLS_MAX"])
 def test_a_suspended_call_releases_the_lock_that_its_owner_waits_for(
     limit: str, may_poll: threading.Event, monkeypatch: pytest.MonkeyPatch

@@ -29,6 +29,7 @@ OWN = ("untouched", "put", "deleted")
 CASES = list(itertools.product(STORED, OWN))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_reverse", [False, True])
 def test_a_scan_merges_staged_writes_with_stored_rows(is_reverse: bool) -> None:
     """The test tries every combination of four keys that are stored or absent, and put, deleted or untouched."""

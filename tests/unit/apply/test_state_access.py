@@ -78,6 +78,7 @@ def test_an_unstorable_write_fails_only_its_command(wrong: str, kind: str, tmp_p
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 def test_a_key_and_value_of_the_maximum_size_are_stored(kind: str, tmp_path: Path) -> None:
     """The limits are inclusive, and both stores can hold a key and a value of the maximum size."""

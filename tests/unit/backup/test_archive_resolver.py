@@ -103,6 +103,7 @@ def check_seed(seed, logs, folder, restore):
     return "early" if restored.gap else "complete"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds",
     [range(30), pytest.param(range(30, 5000), marks=pytest.mark.long)],
@@ -312,5 +313,6 @@ def resolve_headers(count):
     assert ArchiveResolver(listing, "c", 0, 0).sweep().last_slot == count
 
 
+@pytest.mark.slow
 def test_resolving_is_linear_in_the_number_of_segments():
     assert count_lines(lambda: resolve_headers(800)) < 8.2 * count_lines(lambda: resolve_headers(100))

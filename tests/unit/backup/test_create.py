@@ -82,6 +82,7 @@ def test_a_backup_times_out_without_a_leader(quick_path: Path, monkeypatch: pyte
     assert not list(quick_path.glob("saved/*.backup"))
 
 
+@pytest.mark.slow
 def test_a_backup_skips_a_node_that_does_not_catch_up(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The backup skips a node that does not catch up, and tries disconnected nodes last, even a learner."""
     monkeypatch.setattr(create, "READY_S", 0.3)

@@ -113,6 +113,7 @@ def test_history_has_each_write_of_the_row_and_no_undone_one(replog: Replog, new
     assert [(one["slot"], one["offset"]) for one in done.fields["writes"][:3]] == [(3, 0), (3, 2), (3, 5)]
 
 
+@pytest.mark.slow
 def test_history_has_a_repair_but_not_a_refused_one(replog: Replog, new_log: NewLog) -> None:
     log, key = new_log(Billing()), Billing.invoices.only(1).watch_prefix
     log.submit(create(1))

@@ -103,6 +103,7 @@ def test_install_replaces_the_state_and_compacts_the_log(quick_path: Path, backu
         opened.close()
 
 
+@pytest.mark.slow
 def test_a_refused_install_keeps_the_state(quick_path: Path, backup: Path) -> None:
     """The install refuses another cluster's backup, a running node and a corrupt backup, and keeps the state."""
     with pytest.raises(Refused, match="belongs to"):
@@ -137,6 +138,7 @@ def test_a_backup_of_another_cluster_with_the_same_name_is_refused(
     assert not (directory / "state").exists()
 
 
+@pytest.mark.slow
 def test_a_backup_of_a_later_and_longer_log_is_refused(quick_path: Path) -> None:
     """The genesis reveals another cluster's backup even when its log times are plausible."""
     life = sample_history(quick_path / "other", commands=15, began_later_ms=3_600 * SECOND_MS)
@@ -146,6 +148,7 @@ def test_a_backup_of_a_later_and_longer_log_is_refused(quick_path: Path) -> None
         install_backup(quick_path / "other.backup", logged(quick_path / "n3"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_told", [True, False])
 def test_with_an_empty_log_install_checks_the_genesis_of_the_state(
     quick_path: Path, backup: Path, is_told: bool
@@ -167,6 +170,7 @@ def test_with_an_empty_log_install_checks_the_genesis_of_the_state(
         install_backup(backup, directory)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_its_own", [True, False])
 def test_without_a_state_install_checks_the_genesis_file(quick_path: Path, backup: Path, is_its_own: bool) -> None:
     """If the node has no state and its log starts after the backup's slot, the genesis file decides."""
@@ -197,6 +201,7 @@ def test_a_witness_is_refused(quick_path: Path, backup: Path) -> None:
         install_backup(backup, logged(quick_path / "n3", membership=membership))
 
 
+@pytest.mark.slow
 def test_a_backup_older_than_the_compaction_point_is_refused(quick_path: Path, backup: Path) -> None:
     """The install refuses a backup that is older than the log's compaction point.
 

@@ -104,12 +104,14 @@ def test_recovery_stops_at_a_gap_after_the_backup(quick_path: Path, survivor: Pa
     assert "Slots 7 to 10 survive and can be replayed on a backup of slot 6 or later" in plan.says[-1]
 
 
+@pytest.mark.slow
 def test_the_backup_is_unused_if_the_nodes_data_suffices(quick_path: Path) -> None:
     """The plan does not use the backup if the node's own data is enough."""
     directory = logged(quick_path / "n3", membership=FIVE)
     assert not make_plan([directory], backup=write_sample_backup(quick_path / "one.backup", 8)).begins_with
 
 
+@pytest.mark.slow
 def test_recovery_is_refused_if_a_quorum_survives_even_with_a_backup(quick_path: Path) -> None:
     """Recovery is refused if a quorum survives, even with a backup, because no new cluster is needed."""
     backup = write_sample_backup(quick_path / "one.backup", 8)
@@ -146,6 +148,7 @@ def test_a_corrupt_backup_is_reported_during_planning(quick_path: Path, survivor
         make_plan([survivor], backup=backup)
 
 
+@pytest.mark.slow
 def test_a_corrupt_backup_that_is_not_needed_is_a_warning(quick_path: Path) -> None:
     backup = write_sample_backup(quick_path / "one.backup", 8)
     os.truncate(backup, backup.stat().st_size - 1)
@@ -153,6 +156,7 @@ def test_a_corrupt_backup_that_is_not_needed_is_a_warning(quick_path: Path) -> N
     assert (plan.through, backup.name in plan.warnings[0]) == (10, True)
 
 
+@pytest.mark.slow
 def test_recovery_warns_of_a_longer_archive_and_ignores_a_namesake(quick_path: Path) -> None:
     plan, warnings = make_plan([logged(quick_path / "n3", membership=FIVE)]), []
     for commands, later_ms in ((13, 0), (20, -3_600 * SECOND_MS)):
@@ -186,6 +190,7 @@ def test_a_directory_with_an_unreadable_log_gives_its_state(quick_path: Path, su
     assert recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())[1].digest == digest
 
 
+@pytest.mark.slow
 def test_a_state_without_its_log_must_be_of_the_same_cluster(quick_path: Path, survivor: Path) -> None:
     without_log(broken := quick_path / "n2", 7, later_ms=SECOND_MS)
     with pytest.raises(Refused, match="two clusters with the same name"):

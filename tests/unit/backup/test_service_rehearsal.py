@@ -98,6 +98,7 @@ def test_a_broken_migration_fails_the_rehearsal(replog: Replog, log: Log, machin
     assert (done.code, "FAILED" in done.out, problem in done.out) == (1, True, True), done.out
 
 
+@pytest.mark.slow
 def test_a_duplicate_fails_the_rehearsal_where_the_cluster_would_accept_it(
     replog: Replog, new_log: Callable[..., Log]
 ) -> None:
@@ -139,6 +140,7 @@ class Yearly(BillingV2):
     by_year = BillingV2.invoices.index(lambda _: min(2000, date.today().year), since=2)
 
 
+@pytest.mark.slow
 def test_the_warning_of_the_trial_is_reported(replog: Replog, log: Log) -> None:
     done = rehearse(replog, log, Yearly, "--activate", "--json")
     (warning,) = done.fields["activation"]["warnings"]

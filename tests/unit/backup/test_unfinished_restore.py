@@ -91,6 +91,7 @@ def test_the_saved_state_is_not_taken_past_the_target(history: History, slot: in
     assert history.restore(Ledger, **limit) == history.digests[slot]
 
 
+@pytest.mark.slow
 def test_the_restore_of_another_backup_starts_over(history: History) -> None:
     assert history.saved_slot_after(Ledger) == history.saved_slot_after(Changed, "other.backup") == 6
 
@@ -117,6 +118,7 @@ def test_a_run_that_meets_a_version_which_its_build_lacks_saves_its_state(quick_
     assert check_backup(directory / UNFINISHED_RESTORE_FILE)[0].slot == 5
 
 
+@pytest.mark.slow
 def test_the_saved_state_is_not_taken_past_the_end_of_the_archive(history: History) -> None:
     history.saved_slot_after(Ledger)
     history.replace_archive({5: history.log[5]})
@@ -131,6 +133,7 @@ def test_the_saved_state_does_not_continue_with_another_log(history: History) ->
         history.restore(Ledger)
 
 
+@pytest.mark.slow
 def test_a_restore_does_not_delete_its_own_input(history: History) -> None:
     history.saved_slot_after(Ledger)
     with pytest.raises(Refused, match="not empty"):
@@ -154,6 +157,7 @@ def test_a_restore_does_not_delete_an_input_that_is_named_through_a_link(history
     assert history.saved.exists()
 
 
+@pytest.mark.slow
 def test_a_restore_without_an_archive_deletes_the_saved_state_only_if_it_succeeds(history: History) -> None:
     history.saved_slot_after(Ledger)
     restore = partial(restore_backup, directory=history.saved.parent, node=1, founders=(1,))

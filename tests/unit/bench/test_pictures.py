@@ -154,6 +154,7 @@ def test_a_bars_segments_are_scaled_to_the_median_total() -> None:
     assert widths[0] / widths[1] == pytest.approx(11 / 5)
 
 
+@pytest.mark.slow
 def test_shorter_panels_mark_where_their_measurement_ended() -> None:
     """A column spans its longest gap, and shorter panels mark where their measurement ended."""
     facts = [

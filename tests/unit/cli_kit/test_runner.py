@@ -169,6 +169,7 @@ def test_a_commands_return_value_is_the_exit_code(capsys: pytest.CaptureFixture[
     assert (run(app, ["three"]), run(app, ["nothing"])) == (3, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "mentions"),
     [

@@ -94,6 +94,7 @@ async def test_a_nan_or_negative_timeout_raises_value_error(timeout: float) -> N
                 await call()
 
 
+@pytest.mark.slow
 async def test_the_default_timeout_comes_from_client_options() -> None:
     """A call without a timeout uses ``ClientOptions.timeout_s``."""
     async with connect(NOBODY, options=ClientOptions(timeout_s=0.1)) as client:
@@ -313,6 +314,7 @@ async def test_closing_the_client_fails_a_follow_in_its_handshake() -> None:
             is_closed.set()
 
 
+@pytest.mark.slow
 async def test_a_shielded_call_works_in_a_cancelled_connect_block() -> None:
     """A shielded call in a cancelled ``connect`` block works like any other, for example to release a lock."""
     ends: list[str] = []
@@ -471,6 +473,7 @@ def test_an_exception_in_the_connect_block_propagates_unchanged(failure: type[Ba
     assert caught.value is raised
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_used", [True, False])
 def test_an_exception_group_in_the_connect_block_propagates_unchanged(is_used: bool) -> None:
     """The ``ExceptionGroup`` of an asyncio task group propagates unchanged, with or without a pending call."""
@@ -632,6 +635,7 @@ async def test_the_client_stays_usable_after_ctrl_c_at_the_start_of_a_call(monke
             assert made in ([b"a", b"c"], [b"a", b"b", b"c"])
 
 
+@pytest.mark.slow
 async def test_closing_a_blocking_log_ends_a_waiting_iteration() -> None:
     """Closing a blocking log from another thread ends a waiting iteration. A second ``close`` is harmless."""
 
@@ -648,6 +652,7 @@ async def test_closing_a_blocking_log_ends_a_waiting_iteration() -> None:
             await trio.to_thread.run_sync(program, node.address, abandon_on_cancel=True)
 
 
+@pytest.mark.slow
 def test_a_blocking_log_can_be_read_again_after_an_outage() -> None:
     """A blocking log can be read again after ``Unavailable``, like the async one. A generator would end instead."""
     with blocking.connect(NOBODY, options=ClientOptions(timeout_s=0.1)) as client:

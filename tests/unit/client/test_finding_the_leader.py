@@ -110,6 +110,7 @@ async def test_the_error_says_what_is_wrong_with_each_node(script: Script, reaso
         assert re.search(reason, str(caught.value))
 
 
+@pytest.mark.slow
 async def test_the_client_keeps_waiting_for_a_slow_node_that_answers_pings() -> None:
     """The client keeps waiting for a node that answers pings, and resends nothing."""
     is_late = trio.Event()
@@ -192,6 +193,7 @@ async def test_cancelling_a_call_does_not_affect_the_connection_or_later_calls()
         assert node.connections_accepted == 1
 
 
+@pytest.mark.slow
 async def test_a_patient_client_leaves_a_silent_node_once_another_leads(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(AdaptiveTimeout, "times", lambda *_: 1000)
     async with scripted_nodes(greets_and_hangs, leads, refuses) as nodes, connect([nodes[0].address]) as client:

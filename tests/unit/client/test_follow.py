@@ -288,6 +288,7 @@ async def test_follow_continues_after_compaction_through_the_last_read_entry() -
         assert await read_slots([node.address], 3) == [1, 2, 3]
 
 
+@pytest.mark.slow
 async def test_follow_stays_connected_to_an_idle_node() -> None:
     """``follow`` stays connected to an idle node that answers pings."""
     async with scripted_nodes(sends_slots(1)) as (node,), connect([node.address], options=QUICK) as client:
@@ -316,6 +317,7 @@ async def hangs(connection: ScriptedConnection) -> None:
     await connection.receive()
 
 
+@pytest.mark.slow
 async def test_follow_raises_compacted_even_if_some_nodes_hang() -> None:
     """``follow`` raises ``Compacted`` even if some nodes hang.
 
@@ -330,6 +332,7 @@ async def test_follow_raises_compacted_even_if_some_nodes_hang() -> None:
             await anext(client.follow(1))
 
 
+@pytest.mark.slow
 async def test_follow_tries_every_member_for_a_compacted_slot() -> None:
     """``follow`` tries every member for a slot that other members have compacted."""
     async with scripted_nodes(has_compacted, has_compacted, hangs, sends_slots(1)) as nodes:
@@ -399,6 +402,7 @@ async def count_unavailable_polls(entries: AsyncIterator[LogEntry], count: int) 
     return outages
 
 
+@pytest.mark.slow
 async def test_polling_an_idle_log_reports_no_outage() -> None:
     """Polling an idle log for longer than ``timeout_s`` reports no outage."""
     options = ClientOptions(timeout_s=0.2)

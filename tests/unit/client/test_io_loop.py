@@ -58,6 +58,7 @@ def test_a_cancelled_call_does_not_affect_the_rest_of_its_batch(run: Run) -> Non
     }
 
 
+@pytest.mark.slow
 def test_a_refused_request_is_resent_after_the_backoff(run: Run) -> None:
     async def refuses_twice(connection: ScriptedConnection) -> None:
         connection.welcome()
@@ -111,6 +112,7 @@ def test_the_client_stops_sending_while_the_socket_is_backed_up(run: Run) -> Non
     assert node.commands[-1].payloads == [b"last"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["take", "on_messages"])
 def test_a_bug_in_a_callback_fails_only_that_client(run: Run, method: str, monkeypatch: pytest.MonkeyPatch) -> None:
     working = getattr(ClientProtocol, method)

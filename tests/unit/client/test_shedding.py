@@ -53,6 +53,7 @@ def overload(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LoadShedder, "refusal", lambda self, now_s, _, until_s: refusal(self, now_s, 1_000, until_s))
 
 
+@pytest.mark.slow
 async def test_an_async_client_pauses_before_it_raises_and_sends_only_exempt_calls(overload: None) -> None:
     async with scripted_nodes(leads) as (node,), replog.connect([node.address]) as client:
         for call in client.submit, client.query:

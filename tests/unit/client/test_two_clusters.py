@@ -128,6 +128,7 @@ async def test_a_redirect_to_an_address_of_the_second_cluster_is_not_followed(ge
     assert (len(first.commands), second.commands) == (1, [])
 
 
+@pytest.mark.slow
 async def test_a_new_client_of_both_clusters_uses_the_one_that_most_endpoints_belong_to() -> None:
     async with scripted_nodes(leader(lone_founder()), leader(survivor(2)), leader(survivor(3))) as nodes:
         while nodes[0].connections_accepted < 3:  # a client starts at a random endpoint

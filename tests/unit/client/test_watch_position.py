@@ -108,6 +108,7 @@ def test_undecodable_changes_are_reported_table_by_table() -> None:
     assert rows(next(watch)) == [("notes", 1, False)]
 
 
+@pytest.mark.slow
 def test_a_new_thread_is_not_mistaken_for_the_ended_one_that_took_the_batch() -> None:
     """The system reuses the ids of threads, and Python those of tasks."""
     sandbox = Sandbox(Sales())

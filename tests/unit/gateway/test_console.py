@@ -126,6 +126,7 @@ def test_every_key_links_to_its_row(site: Site) -> None:
     assert ['data-key="row">1<' in site.get(link).html for link in links] == [True] * 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "page",
     [
@@ -239,6 +240,7 @@ def test_a_table_with_an_underscore_is_hidden_whatever_its_stored_name() -> None
     assert [site.get(page).status for page in pages] == [404, 404, 404]
 
 
+@pytest.mark.slow
 def test_the_logs_have_their_positions_and_lead_to_their_newest_records(site: Site) -> None:
     page = site.get("logs")
     assert page.rows == [["events", "3", "2", "4", "3", "0"], ["refunds", "0", "none", "0", "none", "none"]]

@@ -243,6 +243,7 @@ async def test_a_slow_tcp_connect_extends_the_handshake_timeout(monkeypatch: pyt
         link.close()
 
 
+@pytest.mark.slow
 async def test_a_slow_dns_lookup_does_not_extend_the_handshake_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow DNS lookup does not extend the handshake timeout, so a hung node is abandoned as quickly as usual."""
     look_up = dialing.NAMES.addresses_of
@@ -256,6 +257,7 @@ async def test_a_slow_dns_lookup_does_not_extend_the_handshake_timeout(monkeypat
         await dial(f"{LIVE}:{listener.getsockname()[1]}", b"", "", timeout_s=0.2)
 
 
+@pytest.mark.slow
 async def test_a_handshake_timeout_names_a_hung_node_and_a_slow_network_as_causes() -> None:
     """A handshake timeout names both possible causes, a hung node and a slow network.
 

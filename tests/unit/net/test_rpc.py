@@ -43,6 +43,7 @@ async def test_a_failed_request_reports_a_readable_reason(mood: str, problem: st
     assert (answer.reply, answer.problem) == (None, problem)
 
 
+@pytest.mark.slow
 async def test_a_hung_node_is_distinguished_from_an_unreachable_host() -> None:
     """A hung process is reported as such, because its kernel still accepts connections."""
     with fake_cluster(1) as (node,):

@@ -192,6 +192,7 @@ async def test_a_query_that_raises_returns_the_error(tmp_path: Path) -> None:
         assert await client.query(b"a") == b"0"
 
 
+@pytest.mark.slow
 async def test_an_unknown_consistency_level_raises_value_error(tmp_path: Path) -> None:
     """The client rejects an unknown consistency level with ``ValueError``."""
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:

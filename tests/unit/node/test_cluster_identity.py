@@ -137,6 +137,7 @@ async def test_a_joining_node_knows_the_genesis_before_it_has_a_log(tmp_path: Pa
         assert newcomer.status().applied_through == 0
 
 
+@pytest.mark.slow
 async def test_an_empty_state_gets_the_genesis_from_the_data_directory(tmp_path: Path) -> None:
     """An empty state gets the genesis from the data directory's file, because the log may no longer start at slot 1."""
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:

@@ -264,6 +264,7 @@ def estimates(cold, monkeypatch):
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batch", [1, 200])
 def test_the_trial_runs_of_submissions_on_a_full_disk(cold, estimates, batch):
     commands = [request(Tickets.clear, number * 37 % cold.count) for number in range(400)]
@@ -280,6 +281,7 @@ def test_the_trial_runs_of_submissions_on_a_full_disk(cold, estimates, batch):
     assert all(estimate.growth_bytes < 0 for estimate in estimates)
 
 
+@pytest.mark.slow
 def test_the_trial_run_of_due_timers_on_a_full_disk(cold, estimates, monkeypatch):
     replica = type(cold.node.driver.replica)
     monkeypatch.setattr(replica, "is_refusing_for_space", True)
@@ -385,6 +387,7 @@ def test_the_timer_check_of_an_activation(tmp_path, monkeypatch, is_broken):
         cold.check()
 
 
+@pytest.mark.slow
 def test_the_clock_changes_no_result_of_a_command(tmp_path, monkeypatch):
     """Batches of rows end at random, while commands scan and write. The store in memory has no clock."""
 

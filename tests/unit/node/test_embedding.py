@@ -133,6 +133,7 @@ async def test_an_embedded_replica_has_the_client_api_and_keeps_data_on_reopen(
         assert (await replica.submit(b"a")).reply == b"3"
 
 
+@pytest.mark.slow
 async def test_a_stale_read_from_a_witness_raises_unavailable(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -247,6 +248,7 @@ async def test_a_replica_failure_cancels_the_block_and_raises_its_error(
             await trio.sleep_forever()
 
 
+@pytest.mark.slow
 async def test_a_replica_logs_its_failure_immediately(tmp_path: Path, unused_ports: list[int]) -> None:
     """A replica logs its failure immediately, because the program may notice the failure only later."""
     config = formatted(tmp_path, 1, unused_ports[:1])
@@ -309,6 +311,7 @@ async def test_an_unformatted_directory_is_refused(tmp_path: Path, unused_ports:
         await opened(config_of(tmp_path, 1, unused_ports))
 
 
+@pytest.mark.slow
 async def test_a_configuration_that_omits_founders_is_refused(tmp_path: Path, unused_ports: list[int]) -> None:
     """A node refuses to start if its configuration omits founders, because other members form no valid quorum."""
     config = formatted(tmp_path, 1, unused_ports)
@@ -328,6 +331,7 @@ async def test_a_removed_node_needs_no_address(tmp_path: Path, unused_ports: lis
             await replog.run_replica(configs[1], Ledger())
 
 
+@pytest.mark.slow
 async def test_binding_to_the_ipv6_wildcard_also_accepts_ipv4(tmp_path: Path, unused_ports: list[int]) -> None:
     """Binding to ``[::]`` also accepts IPv4 connections, because users write it to mean every address."""
     config = attrs.evolve(formatted(tmp_path, 1, unused_ports[:1]), bind=f"[::]:{unused_ports[0]}", insecure=True)
@@ -381,6 +385,7 @@ async def test_each_listen_error_has_its_own_advice(
     assert os.strerror(code) in str(caught.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "words"),
     [

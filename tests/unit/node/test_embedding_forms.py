@@ -346,6 +346,7 @@ def test_leadership_returns_to_the_replica_with_the_highest_priority(tmp_path: P
 # --- starting, failing and stopping under asyncio ---
 
 
+@pytest.mark.slow
 def test_a_failure_cancels_the_block_once_and_is_raised(single: replog.ReplicaConfig) -> None:
     cleaned_up = []
 
@@ -440,6 +441,7 @@ def test_a_blocking_replica_serves_many_threads_and_reports_its_terms(single: re
         replica.query(b"a", consistency="stale")
 
 
+@pytest.mark.slow
 def test_a_failure_interrupts_a_blocking_with_block_in_the_main_thread(single: replog.ReplicaConfig) -> None:
     def embed() -> None:
         with blocking.open_replica(single, Ledger()) as replica:

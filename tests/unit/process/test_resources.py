@@ -120,6 +120,7 @@ def test_opening_files_raises_lacking_while_a_resource_is_exhausted(
     directory.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folder", ["", "log", "state"])
 def test_a_read_only_file_system_gives_advice_to_remount(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, folder: str

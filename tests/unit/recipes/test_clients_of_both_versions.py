@@ -202,6 +202,7 @@ def test_nodes_convert_for_a_previous_class_only_from_cluster_version_14():
     assert (after.call(old.log.append, 2), sandbox.call(old.log.append, 3)) == (2, 3)
 
 
+@pytest.mark.slow
 def test_a_client_does_not_convert_for_nodes_that_ignore_its_version_bound():
     old, new = services("unit", True)
     sandbox = unfinalized(old(), 11)

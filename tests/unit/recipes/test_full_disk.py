@@ -90,6 +90,7 @@ def node() -> Node:
     return Node()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("full", ["log", "state"])
 def test_a_worker_drains_a_queue_through_every_state_of_a_job(node: Node, full: str) -> None:
     mails, job_id = App.mails, node.call(App.mails.push, b"")

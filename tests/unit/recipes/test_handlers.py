@@ -253,6 +253,7 @@ def test_the_exception_of_a_handler_lasts_as_long_as_its_marker(action: str, mon
     assert list(app._store.scan_records(PREFIX)) == []
 
 
+@pytest.mark.slow
 def test_a_job_that_cannot_be_decoded_waits_with_a_marker() -> None:
     refused: set[int] = set()
 
@@ -285,6 +286,7 @@ def test_nobody_outside_can_call_a_handler(app: Sandbox) -> None:
         app.submit(msgspec.msgpack.encode(("failed", {})))
 
 
+@pytest.mark.slow
 def test_a_worker_that_cannot_send_a_result_gets_no_job(app: Sandbox) -> None:
     class Old(replog.Service):
         charges = Queue[str]()

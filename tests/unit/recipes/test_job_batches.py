@@ -250,6 +250,7 @@ def test_a_result_is_sent_as_it_was_when_its_block_ended() -> None:
     run("asyncio", body, lambda _: Sandbox(Lists()))
 
 
+@pytest.mark.slow
 def test_a_subclass_can_refill_an_empty_queue_in_a_batch() -> None:
     class Refilling(Queue):
         @replog.command

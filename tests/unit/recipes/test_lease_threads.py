@@ -50,6 +50,7 @@ def test_short_jobs_start_no_thread_of_their_own(
     assert len(names) < 20
 
 
+@pytest.mark.slow
 def test_a_thread_that_gives_up_at_the_time_limit_fails_its_job(client: BlockingSandboxClient) -> None:
     client.call(App.quick.push, "hangs")
     for job in App.quick.jobs(client):

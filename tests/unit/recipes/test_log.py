@@ -79,6 +79,7 @@ def test_a_cursor_of_another_history_is_refused(trimmed: int) -> None:
             pytest.fail("the block must not begin")
 
 
+@pytest.mark.slow
 def test_a_trim_keeps_what_the_checkpoint_needs() -> None:
     sandbox = filled()
     with NOTES.replicate(sandbox, ListStore()) as replicated:
@@ -149,6 +150,7 @@ def test_chunks_shrink_to_the_command_limit() -> None:
         assert (second.texts, second.restores) == (first.texts, 1)
 
 
+@pytest.mark.slow
 def test_a_page_is_bounded_and_a_record_that_no_page_could_hold_is_refused() -> None:
     sandbox = Sandbox(Journal(), command_bytes_max=2**24)
     sandbox.call(Journal.blobs.extend, [bytes(200_000)] * 5)
@@ -192,6 +194,7 @@ def test_closing_a_reader_ends_the_thread_that_waits() -> None:
     assert done.result() is None
 
 
+@pytest.mark.slow
 @on_both_loops
 def test_a_waiting_reader_sends_no_queries(backend: str, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
@@ -269,6 +272,7 @@ def test_threads_get_their_own_results_from_one_store_thread() -> None:
         replicated.submit(Note("late"))
 
 
+@pytest.mark.slow
 @on_both_loops
 def test_a_submit_that_a_checkpoint_overtakes_reports_its_position(backend: str) -> None:
     async def main() -> None:
@@ -344,6 +348,7 @@ def test_a_snapshot_that_is_returned_instead_of_written_trims_nothing() -> None:
     assert len(sandbox.call(NOTES.read)) == 3
 
 
+@pytest.mark.slow
 def test_no_record_is_applied_during_a_snapshot_whose_caller_was_cancelled() -> None:
     async def main() -> None:
         written = asyncio.Future[None]()
@@ -463,6 +468,7 @@ def test_a_record_wakes_only_the_task_that_submitted_it() -> None:
     assert steps.count <= 40 * 5
 
 
+@pytest.mark.slow
 def test_a_new_version_drops_a_log_by_its_name() -> None:
     class Without(replog.Service, version=2, previous=Journal, drops=["notes", "positions"]):
         blobs = Log[bytes]()

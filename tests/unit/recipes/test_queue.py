@@ -416,6 +416,7 @@ def test_new_methods_and_arguments_fail_until_finalized(method: Any, arguments: 
     app.call(method, **arguments)
 
 
+@pytest.mark.slow
 def test_the_old_rules_hold_until_finalized() -> None:
     app = unfinalized(App())
     push(app, 2)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+import pytest
+
 from replog.apply.metadata import read_restored
 from replog.recipes import Store
 from replog.testing import Sandbox
@@ -19,6 +21,7 @@ def new_ids(sandbox: Sandbox) -> list[int]:
     return [sandbox.call(Store.queue.push, "job"), token, sandbox.call(Store.kv.put, "key", "value")]
 
 
+@pytest.mark.slow
 def test_ids_jump_at_each_restore_even_if_the_clock_stands_still() -> None:
     sandbox = Sandbox(Store())
     before = new_ids(sandbox)

@@ -648,6 +648,7 @@ async def test_a_slow_store_catches_up_although_checkpoints_are_due(
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_an_upload_that_outlasts_its_first_hold_stays_the_only_one(autojump_clock, events, sandbox, monkeypatch):
     monkeypatch.setattr(checkpoint_transfer, "CHECKPOINT_CHUNK_BYTES", 4)
     stores, second = [Counting(), Counting()], timedelta(seconds=1)

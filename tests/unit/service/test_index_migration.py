@@ -128,6 +128,7 @@ def test_a_write_behind_the_cursor_can_show_that_an_index_has_changed(monkeypatc
     sandbox._check_invariants()
 
 
+@pytest.mark.slow
 def test_a_migration_that_began_below_cluster_version_11_keeps_its_rules(monkeypatch):
     sandbox = filled(monkeypatch, cluster_version=10)
     for versions in steps(sandbox):

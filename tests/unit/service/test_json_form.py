@@ -242,6 +242,7 @@ def test_schema_accepts_exactly_what_the_parser_accepts() -> None:
                 inputs.validate(candidate)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hint", "limits"),
     [

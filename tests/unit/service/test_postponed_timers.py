@@ -185,6 +185,7 @@ def test_cluster_version_11_keeps_its_results(monkeypatch):
     assert (progress(sandbox), list(map(type, sandbox.timer_failures))) == (({}, 0), [ValueError])
 
 
+@pytest.mark.slow
 def test_a_job_that_up_refuses_blocks_no_other_and_runs_after_a_rollback():
     sandbox = Sandbox(Old())
     for code in ("x", "1"):

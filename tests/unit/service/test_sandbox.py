@@ -156,6 +156,7 @@ def test_queries_and_checks_do_not_see_the_decimal_context_of_the_program() -> N
         sandbox.restart()
 
 
+@pytest.mark.slow
 def test_the_reply_to_a_query_has_the_limit_of_a_node() -> None:
     class Export(replog.Service):
         @replog.query

@@ -232,6 +232,7 @@ def test_an_up_that_reads_a_dropped_table_gets_its_rows_and_a_warning():
     assert "finalize" in refusal(filled(12), code)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "up",
     [

@@ -209,6 +209,7 @@ def test_a_count_needs_a_node_that_can_read_the_open_orders(
     assert (run_import("product", TEA.format(9), "--counted-as", "next").code, log.shop.stock("tea")[0]) == (4, 5)
 
 
+@pytest.mark.slow
 def test_a_short_count_is_reported_and_needs_a_new_reference(
     log: MemoryLog, run_import: Import, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -473,6 +473,7 @@ def test_a_refund_or_payment_of_the_wrong_amount_is_refused(shop: Shop, log: Mem
     assert shop("order", "refund", "o-1", *parcels, "--amount", "5.00").code == 0
 
 
+@pytest.mark.slow
 def test_a_payment_repeated_after_cancellation_reports_the_current_status(shop: Shop) -> None:
     """Repeating a payment after cancellation reports the current status, so that nobody ships the order as paid."""
     stock_shop(shop)

@@ -75,6 +75,7 @@ def exported(shop: Shop, noun: str, *fields: str) -> list[str]:
     return [" ".join(row[field] for field in fields) for row in rows]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "content",
     [
@@ -98,6 +99,7 @@ def test_other_encodings_and_layouts_give_the_same_orders(
     assert (log.shop.totals().product_count, log.shop.violations()) == (0, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "cause"),
     [

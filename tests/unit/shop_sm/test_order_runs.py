@@ -39,6 +39,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(fast_path, name, value)
 
 
+@pytest.mark.slow
 def test_both_paths_agree_on_lmdb(tmp_path: Path, steps: list[int]) -> None:
     with closing(LmdbStateStore.open(tmp_path / "state")) as store:
         compare(0, store)

@@ -55,6 +55,7 @@ def test_the_largest_cart_has_a_price_but_cannot_be_ordered() -> None:
     assert shop.violations() == []
 
 
+@pytest.mark.slow
 def test_an_import_of_a_high_price_needs_its_currency_and_finalizing(
     shop: Shop, log: MemoryLog, tmp_path: Path
 ) -> None:

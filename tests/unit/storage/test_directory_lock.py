@@ -10,6 +10,7 @@ from replog.errors import Refused
 from replog.storage.datadir.lock import LOCK_FILE, DirectoryLock, holder_of
 
 
+@pytest.mark.slow
 def test_deleting_the_lock_file_admits_no_second_holder(tmp_path: Path) -> None:
     lock = DirectoryLock(tmp_path)
     (tmp_path / LOCK_FILE).unlink()
@@ -31,6 +32,7 @@ def test_replacing_the_lock_file_with_a_copy_admits_no_second_holder(tmp_path: P
     lock.release()
 
 
+@pytest.mark.slow
 def test_a_holder_in_another_container_counts_as_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     lock = DirectoryLock(tmp_path)
     (tmp_path / LOCK_FILE).unlink()

@@ -96,6 +96,7 @@ def test_settle_evicts_the_file_from_the_page_cache(tmp_path: Path, is_lmdb: boo
     assert not resident_pages(path)
 
 
+@pytest.mark.slow
 def test_settle_keeps_committed_pages_in_the_page_cache(tmp_path: Path) -> None:
     """``settle`` keeps committed pages cached, so that a large log is not read from disk again.
 

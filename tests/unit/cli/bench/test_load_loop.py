@@ -33,6 +33,7 @@ async def test_runs_add_up_and_include_the_calls_in_flight(autojump_clock: trio.
     assert {name: loop.summary()[name] for name in expected} == expected
 
 
+@pytest.mark.slow
 async def test_rejections_do_not_improve_the_figures(autojump_clock: trio.abc.Clock) -> None:
     replies = iter([(0.001, "SoldOut")] * 1000 + [(0.1, "")] * 90 + [(1.0, "")] * 10)
 
@@ -64,6 +65,7 @@ async def test_a_run_ends_although_every_call_fails_at_once(autojump_clock: trio
     assert str(loop.first_errors["Unavailable"]) == "0"
 
 
+@pytest.mark.slow
 async def test_arrivals_are_random_and_do_not_wait_for_replies(autojump_clock: trio.abc.Clock) -> None:
     starts_s = []
 

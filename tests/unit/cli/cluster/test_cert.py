@@ -68,6 +68,7 @@ def test_signing_warns_when_the_ca_expires_soon(tmp_path: Path, replog: Replog) 
     assert (credentials.own.valid_until - datetime.now(UTC)).days > 200
 
 
+@pytest.mark.slow
 def test_cert_check_reports_exposed_keys_untrusted_cas_and_near_expiry(certs: Path, replog: Replog) -> None:
     """``cert check`` reports a world-readable key, an untrusted CA and a certificate that expires soon."""
     (certs / "n1/tls.key").chmod(0o644)

@@ -54,6 +54,7 @@ def transfer_requests(node: FakeNode) -> list[TransferRequest]:
     return [question for question in node.questions if isinstance(question, TransferRequest)]
 
 
+@pytest.mark.slow
 def test_a_transfer_via_a_follower_makes_the_target_the_leader(replog: Replog) -> None:
     """Given a follower's endpoint, the command sends the request to the leader and prints the new leader's ballot."""
     with fake_cluster(3) as nodes:
@@ -91,6 +92,7 @@ def test_a_permanent_refusal_prints_its_reason_and_is_not_retried(replog: Replog
     assert "n1 refused to transfer leadership: n2 is not a voter of this cluster." in done.err
 
 
+@pytest.mark.slow
 def test_a_temporary_refusal_is_retried(replog: Replog) -> None:
     """The command retries a temporary refusal, such as for a target that has missed recent heartbeats."""
     with fake_cluster(3) as nodes:
@@ -116,6 +118,7 @@ def test_a_temporary_refusal_that_outlasts_the_timeout_exits_with_4(replog: Repl
     assert "n1 refused to transfer leadership: n2 has not answered lately." in done.err
 
 
+@pytest.mark.slow
 def test_a_redirect_from_a_former_leader_is_followed(replog: Replog) -> None:
     """The command follows a redirect, and retries while the former leader does not know the new one."""
     with fake_cluster(3) as nodes:

@@ -793,6 +793,7 @@ def test_a_damaged_or_foreign_file_is_a_usage_error(project: Project, damage: An
     assert message in result.err
 
 
+@pytest.mark.slow
 def test_a_reformatted_file_is_read(project: Project) -> None:
     reordered = json.loads(project.file.read_text(), object_pairs_hook=lambda pairs: dict(reversed(pairs)))
     text = json.dumps(reordered, indent=4)

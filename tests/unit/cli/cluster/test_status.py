@@ -34,6 +34,7 @@ def test_a_degraded_cluster_shows_the_next_step_and_exits_with_0(replog: Replog)
     assert lines[5].startswith("next: check n3 (closed the connection)")
 
 
+@pytest.mark.slow
 def test_an_unavailable_cluster_exits_with_3(replog: Replog) -> None:
     """The exit code is 3 both when there is no quorum and when no node is reachable."""
     with fake_cluster(3) as nodes:

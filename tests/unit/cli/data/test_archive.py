@@ -23,6 +23,7 @@ def test_an_invalid_command_option_is_rejected_at_startup(replog: Replog, tmp_pa
     assert (done.code, "error: the command" in done.err) == (2, True)
 
 
+@pytest.mark.slow
 def test_a_second_archiver_on_one_directory_is_refused(replog: Replog, tmp_path: Path) -> None:
     """A second archiver on one directory is refused, because both would write to the same segment."""
     lock = DirectoryLock(tmp_path)

@@ -74,6 +74,7 @@ def test_prune_keeps_the_requested_backups(replog: Replog, backup: Path, quick_p
     assert (done.code, "has no backups" in done.err) == (4, True)
 
 
+@pytest.mark.slow
 def test_restore_prints_a_working_command_for_the_next_node(replog: Replog, backup: Path, quick_path: Path) -> None:
     """The printed command for the second node restores the same cluster. A formatted directory is refused."""
     done = replog("restore", backup, quick_path / "n1")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from tests.unit.cli.conftest import Replog
 from tests.unit.cli.fake_nodes import fake_cluster
 
@@ -53,6 +55,7 @@ def test_an_empty_log_prints_nothing(replog: Replog) -> None:
     assert (done.code, done.out) == (0, "")
 
 
+@pytest.mark.slow
 def test_the_error_for_a_compacted_slot_names_the_first_available_slot(replog: Replog) -> None:
     """Asking for a compacted slot exits with 4, and the error names the first available slot."""
     with fake_cluster(1) as (node,):

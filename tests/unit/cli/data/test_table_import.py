@@ -285,6 +285,7 @@ def test_the_dialect_makes_no_difference(
     assert target.rows(target.table) == rows
 
 
+@pytest.mark.slow
 def test_the_whole_file_decides_the_encoding(run_import: Import) -> None:
     for rows in ({1: "é", 2: "x" * 70_000}, {1: "x" * 70_000, 2: "é"}):
         text = "key,row\n" + "".join(f"{key},{row}\n" for key, row in rows.items())
@@ -491,6 +492,7 @@ def test_options_map_the_columns(run_import: Import) -> None:
     assert target.rows(target.table) == {Key(date(2030, 1, 31), 7): row(7, "\u0161", "1; 2")}
 
 
+@pytest.mark.slow
 def test_a_key_that_has_lost_its_zeros_is_refused(run_import: Import) -> None:
     target = service(str, int, {"0017": 1})
     done = run_import(target, "rows", "key,row\n18,1\n17,1\n")

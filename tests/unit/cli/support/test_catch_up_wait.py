@@ -44,6 +44,7 @@ def fetching(fetched_bytes: int) -> dict[str, Any]:
     return {"is_fetching": True, "fetched_bytes": fetched_bytes}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("state_at", "timeout_s", "ends_at_s", "is_caught_up"),
     [

@@ -100,6 +100,7 @@ async def test_ask_status_works_under_asyncio() -> None:
         assert await trio.to_thread.run_sync(asyncio.run, program()) == "n1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "error"),
     [
@@ -120,6 +121,7 @@ async def test_ask_transfer_distinguishes_its_outcomes(script: Script, error: ty
                 await replog.ask_transfer(node.address, timeout=0.3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ask", "error"),
     [

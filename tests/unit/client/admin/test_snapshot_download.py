@@ -53,6 +53,7 @@ async def test_a_slowly_arriving_chunk_is_not_requested_again(monkeypatch: pytes
     assert (pieces, asked) == ([PIECE], [FetchState(b"", 0)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asks_max", [2, 8])
 async def test_a_distant_client_requests_each_chunk_once_and_as_many_as_the_node_queues(asks_max: int) -> None:
     rounds: list[list[int]] = []

@@ -86,6 +86,7 @@ async def test_a_hung_node_is_not_reported_as_merely_unreachable(monkeypatch: py
     assert report.summary.startswith("2 of 3 voters up")
 
 
+@pytest.mark.slow
 async def test_a_hung_node_does_not_block_the_report_on_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     """A hung node does not keep the others from being reported within the deadline."""
     with fake_cluster(3) as nodes:
@@ -160,6 +161,7 @@ async def test_an_unknown_endpoint_is_not_flagged_while_a_member_is_down() -> No
     assert f"unless n3 is there: take {outside} out of the endpoints" in " ".join(report.next_steps)
 
 
+@pytest.mark.slow
 async def test_the_newest_membership_defines_the_voters() -> None:
     """The newest membership defines the voters. A node that missed the change cannot vote until it learns it (M6)."""
     with fake_cluster(3) as nodes:
@@ -225,6 +227,7 @@ async def test_backup_and_archive_progress_is_merged_from_all_nodes() -> None:
     assert list(saved_lines(SavedReport())) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("says", "shown"),
     [
@@ -285,6 +288,7 @@ async def test_the_survey_picks_the_cluster_of_most_answering_nodes() -> None:
     assert report.summary.startswith("3 of 3 voters up, n1 leads, writes OK, survives 1 failure, another cluster")
 
 
+@pytest.mark.slow
 async def test_a_lagging_node_is_stuck_only_if_two_polls_show_no_progress() -> None:
     """A lagging node is stuck only if its applied slot is the same in two polls."""
     with fake_cluster(3) as nodes:

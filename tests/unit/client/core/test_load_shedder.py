@@ -93,6 +93,7 @@ HARMLESS: dict[str, tuple[Curve, Curve, float]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", HARMLESS)
 def test_nothing_is_shed_if_every_call_would_succeed(case: str) -> None:
     load, speed, latency_s = HARMLESS[case]
@@ -101,6 +102,7 @@ def test_nothing_is_shed_if_every_call_would_succeed(case: str) -> None:
     assert outcomes(load, speed=speed, latency_s=latency_s) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("latency_s", "timeout_s"), [(0.25, 1), (0.4, 2), (1, 10), (2.5, 10)])
 def test_a_rising_load_on_a_distant_link_is_no_overload(latency_s: float, timeout_s: float) -> None:
     link = {"latency_s": latency_s, "timeouts_s": [timeout_s], "judged_s": (0, 14)}
@@ -149,6 +151,7 @@ def test_a_burst_after_an_overload_may_use_its_whole_timeout() -> None:
     assert set(counts) == {"success"}
 
 
+@pytest.mark.slow
 def test_shedding_ends_although_the_round_trip_takes_most_of_the_timeout() -> None:
     counts = outcomes(lambda at_s: 2 if at_s < 10 else 0.5, timeouts_s=[1], latency_s=0.6, judged_s=(30, 60))
     assert set(counts) == {"success"}

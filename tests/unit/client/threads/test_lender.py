@@ -122,6 +122,7 @@ def test_a_request_is_resent_after_the_connection_fails(leader: Leader, client: 
     assert (leader.commands.count(b"a"), len(leader.connections)) == (kind == "submit", 2)
 
 
+@pytest.mark.slow
 def test_a_hung_node_is_left(leader: Leader) -> None:
     with blocking.connect([leader.address], options=attrs.evolve(TICKING, hung_after_s=0.15)) as client:
         borrow(client)
@@ -130,6 +131,7 @@ def test_a_hung_node_is_left(leader: Leader) -> None:
     assert leader.commands.count(b"a") == 1
 
 
+@pytest.mark.slow
 def test_a_linearizable_read_waits_for_a_command_that_timed_out(leader: Leader) -> None:
     with blocking.connect([leader.address], options=TICKING) as client:
         borrow(client)

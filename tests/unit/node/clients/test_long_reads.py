@@ -100,6 +100,7 @@ def test_a_client_that_waits_for_a_long_query_is_not_idle() -> None:
     leader.driver.clients.reads.long.stop()
 
 
+@pytest.mark.slow
 def test_queries_beyond_the_limits_wait_and_are_answered() -> None:
     _, leader = filled()
     links = [leader.connect_client("") for _ in range(3)]
@@ -168,6 +169,7 @@ def test_a_snapshot_install_sends_a_long_query_elsewhere() -> None:
     assert (answers(link), is_refused(link), old_snapshots.opened) == ([], True, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_certified", [True, False])
 def test_a_long_answer_waits_for_the_certificate_of_its_slot(is_certified: bool) -> None:
     cluster, leader = filled(3, codes=dict.fromkeys((1, 2, 3), "same"), verify_always=True)

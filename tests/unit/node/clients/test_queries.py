@@ -47,6 +47,7 @@ def test_a_query_restores_the_recursion_limit(request_: bytes, answer: bytes) ->
         sys.setrecursionlimit(before[0])
 
 
+@pytest.mark.slow
 def test_a_query_does_not_reset_the_recursion_limit_of_another_replicas_command() -> None:
     is_querying, is_applying, is_answered = threading.Event(), threading.Event(), threading.Event()
 

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, cast
 
+import pytest
+
 from replog.node.clients.position import NodePosition
 from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.reads import ANSWERS_BYTES_MAX, ClientReads
@@ -79,6 +81,7 @@ def answer(reads: ClientReads, connections: FakeConnections) -> bool:
     return is_more
 
 
+@pytest.mark.slow
 def test_reads_of_a_blocked_connection_are_not_rescanned() -> None:
     """Scanning all reads of a blocked connection in each driver iteration would delay every client's commands."""
     connections, kept = FakeConnections(), MemoryQuota(2**26, 65_536)

@@ -215,6 +215,7 @@ def test_a_watch_resumes_on_the_next_leader_even_right_after_it_began() -> None:
     assert (batch.changes, batch.is_reset) == ([(b"a", b"1"), (b"a", b"2"), (b"a", b"3")], False)
 
 
+@pytest.mark.slow
 def test_an_idle_watch_gets_progress_notifications_and_resumes_from_them() -> None:
     harness = WatchHarness(watch_history_bytes=1000)
     harness.ask(WatchStart(1, b"quiet"))
@@ -258,6 +259,7 @@ def test_a_slot_that_is_too_large_for_a_frame_causes_a_snapshot(monkeypatch: pyt
     assert harness.ask(WatchNext(1)).is_reset
 
 
+@pytest.mark.slow
 def test_nodes_retain_changes_only_during_a_watch_and_its_linger_period() -> None:
     harness = WatchHarness(watch_linger_s=1.0)
 

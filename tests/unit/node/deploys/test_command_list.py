@@ -137,6 +137,7 @@ def test_a_new_command_and_its_timers_are_refused_until_the_last_member_has_it(o
     assert call(cluster, "later", name="added")
 
 
+@pytest.mark.slow
 def test_unchanged_commands_cost_no_slot() -> None:
     cluster = running()
     deploy(cluster, Refactored, 1, 2, 3)
@@ -145,6 +146,7 @@ def test_unchanged_commands_cost_no_slot() -> None:
     assert len(batch) > 1
 
 
+@pytest.mark.slow
 def test_an_absent_member_holds_a_command_back_and_the_first_call_after_its_return_runs() -> None:
     cluster = running()
     deploy(cluster, New, 1, 2)
@@ -155,6 +157,7 @@ def test_an_absent_member_holds_a_command_back_and_the_first_call_after_its_retu
     assert has_run(cluster, leader, "added")  # the connection and the call reach the leader in one turn
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_witness", [False, True])
 def test_a_learner_holds_a_command_back_and_a_witness_does_not(
     is_witness: bool, monkeypatch: pytest.MonkeyPatch
@@ -237,6 +240,7 @@ def test_a_member_reports_only_the_missing_commands_of_the_version_in_force() ->
     assert differences(cluster) == [((), ()), ((), ("added", "repeat")), ((), ())]
 
 
+@pytest.mark.slow
 def test_a_plain_machine_that_wraps_the_service_is_not_bound_to_the_last_list() -> None:
     class Wrapper(replog.StateMachine):
         def apply(self, state: replog.State, command: replog.Command) -> bytes:
@@ -260,6 +264,7 @@ def test_one_member_with_wrong_code_takes_no_command_away() -> None:
     assert has_run(cluster, connected(cluster), "put")
 
 
+@pytest.mark.slow
 def test_a_leader_with_wrong_code_takes_no_command_away_when_it_loses_its_connections() -> None:
     cluster = running(New)
     deploy(cluster, Old, number := follower_of(cluster).number)
@@ -321,6 +326,7 @@ def test_a_version_is_not_activated_while_its_commands_are_refused() -> None:
     assert ask(cluster, cluster.wait_for_leader(), 2).state is UpgradeState.REFUSED
 
 
+@pytest.mark.slow
 def test_the_list_begins_when_the_upgrade_of_replog_is_finalized() -> None:
     cluster = running(version=CLUSTER_VERSION_11)
     leader = cluster.wait_for_leader()

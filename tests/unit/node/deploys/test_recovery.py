@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
+import pytest
+
 from replog.apply.applier import Applier
 from replog.apply.deploys.verified_results import Refutation
 from replog.apply.submission_format import CodeInForce
@@ -15,6 +17,7 @@ from tests.unit.service.test_rejections import ORDER, PUT, Node, Shop
 from tests.verification.scenarios.interpreter import ScenarioInterpreter
 
 
+@pytest.mark.slow
 def test_an_outdated_installed_snapshot_is_replaced_by_another() -> None:
     """The end of the first installation must not cancel the request for the second."""
     stage = ScenarioInterpreter()

@@ -303,6 +303,7 @@ def test_the_end_of_a_dry_run_does_not_abort_the_activation_that_has_replaced_it
     assert (answer.state, answer.machine_version, answer.aborts) == (UpgradeState.REFUSED, 2, 0)
 
 
+@pytest.mark.slow
 def test_a_request_that_was_waiting_does_not_start_an_aborted_activation_again() -> None:
     cluster, leader = after_a_dry_run()
     ask(cluster, leader, action=UpgradeAction.ABORT)

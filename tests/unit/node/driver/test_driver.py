@@ -389,6 +389,7 @@ def test_a_busy_node_answers_reads_between_slots(is_stale: bool) -> None:
     assert leader.driver.applied_through < leader.driver.replica.chosen_through
 
 
+@pytest.mark.slow
 def test_a_read_waits_for_at_most_two_slots_of_an_apply_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node answers a waiting read before it starts another slot, wherever in an iteration the current one ends."""
     monkeypatch.setattr("replog.node.clients.submission_queue._ROUND_COST_MIN", 2**18)  # admits the whole backlog

@@ -86,6 +86,7 @@ def test_an_idle_leader_guards_replies_when_a_member_restarts_with_a_change(chan
     cluster.until(lambda: leader.driver.applier.code_state.is_guarded)
 
 
+@pytest.mark.slow
 def test_the_next_leader_of_an_idle_cluster_certifies_commands() -> None:
     cluster = idle_cluster("code")
     old = cluster.wait_for_leader()

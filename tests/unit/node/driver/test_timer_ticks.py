@@ -38,6 +38,7 @@ def test_the_leader_wakes_for_the_timer_and_writes_exactly_one_slot(count: int) 
     ] * count
 
 
+@pytest.mark.slow
 def test_a_new_leader_fires_the_timer() -> None:
     cluster = cluster_with_timer()
     old = cluster.wait_for_leader()

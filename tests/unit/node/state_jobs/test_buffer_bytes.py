@@ -91,6 +91,7 @@ def test_a_backup_and_constant_flushes_do_not_starve_each_other(took_s: float, j
     assert [finish_job(cluster, leader, took_s) for _ in jobs] == jobs
 
 
+@pytest.mark.slow
 def test_commands_wait_while_a_full_buffer_lacks_a_certificate() -> None:
     cluster = Drivers(3, lambda _clock: Rows(), FOUNDING_VERSION, dict.fromkeys((1, 2, 3), "same"), verify_always=True)
     leader = cluster.leader()

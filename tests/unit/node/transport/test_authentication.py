@@ -437,6 +437,7 @@ def test_a_certificate_outside_its_validity_period_has_the_restart_exit_code(
     assert caught.value.exit_code == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shown", "sentence"),
     [

@@ -49,6 +49,7 @@ def run(pauses_s: list[float], told: list[float]) -> int:
     return trio.run(_receive, pauses_s, told, clock=trio.testing.MockClock(autojump_threshold=0.02))
 
 
+@pytest.mark.slow
 def test_a_slow_peer_frame_does_not_time_out_while_it_makes_progress() -> None:
     """The timeout limits the pauses within a frame and not its total time, which can be long on a slow link.
 

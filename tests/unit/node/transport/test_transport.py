@@ -194,6 +194,7 @@ async def test_a_slowly_arriving_frame_does_not_time_out(tmp_path: Path) -> None
         link.close()
 
 
+@pytest.mark.slow
 async def test_sent_bytes_count_as_waiting_until_they_reach_the_other_end() -> None:
     """Bytes that the socket has accepted count as waiting until they reach the other end."""
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -428,6 +429,7 @@ async def test_a_misdirected_dial_is_refused_and_the_existing_connection_stays(t
         await eventually(lambda: not cluster[1].node.transport.peers_connected)
 
 
+@pytest.mark.slow
 async def test_a_node_logs_which_peer_answers_at_a_swapped_address(tmp_path: Path) -> None:
     """A node with swapped peer addresses logs which node answers at the wrong address."""
     async with running_cluster(tmp_path, starts=False) as cluster:

@@ -48,6 +48,7 @@ def test_leadership_moves_to_the_preferred_node_once_it_is_stable_and_stays_ther
     assert (cluster.last.is_leading, cluster.transfers) == (True, transfers)
 
 
+@pytest.mark.slow
 def test_equal_priorities_cause_no_leadership_transfer() -> None:
     cluster = Prioritized(5, 5, 5)
     cluster.wait(2 * WAIT_S)

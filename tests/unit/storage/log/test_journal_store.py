@@ -170,6 +170,7 @@ def test_a_checkpoint_is_due_after_a_delay_or_at_a_size_threshold(
         assert store.checkpoint_at_s == pytest.approx(now_s[0] + 10.0 * spread(store))
 
 
+@pytest.mark.slow
 def test_checkpoints_have_random_jitter(quick_path: Path) -> None:
     """Each checkpoint has its own random jitter, so that nodes do not all checkpoint at the same time (J12)."""
     shares: set[float] = set()

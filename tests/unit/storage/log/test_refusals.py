@@ -224,6 +224,7 @@ def test_a_copied_directory_is_refused_until_its_origin_file_is_deleted(director
     start(copy)
 
 
+@pytest.mark.slow
 def test_a_directory_overwritten_with_an_older_copy_is_refused(directory: Path, tmp_path: Path) -> None:
     """The inodes do not change, but the node detects the rollback if it has started or stopped since the copy."""
     copy = tmp_path / "copy"

@@ -87,6 +87,7 @@ def test_closing_such_a_snapshot_ends_the_warming(store, tmp_path, monkeypatch):
     assert len(reads) == 1
 
 
+@pytest.mark.slow
 def test_a_warmed_page_is_written_alone_although_another_reader_has_read_ahead(tmp_path):
     """Linux counts a write to a large folio as a write of all its pages. Older kernels have no such folios."""
     size = 128 * PIECE_BYTES

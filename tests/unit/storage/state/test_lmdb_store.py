@@ -89,6 +89,7 @@ def test_a_zeroed_root_page_is_reported_as_corrupt(path: Path, page: int) -> Non
         open_store(path)
 
 
+@pytest.mark.slow
 def test_a_bit_flip_in_the_position_record_is_detected(path: Path) -> None:
     """The position record's checksum detects a bit flip in any of its bytes."""
     store = open_store(path)
@@ -253,6 +254,7 @@ def test_popping_from_a_queue_reads_few_rows_despite_unflushed_deletes(
     store.close()
 
 
+@pytest.mark.slow
 def test_a_flush_does_not_copy_all_its_values_in_memory(path: Path) -> None:
     """A flush does not copy all its values in Python, because unflushed changes are most of a replica's memory.
 
@@ -650,6 +652,7 @@ def test_free_bytes_grows_after_rows_are_deleted(path: Path) -> None:
     assert store.free_bytes == 0
 
 
+@pytest.mark.slow
 def test_a_new_reader_waits_while_the_data_file_is_replaced(
     path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -16,6 +16,7 @@ from tests.unit.storage.state_cases import flush
 STEP_BYTES = 2**16
 
 
+@pytest.mark.slow
 def test_the_map_doubles_when_it_is_full_and_opens_at_twice_the_file(tmp_path):
     sizes = set()
     with closing(LmdbStateStore.open(tmp_path, map_step_bytes=STEP_BYTES)) as store:

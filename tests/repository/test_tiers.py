@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 
 import pytest
 
@@ -36,6 +38,16 @@ def test_ci_runs_every_seed_that_catches_a_mutant() -> None:
     witnesses = read_witnesses()
     needed = {(witnesses.get(one.name), area == "members") for area, mutants in CATALOGUE.items() for one in mutants}
     assert {(seed, is_changing) for seed, is_changing in needed if isinstance(seed, int)} <= runs
+
+
+@pytest.mark.slow
+def test_no_test_that_catches_a_mutant_is_left_out_of_ci() -> None:
+    witnesses = {one for one in read_witnesses().values() if isinstance(one, str)}
+    names = sorted({one.partition("::")[0] for one in witnesses})
+    with_long_tests = [name for name in names if "mark.long" in (ROOT / name).read_text()]
+    collect = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--assert=plain", "-m", "long", *with_long_tests]
+    left_out = subprocess.run(collect, cwd=ROOT, capture_output=True, text=True, check=True).stdout.splitlines()
+    assert not witnesses.intersection(left_out)
 
 
 def test_every_check_runs_in_ci_or_in_make_exhaustive() -> None:

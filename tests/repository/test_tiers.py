@@ -41,13 +41,15 @@ def test_ci_runs_every_seed_that_catches_a_mutant() -> None:
 
 
 @pytest.mark.slow
-def test_no_test_that_catches_a_mutant_is_left_out_of_ci() -> None:
+def test_ci_runs_every_test_that_catches_a_mutant() -> None:
+    """CI skips the tests marked ``long``, so the test that ``witnesses.json`` names for a mutant must not be one."""
     witnesses = {one for one in read_witnesses().values() if isinstance(one, str)}
-    names = sorted({one.partition("::")[0] for one in witnesses})
-    with_long_tests = [name for name in names if "mark.long" in (ROOT / name).read_text()]
-    collect = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--assert=plain", "-m", "long", *with_long_tests]
-    left_out = subprocess.run(collect, cwd=ROOT, capture_output=True, text=True, check=True).stdout.splitlines()
-    assert not witnesses.intersection(left_out)
+    paths = sorted({one.partition("::")[0] for one in witnesses})
+    collect = [sys.executable, "-m", "pytest", "--collect-only", "--verbosity=-1", "--assert=plain", "-m", "long"]
+    listed = subprocess.run([*collect, *paths], cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    long_tests = {line for line in listed.splitlines() if "::" in line}
+    assert long_tests, listed
+    assert not witnesses & long_tests
 
 
 def test_every_check_runs_in_ci_or_in_make_exhaustive() -> None:

@@ -28,6 +28,7 @@ def test_the_voter_in_the_middle_takes_over_despite_priorities(ways) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [pytest.param(n, marks=() if n in (0, 4) else pytest.mark.long) for n in range(40)])
 def test_five_voters_settle_on_a_leader_that_no_voter_outreaches(seed: int) -> None:
+    """CI runs seed 4 because it catches a leader that hands over to a voter with the same links."""
     cluster = WideArea(seed, voters=5, priorities={1: seed % 3, 4: seed % 2})
     random = cluster.scheduler.stream("cuts")
     cuts = {(1, 5), *random.sample(list(combinations(range(1, 6), 2)), random.randrange(5))}

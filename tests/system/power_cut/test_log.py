@@ -6,6 +6,7 @@ one commit, and the acknowledged writes are known exactly for each.
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -15,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from replog.errors import Refused, ReplogError, StorageError
-from replog.storage.datadir.layout import format_directory, open_directory
+from replog.storage.datadir.layout import ORIGIN_FILE, format_directory, open_directory
 from tests.system.faults.acknowledged import CLUSTER, MEMBERSHIP, NODE, Acknowledged, check_log, check_state
 from tests.system.faults.directories import adopt
 from tests.unit.storage.power_cut import ROOT, PowerCut
@@ -142,3 +143,20 @@ def test_the_harness_detects_a_log_without_fsync(power_cut: PowerCut, quick_path
         except (AssertionError, ReplogError):
             caught += 1
     assert caught >= MOMENTS_MIN
+
+
+def test_the_harness_keeps_the_inode_number_of_a_file_that_the_kernel_forgets(power_cut: PowerCut) -> None:
+    """A node refuses a directory whose inode numbers have changed. The kernel may forget a closed file at any time."""
+    formatted(power_cut)
+    check_log(power_cut.node, Acknowledged())
+    folder = os.open(power_cut.node, os.O_RDONLY)
+    try:
+        before = os.stat(ORIGIN_FILE, dir_fd=folder).st_ino
+        power_cut.command(cut=None)
+        with pytest.raises(OSError, match="Input/output error"):  # a failed lookup makes the kernel forget the file
+            os.stat(ORIGIN_FILE, dir_fd=folder)
+        power_cut.command(on=True)
+        assert os.stat(ORIGIN_FILE, dir_fd=folder).st_ino == before
+    finally:
+        os.close(folder)
+    check_log(power_cut.node, Acknowledged())

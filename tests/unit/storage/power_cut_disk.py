@@ -8,6 +8,7 @@ FUSE.
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 import random
 import stat
@@ -16,6 +17,7 @@ from pathlib import Path
 
 BLOCK_BYTES = 512
 """A disk writes whole sectors; a longer write may be torn between two of them."""
+_inodes = itertools.count(1)
 
 
 class File:
@@ -23,6 +25,7 @@ class File:
 
     def __init__(self, mode: int) -> None:
         self.mode = mode | stat.S_IFREG
+        self.inode = next(_inodes)
         self.content = bytearray()
         self.durable = bytearray()
         self.unsynced: list[tuple[int, bytes]] = []
@@ -71,6 +74,7 @@ class Folder:
 
     def __init__(self, mode: int) -> None:
         self.mode = mode | stat.S_IFDIR
+        self.inode = next(_inodes)
         self.names: dict[str, File | Folder] = {}
         self.durable: dict[str, File | Folder] = {}
 

@@ -89,11 +89,17 @@ class Mounted(mfusepy.Operations):  # type: ignore[misc]
     def getattr(self, path: str, fh: int | None = None) -> dict[str, Any]:
         node = self._do(lambda: self._disk.find(path), is_change=False)
         size = len(node.content) if isinstance(node, File) else 0
-        return {"st_mode": node.mode, "st_nlink": 1, "st_size": size, "st_blocks": -(-size // 512)}
+        return {
+            "st_ino": node.inode,
+            "st_mode": node.mode,
+            "st_nlink": 1,
+            "st_size": size,
+            "st_blocks": -(-size // 512),
+        }
 
-    def readdir(self, path: str, fh: int) -> list[str]:
-        names: list[str] = self._do(lambda: list(self._disk.folder(path).names), is_change=False)
-        return [".", "..", *names]
+    def readdir(self, path: str, fh: int) -> list[tuple[str, dict[str, int], int]]:
+        entries = self._do(lambda: list(self._disk.folder(path).names.items()), is_change=False)
+        return [(name, {"st_ino": node.inode, "st_mode": node.mode}, 0) for name, node in entries]
 
     def mkdir(self, path: str, mode: int) -> int:
         self._do(lambda: self._disk.make_folder(path, mode))
@@ -202,9 +208,9 @@ def main(mountpoint: str) -> None:
     """Serve the file system until it is unmounted."""
     mounted = Mounted()
     threading.Thread(target=_serve_commands, args=(mounted,), daemon=True).start()
-    mfusepy.FUSE(
-        mounted, mountpoint, foreground=True, nothreads=True, attr_timeout=0, entry_timeout=0, negative_timeout=0
-    )
+    uncached = {"attr_timeout": 0, "entry_timeout": 0, "negative_timeout": 0}
+    # Without use_ino, libfuse renumbers a file that the kernel has forgotten, and a node takes it for a copy.
+    mfusepy.FUSE(mounted, mountpoint, foreground=True, nothreads=True, use_ino=True, **uncached)
 
 
 if __name__ == "__main__":

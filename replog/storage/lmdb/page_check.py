@@ -97,6 +97,11 @@ _RUN_BYTES_MAX: Final = 128 * 1024
 """The most bytes to read at once, so that the pages are checked while they are still in the CPU cache."""
 READS_AHEAD: Final = 16
 """The number of reads that a walk requests in advance. It is small, because the log's writes may queue behind them."""
+_BLOCK_BYTES: Final = 12 * 1024
+"""A single page is requested together with the rest of its aligned block of this size, which is still one disk read.
+
+A flush writes its pages in key order, so a scan often needs the neighbours soon. At worst, it reads 3 times the bytes.
+"""
 
 _LEAF_NODE = struct.Struct("<IHH")  # value size, flags, key size
 _FLAGS_AT: Final = 4
@@ -443,10 +448,12 @@ class _Check:
 
     def ahead(self, extents: Iterable[_Extent]) -> Iterator[_Extent]:
         """Yield each extent once the kernel has been asked for it and for the ``READS_AHEAD`` next ones."""
-        waiting = deque[_Extent]()
+        waiting, size = deque[_Extent](), self.page_size
+        block_pages = max(1, _BLOCK_BYTES // size)
         for extent in extents:
             if self._expect is not None and (pages := extent[1]):
-                self._expect(pages.start * self.page_size, min(len(pages) * self.page_size, _RUN_BYTES_MAX))
+                count, before = (block_pages, pages.start % block_pages) if len(pages) == 1 else (len(pages), 0)
+                self._expect((pages.start - before) * size, min(count * size, _RUN_BYTES_MAX))
             waiting.append(extent)
             if len(waiting) > READS_AHEAD:
                 yield waiting.popleft()

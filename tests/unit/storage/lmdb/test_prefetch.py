@@ -10,9 +10,9 @@ from random import Random
 import attrs
 import pytest
 
-from replog.storage.lmdb import prefetch
+from replog.storage.lmdb import page_check, prefetch
 from replog.storage.lmdb.environment import DATA_FILE
-from replog.storage.lmdb.page_check import READS_AHEAD
+from replog.storage.lmdb.page_check import _BLOCK_BYTES, READS_AHEAD
 from replog.storage.lmdb.read_only import pinned_rows
 from replog.storage.state.environment import STATE_LAYOUT
 from replog.storage.state.lmdb_store import LmdbStateStore
@@ -46,6 +46,7 @@ def path(quick_path: Path, request: pytest.FixtureRequest) -> Path:
 def advice(monkeypatch: pytest.MonkeyPatch) -> Advice:
     """Make every file look uncached, and collect the ranges that the kernel is asked for."""
     asked: Advice = []
+    monkeypatch.setattr(page_check, "_BLOCK_BYTES", 0)  # a page's neighbours would hide a missing request
     monkeypatch.setattr(prefetch, "major_faults", count().__next__)
     monkeypatch.setattr(prefetch, "expect_read", lambda _descriptor, *extent: asked.append(extent))
     return asked
@@ -70,6 +71,31 @@ def test_each_value_is_requested_once_and_shortly_before_the_scan_reads_it(
             seen = len(advice)
             assert number == first or {number, min(number + 8, ROWS - 1)} <= requested
     assert len(set(advice)) == len(advice)
+
+
+def test_blocks_cover_the_same_pages_in_fewer_reads(
+    path: Path, advice: Advice, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def requests() -> list[range]:
+        advice.clear()
+        with pinned_rows(path, STATE_LAYOUT, next_step="") as (transaction, trees, prefetcher):
+            assert len(list(prefetcher.scan(transaction, b"data", trees[0], b""))) == ROWS
+        return [range(at // PAGE_BYTES, (at + length) // PAGE_BYTES) for at, length in advice]
+
+    def reads(asked: list[range]) -> int:
+        cached, count = set[int](), 0
+        for pages in asked:
+            count += not cached.issuperset(pages)
+            cached.update(pages)
+        return count
+
+    exact = requests()
+    monkeypatch.setattr(page_check, "_BLOCK_BYTES", _BLOCK_BYTES)
+    blocks = requests()
+    for block, pages in zip(blocks, exact, strict=True):
+        assert set(pages) <= set(block)
+        assert len(block) <= 3 * len(pages)
+    assert reads(blocks) < reads(exact)
 
 
 def test_a_snapshot_has_the_same_bytes_with_and_without_page_faults(

@@ -18,6 +18,7 @@ from pathlib import Path
 BLOCK_BYTES = 512
 """A disk writes whole sectors; a longer write may be torn between two of them."""
 _inodes = itertools.count(1)
+"""The source of inode numbers. As on a real disk, a file keeps its number through a rename or a power failure."""
 
 
 class File:

@@ -98,6 +98,7 @@ class Mounted(mfusepy.Operations):  # type: ignore[misc]
         }
 
     def readdir(self, path: str, fh: int) -> list[tuple[str, dict[str, int], int]]:
+        """List a directory with inode numbers, because the C library skips an entry whose number is 0."""
         entries = self._do(lambda: list(self._disk.folder(path).names.items()), is_change=False)
         return [(name, {"st_ino": node.inode, "st_mode": node.mode}, 0) for name, node in entries]
 

@@ -98,9 +98,10 @@ _RUN_BYTES_MAX: Final = 128 * 1024
 READS_AHEAD: Final = 16
 """The number of reads that a walk requests in advance. It is small, because the log's writes may queue behind them."""
 _BLOCK_BYTES: Final = 12 * 1024
-"""A single page is requested together with the rest of its aligned block of this size, which is still one disk read.
+"""The size of the aligned block of the file that a walk requests in place of a single page.
 
-A flush writes its pages in key order, so a scan often needs the neighbours soon. At worst, it reads 3 times the bytes.
+A cloud disk limits the number of reads, and a block is still one read. A flush allocates its pages in key order, so the
+scan often needs the block's other pages soon. If it needs none of them, it reads 3 times the bytes.
 """
 
 _LEAF_NODE = struct.Struct("<IHH")  # value size, flags, key size
@@ -448,12 +449,14 @@ class _Check:
 
     def ahead(self, extents: Iterable[_Extent]) -> Iterator[_Extent]:
         """Yield each extent once the kernel has been asked for it and for the ``READS_AHEAD`` next ones."""
-        waiting, size = deque[_Extent](), self.page_size
-        block_pages = max(1, _BLOCK_BYTES // size)
+        waiting = deque[_Extent]()
+        block_pages = max(1, _BLOCK_BYTES // self.page_size)
         for extent in extents:
             if self._expect is not None and (pages := extent[1]):
-                count, before = (block_pages, pages.start % block_pages) if len(pages) == 1 else (len(pages), 0)
-                self._expect((pages.start - before) * size, min(count * size, _RUN_BYTES_MAX))
+                if len(pages) == 1:
+                    block_start = pages.start - pages.start % block_pages
+                    pages = range(block_start, block_start + block_pages)
+                self._expect(pages.start * self.page_size, min(len(pages) * self.page_size, _RUN_BYTES_MAX))
             waiting.append(extent)
             if len(waiting) > READS_AHEAD:
                 yield waiting.popleft()

@@ -1,0 +1,23 @@
+"""The library's logger imports structlog late, and loses no warning for that."""
+
+import sys
+
+import pytest
+
+from replog.process.logger import Logger
+
+
+@pytest.mark.parametrize("is_importable", [True, False])
+def test_only_a_warning_reaches_stderr_without_a_configuration(monkeypatch, capsys, is_importable):
+    import structlog
+
+    monkeypatch.setattr(structlog, "is_configured", lambda: False)
+    if not is_importable:
+        monkeypatch.setitem(sys.modules, "structlog", None)
+    log = Logger("test").bind(node="n1")
+    log.info("quiet")
+    log.warning("loud", slot=7)
+    printed = capsys.readouterr()
+    assert not printed.out
+    assert "quiet" not in printed.err
+    assert all(word in printed.err for word in ("loud", "n1", "7"))

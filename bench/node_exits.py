@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import signal as signals
-from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from typing import Any, TypeVar
 
 import psutil  # type: ignore[import-untyped]
 
 import replog
+from replog.errors import leaves
 
 from .errors import ChildFailed
 from .systems import Cluster, stopped_pids
@@ -40,9 +41,8 @@ async def checked_cluster(**options: Any) -> AsyncIterator[replog.LocalCluster]:
             stopped.discard(name)
 
         vars(cluster).update(kill=kill_on_purpose, start=restart)
-        yield cluster
-        for name in cluster.nodes:
-            check(name)
+        with _checking(lambda: cluster.nodes, check):
+            yield cluster
 
 
 @asynccontextmanager
@@ -50,9 +50,29 @@ async def checked(running: AbstractAsyncContextManager[_Cluster]) -> AsyncIterat
     """Enter ``System.running``, and check the servers when the block ends."""
     async with running as cluster:
         pids = dict(cluster.servers)
-        yield cluster
-        for name, pid in pids.items():
+
+        def check(name: str) -> None:
             with suppress(psutil.NoSuchProcess):
-                if pid in stopped_pids or psutil.Process(pid).status() != psutil.STATUS_ZOMBIE:
-                    continue
+                if pids[name] in stopped_pids or psutil.Process(pids[name]).status() != psutil.STATUS_ZOMBIE:
+                    return
             raise ChildFailed(f"the node {name} ended during the benchmark, so the figures are invalid")
+
+        with _checking(pids.keys, check):
+            yield cluster
+
+
+@contextmanager
+def _checking(nodes: Callable[[], Iterable[str]], check: Callable[[str], None]) -> Iterator[None]:
+    """Check the nodes when the block ends. If it fails, a node that has ended is the likely cause, so name it first."""
+    try:
+        yield
+    except Exception as error:
+        try:
+            for name in nodes():
+                check(name)
+        except ChildFailed as ended:
+            if (effect := str(next(leaves(error)))) != str(ended):
+                raise ChildFailed(f"{ended}\nThe benchmark then failed: {effect}") from error
+        raise
+    for name in nodes():
+        check(name)

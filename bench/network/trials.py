@@ -241,10 +241,12 @@ async def _run(trial: Trial, system: str, folder: Path, budget: _Budget) -> dict
         cluster: Deployment = EtcdDeployment(regions, trial.places, folder)
     else:
         cluster = ReplogDeployment(regions, trial.places, folder)
-    await cluster.start()
-    cluster.expected_term = await cluster.term()
-    times = await trial.measure(cluster, budget)
-    await cluster.pause()  # fails if a node has ended
+    try:
+        await cluster.start()
+        cluster.expected_term = await cluster.term()
+        times = await trial.measure(cluster, budget)
+    finally:
+        await cluster.pause()  # fails if a node has ended, which explains any other error
     return times._asdict() | {"elections": int(await cluster.term() != cluster.expected_term)}
 
 

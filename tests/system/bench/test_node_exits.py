@@ -6,10 +6,11 @@ import os
 import re
 import signal
 from contextlib import nullcontext
+from functools import partial
 
 import pytest
 
-from bench.errors import ChildFailed
+from bench.errors import BenchError, ChildFailed
 from bench.node_exits import checked, checked_cluster
 from bench.replog_system import Replog
 from bench.systems import LOOPBACK
@@ -34,6 +35,17 @@ async def test_a_system_fails_unless_the_benchmark_has_killed_the_node(tmp_path,
         async with checked(Replog().running(tmp_path, [LOOPBACK])) as cluster:
             cluster.kill("n1") if is_intended else os.kill(cluster.servers["n1"], signal.SIGKILL)
             await eventually(lambda: not cluster.servers)
+
+
+@pytest.mark.parametrize("is_system", [True, False])
+async def test_a_failing_benchmark_names_the_node_that_has_ended(tmp_path, is_system):
+    local = partial(checked_cluster, replicas=1, state_machine="replog.recipes:Store", data_dir=tmp_path)
+    with pytest.raises(ChildFailed, match=r"(?s)n1 ended.*no leader"):  # noqa: PT012 - the exit of the block raises
+        async with checked(Replog().running(tmp_path, [LOOPBACK])) if is_system else local() as cluster:
+            pids = lambda: cluster.servers if is_system else cluster.pids  # noqa: E731
+            os.kill(pids()["n1"], signal.SIGKILL)
+            await eventually(lambda: not pids())
+            raise BenchError("no leader")
 
 
 def test_no_benchmark_starts_an_unchecked_cluster():

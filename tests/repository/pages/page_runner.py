@@ -8,7 +8,8 @@ A block has one of these kinds:
 - ``text`` is the demo's output in the README, which the test of the demo compares.
 - ``console`` has shell commands after ``$``, each followed by its output, including stderr. ``...`` matches anything,
   and so does an empty output. Each command must exit with 0.
-- ``terminal`` has a command that keeps running until the end of the page, or until ``replog dev`` needs its ports.
+- ``terminal`` has a command that keeps running until the end of the page, or until another cluster needs its ports.
+  ``replog dev`` takes the default ports, and so does ``replog init`` without ``--member``.
 - ``pycon`` is run as a doctest.
 - ``sh`` has the commands for a checkout: ``venv``, ``pip install``, ``make`` and the examples. They are not run, but
   their extras, targets and files must exist.
@@ -154,6 +155,8 @@ class PageRunner:
                 pass
             case "console":
                 for command, expected in commands(block.text):
+                    if command.startswith("replog init") and "--member" not in command:
+                        self._close_terminals()
                     if not self._is_wanting(command):
                         self._say(block, command, expected)
             case "terminal":

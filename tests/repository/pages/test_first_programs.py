@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -18,12 +19,28 @@ from .page_runner import blocks
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
+TIMEOUT_S = 0.5
+IMPATIENT = f"""
+import functools, runpy, replog
+options = replog.ClientOptions(timeout_s={TIMEOUT_S})
+replog.blocking.open_replica = functools.partial(replog.blocking.open_replica, options=options)
+runpy.run_path("program.py", run_name="__main__")
+"""
+"""Runs the program with a short default timeout, so that the test need not outlast the real one."""
+
+
+def is_listening(address):
+    host, port = address.split(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0
+
 
 class Terminals(ExitStack):
     """Runs the first program of a page on three data directories."""
 
-    def __init__(self, page, folder):
+    def __init__(self, page, folder, launcher="program.py"):
         super().__init__()
+        self._launcher = launcher
         self._folder, self.processes = folder, {}
         self.members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(reserved_ports(3), 1)}
         program = next(block.text for block in blocks((ROOT / page).read_text()) if block.kind == "python")
@@ -33,15 +50,31 @@ class Terminals(ExitStack):
 
     def start(self, *nodes):
         for node in nodes:
-            with (self._folder / f"{node}.out").open("w") as screen:
-                words = [sys.executable, "-u", "program.py", node]
-                process = subprocess.Popen(words, cwd=self._folder, stdin=subprocess.PIPE, stdout=screen, bufsize=0)
+            with (self._folder / f"{node}.out").open("w") as screen, (self._folder / f"{node}.err").open("w") as errors:
+                words = [sys.executable, "-u", self._launcher, node]
+                streams = {"stdin": subprocess.PIPE, "stdout": screen, "stderr": errors}
+                process = subprocess.Popen(words, cwd=self._folder, bufsize=0, **streams)
             self.processes[node] = self.enter_context(process)
             self.callback(process.kill)
 
-    def end(self, node, how=signal.SIGKILL):
-        self.processes[node].send_signal(how)
-        assert self.processes.pop(node).wait() == -how
+    def end(self, node):
+        self.processes[node].kill()
+        assert self.processes.pop(node).wait() == -signal.SIGKILL
+
+    def press_ctrl_c(self, node):
+        self.processes[node].send_signal(signal.SIGINT)
+        assert self.processes.pop(node).wait(120) == 0
+        assert "Traceback" not in (self._folder / f"{node}.err").read_text()
+
+    def outlast_the_timeout(self, node):
+        """Wait until a call of another client has timed out at this node twice, which outlasts ``IMPATIENT``."""
+        options = replog.ClientOptions(timeout_s=TIMEOUT_S)
+        with replog.blocking.connect([self.members[node]], options=options) as client:
+            wait_until(lambda: is_listening(self.members[node]), f"{node} listens")
+            for _ in range(2):
+                with pytest.raises(replog.Unavailable):
+                    client.query(b"")
+        assert self.processes[node].poll() is None
 
     def type(self, node, line):
         self.processes[node].stdin.write(f"{line}\n".encode())
@@ -62,7 +95,22 @@ def test_the_readme_log_goes_on_after_its_leader_is_killed(tmp_path):
         terminals.expect(terminals.processes, "1 hello", "2 again")
         terminals.start(leader)
         terminals.expect([leader], "1 hello", "2 again")
-        terminals.end(leader, signal.SIGINT)
+        terminals.press_ctrl_c(leader)
+
+
+def test_the_readme_log_waits_for_a_majority_and_ends_on_ctrl_c(tmp_path):
+    (tmp_path / "impatient.py").write_text(IMPATIENT)
+    with Terminals("README.md", tmp_path, "impatient.py") as terminals:
+        terminals.start("n1")
+        for printed in (["1 early"], ["1 early", "2 alone"]):  # before the second node starts, and after it has died
+            terminals.type("n1", printed[-1].split()[1])
+            terminals.outlast_the_timeout("n1")
+            terminals.start("n2")
+            terminals.expect(["n1", "n2"], *printed)
+            terminals.end("n2")
+        terminals.type("n1", "never")
+        terminals.outlast_the_timeout("n1")
+        terminals.press_ctrl_c("n1")
 
 
 def test_the_counter_survives_a_kill_of_all_three_processes(tmp_path):

@@ -20,7 +20,7 @@ from replog.node.interface.address_book import AddressBook
 from replog.node.interface.events import IdentityAnswered, IdentityUnanswered, RefusedByPeer
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId
 from replog.paxos.effects import LogWrite
-from replog.paxos.membership import Membership
+from replog.paxos.membership import Member, Membership
 from replog.paxos.options import PaxosOptions
 from replog.paxos.replica import Replica
 from replog.sim.disk import SimLogStore
@@ -49,7 +49,7 @@ class Founder:
             now_s=0.0,
             time_ms=0,
         )
-        reach = AddressBook(N2, {node: f"n{node}:1" for node in self.founders.voters}, self.founders)
+        self.reach = reach = AddressBook(N2, {node: f"n{node}:1" for node in self.founders.voters}, self.founders)
         self.check = WipedDiskDetector(self.replica, reach, self.log, structlog.get_logger(), lambda: self.genesis, 0.0)
 
     def hears(self, peer: NodeId, **facts: Any) -> None:
@@ -119,6 +119,32 @@ def test_a_peer_that_ran_before_the_empty_start_stops_a_new_history(uptime_s: fl
     node.genesis = b"ours"
     node.is_refused_by(N1)
     node.hears(N1, incarnation=b"old", genesis=b"theirs", uptime_s=uptime_s)
+    assert node.replica.status().is_voting is votes
+
+
+@pytest.mark.parametrize("own", [b"", b"ours"])
+@pytest.mark.parametrize("is_same_log", [True, False])
+@pytest.mark.parametrize("has_restarted", [True, False])
+@pytest.mark.parametrize("peer", [N1, N4])
+def test_an_address_from_the_log_counts_only_with_the_same_history(own, is_same_log, has_restarted, peer) -> None:
+    node = Founder(has_voted=has_restarted)
+    node.hears(N1)
+    node.hears(N3)
+    node.genesis = own
+    node.reach.follow(Membership(2, FOUNDERS.voters, (N4,), NodeId(5), (Member(peer, "wrong:1"),)))
+    node.is_refused_by(peer)
+    node.hears(peer, incarnation=b"old", genesis=own if is_same_log else b"theirs", uptime_s=100.0)
+    assert node.check.is_reformatted == is_same_log
+
+
+@pytest.mark.parametrize(("own", "votes"), [(b"ours", True), (b"", False)])
+def test_a_stranger_stops_only_a_node_that_has_applied_nothing(own: bytes, votes: bool) -> None:
+    node = Founder()
+    node.hears(N1)
+    node.hears(N3)
+    node.genesis = own
+    node.is_refused_by(N1)
+    node.hears(N1, incarnation=b"old", genesis=b"theirs", uptime_s=100.0, is_stranger=True)
     assert node.replica.status().is_voting is votes
 
 

@@ -70,3 +70,13 @@ def test_an_import_of_a_high_price_needs_its_currency_and_finalizing(
     assert (refused.code, "--currency" in refused.err, log.shop.totals().product_count) == (2, True, 0)
     fields = shop("product", "import", file, "--currency", "IDR", "--json").fields
     assert (fields["currencies"][0]["value_minor"], log.shop.totals().product_count) == (10**21, 2)
+
+
+@pytest.mark.parametrize(("price", "is_advised"), [("10000000.01", True), ("10000000000.01", False)])
+def test_put_advises_finalizing_only_if_that_helps(shop: Shop, log: MemoryLog, price: str, is_advised: bool) -> None:
+    log.shop = ShopUnderTest(version=4, cluster=14)
+    put = ("product", "put", "villa", "--name", "Villa", "--price", price)
+    refused = shop(*put)
+    assert (refused.code, "upgrade finalize" in refused.err) == (4, is_advised)
+    log.shop.apply(ActivateCluster(15))
+    assert (shop(*put).code == 0) == is_advised

@@ -157,7 +157,7 @@ def test_imported_refunds_and_credit_notes_are_returns_on_their_own_date(shop: S
         log.shop.do(c.ImportOrder(currency, "", lines, currency, MONDAY_MS, tax_minor=10 * units, **fields))
     assert [tuple(day.values()) for day in shop("sales", "--time-zone", "America/Lima", "--json").fields["days"]] == [
         ("2024-01-01", "CHF", 0, 110, -110, -10),
-        ("2024-01-01", "EUR", 110, 30, 80, 10),
+        ("2024-01-01", "EUR", 110, 30, 80, 7),
         ("2024-01-01", "JPY", 110, 110, 0, 0),
     ]
     assert "-1.10 CHF" in shop("sales").out

@@ -54,6 +54,7 @@ COMMANDS = (
     (_REPORT, "startup", "startup:startup", "Compare a node's start time with another checkout."),
     (_REPORT, "hosting", "server_vs_embedded:hosting", "Compare replog serve with embedding and other Pythons."),
     (_REPORT, "plot", "plot:plot", "Draw charts from the newest result files."),
+    (_REPORT, "sitting", "sitting:sitting", "Measure every published figure, and print the tables."),
     (_REPORT, "all", "run_all:everything", "Run the standard benchmarks, then draw the charts."),
 )  # fmt: skip
 """For each subcommand: its help group, its name, its ``module:function`` and its one-line summary."""

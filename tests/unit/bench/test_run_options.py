@@ -64,7 +64,9 @@ def test_an_unwritable_results_directory_is_rejected_up_front(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command", [name for _group, name, _target, _summary in COMMANDS if name != "plot"])
+@pytest.mark.parametrize(
+    "command", [name for _group, name, _target, _summary in COMMANDS if name not in ("plot", "sitting")]
+)
 def test_a_commands_own_defaults_stay_when_another_option_is_given(
     command: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

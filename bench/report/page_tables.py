@@ -228,7 +228,7 @@ def _workloads(result: Result) -> Rows:
 
 def _flushes(result: Result) -> Rows:
     yield "Random keys in a flush", "KB written per key", "MB of memory kept", "MB of live pages", "MB of the file"
-    for fact in (fact for fact in result["facts"] if "changed_keys" in fact):
+    for fact in (fact for fact in result["facts"] if "live_mb" in fact):
         sizes = (number(fact[key]) for key in ("memory_mb", "live_mb", "file_mb"))
         yield number(fact["changed_keys"]), number(fact["written_bytes_a_key"] / 1000, 1), *sizes
 

@@ -5,9 +5,9 @@ round without that sign is *missed*. The timeout counts rounds, so a pause of th
 
 By default, a round lasts 0.1 s. A follower or a candidate waits for 3 missed rounds, and a leader for 10.
 
-While several voters pause, the timeout begins with an *extra wait* (``pause_tracker``). Its length is twice the
-second-longest of their recent pauses, and at most 2.7 s. It runs by the clock from the last timely answer. A reply is
-*timely* if its heartbeat is younger than the configured election timeout.
+While several voters pause, the timeout begins with an *extra wait*, whose length ``pause_tracker`` derives. It runs by
+the clock from the last timely answer. A reply is *timely* if its heartbeat is younger than the configured election
+timeout.
 
 After the leader's connection has closed, the node is *suspicious*: its rounds are short, and it may campaign before the
 timeout has expired.

@@ -121,7 +121,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     clock_offset_ms: int | None
     """How far this node's wall clock is ahead of the quorum clock, or None if that is unknown (P11)."""
     is_clock_astray: bool
-    """Whether this node's wall clock differs from the quorum clock by more than ``clock_offset_max_s``."""
+    """Whether this node's wall clock is doubted, or is more than ``clock_offset_max_s`` from the quorum clock."""
     log_time_ahead_ms: int
     """How far log time is ahead of the quorum clock; 0 unless the lead exceeds ``clock_offset_max_s``."""
 

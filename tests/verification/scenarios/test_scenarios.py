@@ -11,7 +11,7 @@ from .scenario_file import run_scenario
 
 SCENARIOS = sorted(Path(__file__).parent.glob("*.txt"))
 SLOW = {
-    "a_clock_ten_years_ahead",
+    "a_clock_six_days_ahead",
     "a_deposed_leader_asks_for_digests",
     "a_hanging_disk",
     "a_leader_without_a_quorum",
@@ -93,6 +93,7 @@ SLOW = {
     "quorum_loss_of_three",
     "sessions_of_one_slot",
     "single_nack_keeps_leader",
+    "single_voter_after_a_night_asleep",
     "slot_corrupt_in_every_log",
     "slow_apply_keeps_leadership",
     "slow_disks_everywhere",

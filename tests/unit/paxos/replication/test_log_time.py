@@ -98,7 +98,7 @@ def test_log_time_ignores_a_jump_of_the_leaders_clock() -> None:
 
 
 def test_log_time_follows_a_jump_of_a_quorums_clocks_immediately() -> None:
-    """Log time jumps with a quorum's clocks, as needed after a long shutdown or after the clocks are corrected."""
+    """Log time jumps with a quorum's clocks, as needed when they are corrected from a time before 2020."""
     harness = LogTimeHarness(offsets=dict.fromkeys((N1, N2, N3), -YEARS_MS))
     assert harness.ahead_ms() == -YEARS_MS
     harness.offsets = {N1: 0, N2: 0, N3: -YEARS_MS}

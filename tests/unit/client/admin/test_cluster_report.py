@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import attrs
+import pytest
 
 from replog.cli.cluster.status import exit_code
 from replog.cli.support.catch_up_wait import is_near
@@ -410,6 +411,33 @@ def test_a_wrong_clock_is_reported_and_the_exit_code_stays_ok() -> None:
     assert (report.verdict, exit_code(report)) == ("degraded", ExitCode.OK)
     assert "n2: its clock is 10.0 y ahead" in report.summary
     assert 'see "a clock is wrong"' in report.next_steps[0]
+
+
+@pytest.mark.parametrize(
+    ("count", "offset_ms", "wait", "restarted"),
+    [(3, 90 * 86_400_000, "21.6 h", "that majority"), (1, 8 * 3_600_000, "5.0 min", "the voter")],
+)
+def test_the_advice_for_a_doubted_step_fits_a_right_and_a_wrong_clock(count, offset_ms, wait, restarted) -> None:
+    members = [up(number + 1, is_clock_right=False, clock_offset_ms=offset_ms) for number in range(count)]
+    report = cluster_report(*members, voters=count)
+    (step,) = report.next_steps
+    assert report.verdict == "degraded"
+    assert step.startswith("check the clocks before you restart any node")
+    assert "If the time is wrong, correct it" in step
+    assert f"within {wait}, or at once when you restart {restarted}" in step
+
+
+def test_a_clock_that_is_not_doubted_gets_no_advice_to_wait_or_restart() -> None:
+    hour_ahead = {"is_clock_right": False, "clock_offset_ms": 3_600_000}
+    assert cluster_report(up(1), up(2, **hour_ahead), up(3)).next_steps[0].startswith("correct the clocks")
+    beside_learner = cluster_report(up(1), up(2, is_voter=False, **hour_ahead), voters=1)
+    assert beside_learner.next_steps[0].startswith("correct the clocks")
+
+
+def test_a_single_node_whose_clock_went_back_is_told_when_log_time_recovers() -> None:
+    member = up(1, is_clock_right=False, clock_offset_ms=-3_600_000, log_time_ahead_ms=3_600_000)
+    (step,) = cluster_report(member, voters=1).next_steps
+    assert "if the clocks are correct now, they catch up in about 10.0 h. Otherwise correct them" in step
 
 
 def test_log_time_ahead_of_the_clocks_is_reported_as_harmless() -> None:

@@ -8,6 +8,7 @@ import inspect
 import os
 import re
 import threading
+import time
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -129,6 +130,20 @@ def test_label_values_are_escaped() -> None:
 def sample(member: Member, name: str) -> float:
     """Return the current value of one of a member's metrics."""
     return next(float(line.split()[1]) for line in metrics(member.node).splitlines() if line.startswith(f"{name} "))
+
+
+@pytest.mark.slow
+async def test_the_clock_metrics_show_a_doubted_step_and_log_time_that_is_ahead(tmp_path: Path, monkeypatch) -> None:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
+        await client.submit(b"a")
+        leader, time_ns, year_s = await cluster.leader(), time.time_ns, 365 * 86_400
+        monkeypatch.setattr(time, "time_ns", lambda: time_ns() + year_s * 10**9)
+        await eventually(lambda: not leader.node.status().is_clock_right, "the step is reported")
+        assert sample(leader, "replog_clock_offset_seconds") == pytest.approx(year_s, rel=0.01)
+        monkeypatch.setattr(time, "time_ns", lambda: time_ns() - year_s * 10**9)
+        await eventually(
+            lambda: sample(leader, "replog_log_time_ahead_seconds") == pytest.approx(year_s, rel=0.01), "it is ahead"
+        )
 
 
 def is_ready(member: Member) -> bool:

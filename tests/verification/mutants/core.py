@@ -582,6 +582,22 @@ MUTANTS = (
         (Change(LOG_TIME, "        return known[-count] if", "        return known[-1] if"),),
     ),
     Mutant(
+        "a step of all clocks is believed at once",
+        0,
+        (Change(LOG_TIME, "            self._weigh_step(before_ms)\n", "            self._believe_wall_clock()\n"),),
+    ),
+    Mutant(
+        "a node reports the clock that it doubts",
+        0,
+        (
+            Change(
+                REPLICA,
+                "self._log_time.tick(now_s, time_ms)\n",
+                "time_ms\n        self._log_time.tick(now_s, time_ms)\n",
+            ),
+        ),
+    ),
+    Mutant(
         "a new leader ignores the timestamps already in the log",
         0,
         (

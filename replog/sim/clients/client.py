@@ -179,9 +179,10 @@ class SimulatedClient:
         elif self._is_reader or random.random() < parameters.read_rate:
             self._ask_read()
         else:
-            self._ask_commands()
+            self.ask_commands()
 
-    def _ask_commands(self) -> None:
+    def ask_commands(self) -> None:
+        """Submit a burst of commands, unless ``outstanding_max`` of them are still unanswered."""
         random, parameters = self._random, self._parameters
         capacity = parameters.outstanding_max - sum(caller.commands for caller in self._calls)
         count = min(capacity, random.randint(1, parameters.burst_max))

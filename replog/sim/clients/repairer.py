@@ -32,12 +32,12 @@ class Repairer(SimulatedClient):
     _kind = Repairs
     _planned: list[Repair]
 
-    def _ask_commands(self) -> None:
+    def ask_commands(self) -> None:
         stores = [host.store for host in self._hosts.values() if host.is_up]
         stores = [store for store in stores if read_versions(store).cluster >= LOGGED_REPAIRS]
         self._planned = self._possible_repairs(self._random.choice(stores)) if stores else []
         if self._planned:
-            super()._ask_commands()
+            super().ask_commands()
 
     def _command(self) -> bytes:
         repair = msgspec.structs.replace(self._random.choice(self._planned), reason=f"repair {self._command_number}")

@@ -224,11 +224,15 @@ class Lender:
         self._loop.wake(self._reader)
 
     def check(self) -> None:
-        """Recall a loan that no caller has used since the last check, if the node has sent something."""
+        """Recall the loan if no caller has used it since the last check, or the node has sent something unasked.
+
+        The event loop then reads the connection again, so an idle client needs no further checks.
+        """
         if (loan := self.loan) is not None:
-            if loan.progress is self._checked and _readable(loan.link.fileno())(0):
+            progress = loan.progress
+            if progress is self._checked or (progress[1] is None and _readable(loan.link.fileno())(0)):
                 self.recall()
-            self._checked = loan.progress
+            self._checked = progress
 
     async def wait_for_return(self, on_frames: Callable[[Frames], None]) -> None:
         """Wait until the connection is not lent, and pass the frames that the callers have left to ``on_frames``.

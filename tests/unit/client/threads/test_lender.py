@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import select
 import sys
@@ -15,7 +16,7 @@ import attrs
 import pytest
 
 from replog import blocking
-from replog.client import ClientOptions
+from replog.client import ClientOptions, io_loop
 from replog.client.threads import lender
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Unavailable
 from replog.net.link import Link
@@ -157,6 +158,51 @@ def test_an_idle_client_still_handles_messages(leader: Leader) -> None:
         borrow(client)
         leader.in_thread(leader.connections[0].send, MembersChanged(2, ((1, leader.address), (2, "127.0.0.1:9"))))
         wait_until(lambda: "127.0.0.1:9" in client._runner.client._endpoints.addresses)
+
+
+def wait_until_without_timers(client: blocking.Client) -> None:
+    """Wait until the client's event loop reads the connection itself, and has no timer that could wake it."""
+    loop = client._runner._loop
+
+    async def has_timers() -> bool:
+        for _ in range(5):  # a woken task may be about to set one
+            await asyncio.sleep(0)
+        return any(not timer.cancelled() for timer in loop._scheduled)
+
+    wait_until(lambda: loan_of(client) is None and not client._runner.call(has_timers()))
+
+
+@pytest.mark.slow
+def test_an_idle_client_stops_polling_and_still_handles_messages(leader: Leader) -> None:
+    with blocking.connect([leader.address], options=TICKING) as client:
+        borrow(client)
+        for version in (2, 3):  # each message begins a new loan
+            wait_until_without_timers(client)
+            other = f"127.0.0.1:{version}"
+            leader.in_thread(leader.connections[0].send, MembersChanged(version, ((1, leader.address), (2, other))))
+            wait_until(lambda other=other: other in client._runner.client._endpoints.addresses)
+        wait_until_without_timers(client)
+        once(leader, b"a", lambda _: None)
+        with pytest.raises(OutcomeUnknown):
+            client.submit(b"a", timeout=0.02)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_lost", [False, True], ids=["silent", "unreachable"])
+def test_a_call_times_out_without_waiting_for_a_check_of_the_loan(
+    leader: Leader, monkeypatch: pytest.MonkeyPatch, is_lost: bool
+) -> None:
+    monkeypatch.setattr(io_loop, "_LOAN_CHECK_INTERVALS", 10**6)
+    options = attrs.evolve(TICKING, watch_interval_s=0.05)
+    with blocking.connect([leader.address], options=options) as client, ThreadPoolExecutor(1) as pool:
+        wait_until(lambda: borrow(client) and client._runner.client._io_loop._poller.waiter and loan_of(client))
+        monkeypatch.setattr(ScriptedConnection, "welcome", lambda _: None)
+        once(leader, b"a", lambda connection: is_lost and connection.link.close())
+        call = pool.submit(client.submit, b"a", timeout=0.05)
+        try:
+            assert isinstance(call.exception(DEADLINE_S), OutcomeUnknown)
+        finally:
+            client.close()
 
 
 def test_a_slow_call_does_not_hold_up_another_thread(leader: Leader, client: blocking.Client) -> None:

@@ -20,6 +20,7 @@ from . import (
     idempotency,
     imports,
     job_batches,
+    joined_runs,
     journal,
     json_form,
     leases,
@@ -71,5 +72,6 @@ CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "commands": commands.MUTANTS,
     "timers": timers.MUTANTS,
     "gateway": gateway.MUTANTS,
+    "joined_runs": joined_runs.MUTANTS,
 }
 MUTANTS = tuple(mutant for mutants in CATALOGUE.values() for mutant in mutants)

@@ -47,12 +47,24 @@ MUTANTS = (
         "self.cancelled, self._answered_below = [], self._sent_below",
         "self.cancelled = []",
     ),
-    _polling_mutant("an idle client keeps polling", "await self._park(self._poller)", "pass"),
+    _polling_mutant("an idle client keeps polling", "await self._wait_while_idle()", "pass"),
     _polling_mutant("a connected client never polls again", "if self._poller.waiter is not None:\n", "if False:\n"),
     _polling_mutant(
         "a disconnected client never polls again",
         "self._wake(self._connector)\n            self._wake(self._poller)\n",
         "self._wake(self._connector)\n",
+    ),
+    _lending_mutant(
+        "an idle blocking client keeps checking its lent connection",
+        "client/threads/lender.py",
+        "progress is self._checked or ",
+        "",
+    ),
+    _lending_mutant(
+        "a blocking client does not check a loan that an unasked message has begun",
+        "client/io_loop.py",
+        "if self._poller.waiter is not None:  # the node",
+        "elif self._poller.waiter is not None:  # the node",
     ),
     _lending_mutant(
         "a blocking caller's command is queued again after the protocol has adopted it",

@@ -22,8 +22,8 @@ import lmdb
 from replog.errors import Damaged
 from replog.process.operating_system import expect_read, major_faults
 
-from .meta_pages import TREE, Read, Tree
-from .page_check import NODE_HEADER_BYTES, Layout, prefetch_steps
+from .meta_pages import TREE, Read, Tree, read_roots
+from .pages import NODE_HEADER_BYTES, PageReader, TreeWalk
 
 _BYTES_PER_FAULT_CHECK: Final = 8 * 1024
 _READS_PER_FAULT: Final = 1024
@@ -37,7 +37,6 @@ class Prefetcher:
 
     descriptor: int
     read: Read
-    layout: Layout
 
     def expect(self, offset: int, length: int) -> None:
         """Ask the kernel to start reading a range of the file."""
@@ -64,9 +63,20 @@ class Prefetcher:
         return chain.from_iterable(batches())
 
     def _steps(self, record: bytes, start: bytes) -> Iterator[bytes]:
+        """Request a tree's pages from the key ``start`` on, ``READS_AHEAD`` reads ahead of a scan.
+
+        Yields the key at which the scan should take the next step.
+        """
         with suppress(Damaged, OSError, MemoryError, struct.error):
             size, tree = os.fstat(self.descriptor).st_size, Tree(*TREE.unpack(record))
-            yield from prefetch_steps(self.read, size, self.layout, self.expect, tree, start)
+            newest, _older = read_roots(self.read, size)
+            pages = PageReader(self.read, size, newest.page_size, self.expect)
+            pages.reset(newest.last_page)
+            walk = TreeWalk(pages, tree, "scanned")
+            extents = pages.ahead(walk.leaf_extents(start) if pages.has_pages(tree, "scanned") else ())
+            if tree.overflow_pages:
+                extents = pages.ahead(walk.value_extents(extents, start))
+            yield from (key for key, _pages in extents)
 
 
 def _in_step(rows: Iterator[_Row], steps: Iterator[bytes]) -> Iterator[_Row]:

@@ -15,7 +15,8 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.storage.datadir.layout import LOG_FOLDER
 from replog.storage.lmdb.environment import DATA_FILE
-from replog.storage.lmdb.page_check import NODE_HEADER_BYTES, LeafShapes, PageReport, check_pages
+from replog.storage.lmdb.page_check import LeafShapes, PageReport, check_pages
+from replog.storage.lmdb.pages import NODE_HEADER_BYTES
 from replog.storage.log.environment import LOG_LAYOUT
 from replog.storage.log.lmdb_store import LmdbLogStore
 from replog.storage.log.records import CHUNK_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES

@@ -10,9 +10,9 @@ from random import Random
 import attrs
 import pytest
 
-from replog.storage.lmdb import page_check, prefetch
+from replog.storage.lmdb import prefetch
 from replog.storage.lmdb.environment import DATA_FILE
-from replog.storage.lmdb.page_check import _BLOCK_BYTES, READS_AHEAD
+from replog.storage.lmdb.pages import _BLOCK_BYTES, READS_AHEAD
 from replog.storage.lmdb.read_only import pinned_rows
 from replog.storage.state.environment import STATE_LAYOUT
 from replog.storage.state.lmdb_store import LmdbStateStore
@@ -46,7 +46,7 @@ def path(quick_path: Path, request: pytest.FixtureRequest) -> Path:
 def advice(monkeypatch: pytest.MonkeyPatch) -> Advice:
     """Make every file look uncached, and collect the ranges that the kernel is asked for."""
     asked: Advice = []
-    monkeypatch.setattr(page_check, "_BLOCK_BYTES", 0)  # a page's neighbours would hide a missing request
+    monkeypatch.setattr("replog.storage.lmdb.pages._BLOCK_BYTES", 0)  # a page's neighbours would hide a missing request
     monkeypatch.setattr(prefetch, "major_faults", count().__next__)
     monkeypatch.setattr(prefetch, "expect_read", lambda _descriptor, *extent: asked.append(extent))
     return asked
@@ -90,7 +90,7 @@ def test_blocks_cover_the_same_pages_in_fewer_reads(
         return count
 
     exact = requests()
-    monkeypatch.setattr(page_check, "_BLOCK_BYTES", _BLOCK_BYTES)
+    monkeypatch.setattr("replog.storage.lmdb.pages._BLOCK_BYTES", _BLOCK_BYTES)
     blocks = requests()
     for block, pages in zip(blocks, exact, strict=True):
         assert set(pages) <= set(block)

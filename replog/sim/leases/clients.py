@@ -40,15 +40,6 @@ _SLOW_TOTAL_S: Final = 5.0
 """How long the processes must have waited for slow replies in all. One stalled connection causes less."""
 
 
-def adapt(drawn: SwarmParameters, scheduler: Scheduler, *, may_start_old: bool) -> SwarmParameters:
-    """Leave most of a simulation's events to the leases, and start some clusters before their upgrade."""
-    hosts = drawn.hosts
-    if may_start_old and scheduler.stream("unfinalized").random() < UNFINALIZED_RATE:
-        upgraded = partial(attrs.evolve, founding_version=CLUSTER_VERSION_10, rollback_rate=0.02)
-        hosts = {node: upgraded(options) for node, options in hosts.items()}
-    return drawn._replace(hosts=hosts, clients=attrs.evolve(drawn.clients, think_s=0.3, burst_max=1, reader_rate=0.0))
-
-
 class LeaseClients:
     """Two or three processes, each with workers and a lock holder. They pause, crash and restart until the faults end.
 
@@ -58,6 +49,8 @@ class LeaseClients:
     """
 
     _checker_class: ClassVar[type[LeaseChecker]] = LeaseChecker
+    _may_start_old: ClassVar[bool] = True
+    drain_limit_s: ClassVar[float] = DRAIN_LIMIT_S
 
     def __init__(
         self,
@@ -81,6 +74,17 @@ class LeaseClients:
         # Below cluster version 11 no reply has the lease's length, so a worker must not assume a longer one.
         self._is_unfinalized = next(iter(hosts.values())).options.founding_version == CLUSTER_VERSION_10
         self._queues = [Leased._jobs, OldKinds._jobs, *([] if self._is_unfinalized else [LongLease._jobs])]
+
+    @classmethod
+    def adapt(cls, drawn: SwarmParameters, scheduler: Scheduler) -> SwarmParameters:
+        """Leave most of a simulation's events to the leases, and start some clusters before their upgrade."""
+        hosts = drawn.hosts
+        if cls._may_start_old and scheduler.stream("unfinalized").random() < UNFINALIZED_RATE:
+            upgraded = partial(attrs.evolve, founding_version=CLUSTER_VERSION_10, rollback_rate=0.02)
+            hosts = {node: upgraded(options) for node, options in hosts.items()}
+        return drawn._replace(
+            hosts=hosts, clients=attrs.evolve(drawn.clients, think_s=0.3, burst_max=1, reader_rate=0.0)
+        )
 
     def start(self) -> None:
         for _ in range(self._random.randint(2, 3)):
@@ -179,7 +183,7 @@ class LeaseClients:
 
         Only replies count, so this does not excuse a cluster that refuses commands or does not answer.
         """
-        since_s = self._scheduler.now_s - DRAIN_LIMIT_S / 2
+        since_s = self._scheduler.now_s - self.drain_limit_s / 2
         recent = (took_s for one in self._running for at_s, took_s in one.round_trips if at_s >= since_s)
         return sum(took_s for took_s in recent if took_s > _SLOW_REPLY_S) >= _SLOW_TOTAL_S
 

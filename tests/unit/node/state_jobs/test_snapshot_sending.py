@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from replog.node.interface.events import PeerMessages, StateJobDone
+from replog.node.interface.events import LogFull, PeerMessages, StateJobDone
 from replog.node.interface.state_store_jobs import ReadChunk
 from replog.node.state_jobs.scheduler import CHEAP_FLUSH_KEYS
 from replog.paxos.messages import FetchSnapshot, SnapshotChunk
@@ -76,6 +76,26 @@ def test_a_routine_flush_waits_for_a_snapshot_but_not_for_ever(urgency: str) -> 
     assert (sender.cluster.clock.now_s > began_s + 1) == (urgency == "none")
 
 
+def test_a_full_log_ends_the_delay_of_a_flush() -> None:
+    sender = Sender(unflushed_keys_max=100 * CHEAP_FLUSH_KEYS)
+    jobs = sender.node.driver.jobs
+    sender.fetch()
+    flushes = jobs.flushes
+    sender.node.submit(*[b"%d" % number for number in range(CHEAP_FLUSH_KEYS + 1)])
+    sender.cluster.settle()
+
+    def fetch_for_a_while() -> None:
+        for _ in range(4):
+            sender.fetch()
+            sender.wait(0.2)
+
+    fetch_for_a_while()
+    assert jobs.flushes == flushes
+    sender.node.driver.put(LogFull(is_full=True))
+    fetch_for_a_while()
+    assert jobs.flushes > flushes
+
+
 def test_a_first_chunk_postpones_no_flush_because_its_snapshot_may_be_too_old() -> None:
     sender = Sender()
     jobs, flushes = sender.node.driver.jobs, sender.node.driver.jobs.flushes
@@ -123,3 +143,31 @@ def test_a_routine_flush_waits_for_a_learner_to_catch_up_but_not_for_ever(
     cluster.until(lambda: state.chosen_through == state.applied_through + lag_slots)
     wait_for_flush()
     assert cluster.clock.now_s - began_s == pytest.approx(pause_s, abs=0.11)  # a resting node wakes for heartbeats
+
+
+def test_a_learner_that_catches_up_ends_the_delay_of_its_flush() -> None:
+    cluster = Drivers(2, flush_interval_s=0.125, apply_slots_max=2, gather_s=0.0)
+    leader = cluster.leader()
+    (node,) = (one for one in cluster.nodes if one is not leader)
+    jobs, state = node.driver.jobs, node.driver.replica.local_state
+    leader.request(ChangeMembersRequest(1, (leader.number,), (node.number,)))
+    cluster.until(lambda: not state.is_voting and leader.driver.replica.status().is_settled)
+    leader.submit(b"a")
+    flushes = jobs.flushes
+    cluster.until(lambda: jobs.flushes > flushes)
+
+    flushes, began_s = jobs.flushes, cluster.clock.now_s
+    leader.submit(*[b"%d" % number for number in range(CHEAP_FLUSH_KEYS + 1)])
+    cluster.until(lambda: node.driver.applier.unflushed_keys > CHEAP_FLUSH_KEYS)
+    node.driver.apply_queue.rests_until_s = math.inf  # it applies nothing more
+    for _ in range(3):
+        leader.submit(b"a")
+        cluster.settle()
+    cluster.until(lambda: cluster.clock.now_s > began_s + 1)
+    assert jobs.flushes == flushes
+
+    node.driver.apply_queue.rests_until_s = 0.0
+    cluster.until(lambda: state.applied_through == state.chosen_through)
+    caught_up_s = cluster.clock.now_s
+    cluster.until(lambda: jobs.flushes > flushes)
+    assert cluster.clock.now_s - caught_up_s < 0.25  # simulated time; the delay alone would last 4 s more

@@ -110,20 +110,20 @@ def test_a_count_never_subtracts_goods_that_were_shipped_unpaid(shop: Shop, log:
 
 
 @pytest.mark.slow
-def test_update_marks_the_orders_that_an_earlier_import_left_unshipped(
+def test_an_order_first_imported_as_unshipped_is_subtracted_until_it_is_paid_and_shipped(
     shop: Shop, log: MemoryLog, run_import: Import
 ) -> None:
-    run_import("order", export(*[SENT.replace("fulfilled", "")] * 3))
-    assert shop("order", "pay", "#1003").code == 0
-    before = shop("order", "export").out
-    done = run_import("order", export(*[SENT] * 3))
-    assert (done.code, "3 shipped, unpaid orders" in done.err) == (0, True)
-    assert on_sale_after_count(log, run_import, "before") == 11
-    log.trouble = 0.3
-    done = run_import("order", export(*[SENT] * 3), "--update")
-    assert (done.code, "1 shipped, unpaid order;" in done.err) == (0, True)
-    assert on_sale_after_count(log, run_import, "after") == 17
-    assert sorted(shop("order", "export").out.splitlines()) == sorted(before.splitlines())
+    run_import("order", export(*[SENT.replace("fulfilled", "")] * 2))
+    submitted = log.submitted
+    done = run_import("order", export(SENT, SENT), "--update")
+    assert (done.code, "2 shipped, unpaid orders" in done.err, log.submitted) == (0, True, submitted)
+    assert shop("order", "ship", "#1001").code == 4
+    for step, on_sale in (("pay", 14), ("ship", 17)):
+        assert shop("order", step, "#1001").code == 0
+        assert on_sale_after_count(log, run_import, step) == on_sale
+    assert "1 shipped, unpaid order;" in run_import("order", export(SENT, SENT)).err
+    assert run_import("product", "sku,stock\ntea,23\n", "--counted-as", "with-its-3-units").code == 0
+    assert log.shop.stock("tea")[0] == 20
 
 
 def test_any_imported_id_can_be_paid_once(shop: Shop, log: MemoryLog) -> None:

@@ -79,6 +79,24 @@ def test_repeating_it_after_a_loss_advises_a_replacement(replog, lost):
     assert files() == before
 
 
+def test_another_order_of_the_directories_gets_no_advice_to_replace_a_healthy_node(replog):
+    assert replog("init", "a", "b", "c").code == 0
+    shutil.rmtree("c")
+    assert "--address HOST:PORT --replace NODE" in replog("init", "c", "b", "a").err
+
+
+@pytest.mark.parametrize("damage", [b"", b"\xff garbage"])
+def test_a_damaged_identity_still_gets_the_advice(replog, damage):
+    assert replog("init", "a", "b").code == 0
+    Path("a", layout.IDENTITY_FILE).write_bytes(damage)
+    assert "never ran" in replog("init", "a", "b").err
+
+
+def test_a_mount_point_counts_as_empty(replog):
+    Path("b/lost+found").mkdir(parents=True)
+    assert replog("init", "a", "b").code == 0
+
+
 @pytest.mark.parametrize("error", [OSError(28, "full"), KeyboardInterrupt()])
 def test_it_can_be_repeated_after_it_failed_halfway(replog, monkeypatch, error):
     write = layout.write_members_file

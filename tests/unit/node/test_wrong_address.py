@@ -45,7 +45,7 @@ async def test_both_clusters_go_on(tmp_path, monkeypatch, capsys, way):
     def record(detector, event, now_s):
         on_answered(detector, event, now_s)
         if event.incarnation not in (b"", detector._replica.local_state.incarnation):
-            claims.append(detector._replica.node)
+            claims.append((detector._replica.node, event.is_stranger))
 
     monkeypatch.setattr(WipedDiskDetector, "on_answered", record)
     ports = reserved_ports(6)
@@ -81,7 +81,7 @@ async def test_both_clusters_go_on(tmp_path, monkeypatch, capsys, way):
             await trio.to_thread.run_sync(partial(commands.get(way, joining), **options))
             assert "of another cluster answers at" in capsys.readouterr().err
 
-        await eventually(lambda: 1 in claims)
+        await eventually(lambda: (1, way != "add") in claims)  # only `member add` records no directory
         assert all(one.status().is_voting for one in (n1, n2, old))
         await n1.submit(b"a")
         await old.submit(b"a")

@@ -21,3 +21,17 @@ def test_only_a_warning_reaches_stderr_without_a_configuration(monkeypatch, caps
     assert not printed.out
     assert "quiet" not in printed.err
     assert all(word in printed.err for word in ("loud", "n1", "7"))
+
+
+def test_an_event_below_a_warning_does_not_import_structlog(monkeypatch):
+    monkeypatch.delitem(sys.modules, "structlog", raising=False)
+    Logger("test").info("quiet")
+    assert "structlog" not in sys.modules
+
+
+def test_a_configured_structlog_gets_every_level():
+    from structlog.testing import capture_logs
+
+    with capture_logs() as events:
+        Logger("test").info("quiet")
+    assert [one["event"] for one in events] == ["quiet"]

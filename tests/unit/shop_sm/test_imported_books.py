@@ -131,3 +131,10 @@ def test_any_imported_id_can_be_paid_once(shop: Shop, log: MemoryLog) -> None:
         log.shop.do(c.ImportOrder(name, "", [c.ImportedLine("tea", 1, 5)], "EUR", MONDAY_MS, status=Status.PLACED))
         assert [shop("order", "pay", name).code for _ in range(2)] == [0, 0]
     assert (log.shop.totals().currencies[0].revenue_minor, log.shop.ask(OrderQuery("1001")).payment) == (20, "1001")
+
+
+def test_the_shops_own_orders_without_tax_get_no_note(shop: Shop, log: MemoryLog) -> None:
+    log.shop.do(c.ImportProduct(c.PutProduct("pot", "Pot", 5, "EUR"), stock=1))
+    log.shop.do(c.RegisterCustomer("zoe", "Zoe"))
+    log.shop.do(c.PlaceOrder("o-1", "zoe", [c.Wanted("pot", 1)]))
+    assert (shop("order", "pay", "o-1").code, shop("sales", "--json").fields["notes"]) == (0, [])

@@ -75,6 +75,7 @@ def test_repeating_it_after_a_loss_advises_a_replacement(replog, lost):
     again = replog("init", "n1", "n2", "n3")
     assert again.code != 0
     assert f"--address 127.0.0.1:710{lost} --replace n{lost}" in again.err
+    assert f"--endpoints {','.join(one for one in DEV_ENDPOINTS if one[-1] != str(lost))}`" in again.err
     assert "never ran" in again.err
     assert files() == before
 
@@ -110,3 +111,14 @@ def test_it_can_be_repeated_after_it_failed_halfway(replog, monkeypatch, error):
         patch.setattr(layout, "write_members_file", fail_at_the_last)
         assert replog("init", "a", "b", "c").code != 0
     assert replog("init", "a", "b", "c").code == 0
+
+
+def test_a_failure_keeps_a_directory_whose_node_has_started_meanwhile(replog, monkeypatch):
+    def start_a_and_fail_at_b(path, addresses):
+        if path.name == "b":
+            Path("a/state").mkdir()
+            raise OSError(28, "full")
+
+    monkeypatch.setattr(layout, "write_members_file", start_a_and_fail_at_b)
+    assert replog("init", "a", "b").code != 0
+    assert layout.read_identity(Path("a")).node == 1

@@ -32,7 +32,8 @@ FOUNDERS = Membership(1, (N1, N2, N3))
 class Founder:
     """Node n2, started at time 0."""
 
-    def __init__(self, *, has_voted: bool = False, founders: Membership = FOUNDERS) -> None:
+    def __init__(self, *, has_voted: bool = False, founders: Membership = FOUNDERS, has_seeds: bool = True) -> None:
+        self.seeds = {node: f"n{node}:1" for node in founders.voters if has_seeds}
         self.log, self.founders = SimLogStore(bytes(16), N2, b"new", founders), founders
         if has_voted:
             self.log.write([LogWrite(Ballot(1, N1), (), None)])
@@ -49,7 +50,7 @@ class Founder:
             now_s=0.0,
             time_ms=0,
         )
-        self.reach = reach = AddressBook(N2, {node: f"n{node}:1" for node in self.founders.voters}, self.founders)
+        self.reach = reach = AddressBook(N2, self.seeds, self.founders)
         self.check = WipedDiskDetector(self.replica, reach, self.log, structlog.get_logger(), lambda: self.genesis, 0.0)
 
     def hears(self, peer: NodeId, **facts: Any) -> None:
@@ -135,6 +136,20 @@ def test_an_address_from_the_log_counts_only_with_the_same_history(own, is_same_
     node.is_refused_by(peer)
     node.hears(peer, incarnation=b"old", genesis=own if is_same_log else b"theirs", uptime_s=100.0)
     assert node.check.is_reformatted == is_same_log
+
+
+def test_an_address_that_was_given_at_formatting_is_not_from_the_log() -> None:
+    node = Founder(founders=Membership(1, FOUNDERS.voters, described=(Member(N1, "given:1"),)), has_seeds=False)
+    node.hears(N1, incarnation=b"old", genesis=b"theirs")
+    assert node.check.is_reformatted
+
+
+def test_a_configured_address_counts_after_a_restart_without_a_write() -> None:
+    node = Founder(has_voted=True)
+    node.genesis = b""
+    node.is_refused_by(N1)
+    node.hears(N1, incarnation=b"old", genesis=b"theirs")
+    assert node.check.is_reformatted
 
 
 @pytest.mark.parametrize(("own", "votes"), [(b"ours", True), (b"", False)])

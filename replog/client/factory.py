@@ -36,7 +36,7 @@ def connect(
         name: A client name for the nodes' logs, at most 200 bytes.
         options: Timeouts, limits and retry delays. Defaults to ``ClientOptions()``.
         tls: A directory created by ``replog cert client``, or ``TlsOptions`` with the certificate, key and CA files.
-            The files are reloaded for each connection. Defaults to the directory in the environment variable
+            The files are reloaded when they change. Defaults to the directory in the environment variable
             ``REPLOG_TLS``, or to no TLS if that is unset.
 
     Raises:

@@ -125,8 +125,8 @@ def renew(
 ) -> None:
     """Reissue existing certificates with new keys.
 
-    Copy the subdirectories to their hosts afterwards. Nodes reload their certificates within 30 seconds, or immediately
-    on SIGHUP. Clients use theirs from the next connection.
+    Copy the subdirectories to their hosts afterwards. Nodes and clients reload their certificates within 30 seconds,
+    and a node at once on SIGHUP.
 
     Example: `replog cert renew certs n1`
 

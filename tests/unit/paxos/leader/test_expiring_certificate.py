@@ -1,0 +1,92 @@
+"""Which voter leads when TLS certificates near their end, on a cluster of drivers with a manual clock."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from replog.node.interface.events import CertificatesEnding
+from replog.paxos.messages import HeartbeatReply
+
+from .test_apply_lag import each_ending, started, successor
+from .test_priority import WAIT_S
+
+
+def expire(*nodes, is_imminent=True, peers=()):
+    for node in nodes:
+        node.driver.put(CertificatesEnding(True, is_imminent, tuple(peer.number for peer in peers)))
+
+
+def change_replies(node, **fields):
+    """Override fields in the heartbeat replies that ``node`` sends."""
+    send = node.send
+    node.send = lambda peer, messages: send(
+        peer, [replace(one, **fields) if isinstance(one, HeartbeatReply) else one for one in messages]
+    )
+
+
+def test_a_leader_hands_over_only_once_the_expiry_is_imminent():
+    cluster, leader, good, expiring = started()
+    expire(leader, expiring, is_imminent=False)
+    cluster.wait(0.5)
+    assert leader.is_leading
+    expire(leader)
+    cluster.until(lambda: good.is_leading)
+    assert cluster.transfers == 1
+
+
+@each_ending
+def test_an_expiring_voter_ranks_last_although_it_has_the_higher_priority(how):
+    cluster, leader, good, expiring = started(0, 0, 1)
+    expire(expiring, is_imminent=False)
+    cluster.wait(0.3)
+    assert successor(cluster, leader, how) is good
+
+
+def test_expired_voters_keep_their_leader_and_can_elect_another():
+    cluster, leader, *others = started(0, 0, 1)
+    expire(leader, *others, is_imminent=False)
+    cluster.wait(0.3)
+    expire(leader, *others)
+    cluster.wait(WAIT_S + 0.5)
+    assert (leader.is_leading, cluster.transfers) == (True, 0)
+    assert successor(cluster, leader, "killed") in others
+
+
+def test_a_transfer_to_an_expiring_voter_is_refused_until_its_renewal():
+    cluster, leader, _, expiring = started()
+    expire(expiring)
+    cluster.wait(0.3)
+    assert "certificate" in leader.driver.replica.transfer_leadership(expiring.number).reason
+    expiring.driver.put(CertificatesEnding(False, False))
+    cluster.wait(0.3)
+    assert leader.driver.replica.transfer_leadership(expiring.number) is None
+
+
+def test_a_voter_that_reaches_no_quorum_is_passed_over():
+    cluster, leader, connected, isolated = started()
+    change_replies(isolated, reaches=(isolated.number,))
+    cluster.wait(0.3)
+    expire(leader)
+    cluster.until(lambda: not leader.is_leading)
+    cluster.wait(0.3)
+    assert connected.is_leading
+
+
+@pytest.mark.parametrize("is_one_good", [False, True])
+def test_a_voter_of_an_older_release_is_judged_by_the_certificate_of_its_connection(is_one_good):
+    cluster, leader, first, second = started()
+    for node in (first, second):
+        change_replies(node, is_expiring=None)
+    cluster.wait(0.3)
+    expire(leader, peers=[second] if is_one_good else [first, second])
+    cluster.wait(0.5)
+    assert (first if is_one_good else leader).is_leading
+
+
+def test_an_expiring_voter_reports_no_priority_to_a_leader_of_an_older_release():
+    cluster, _, _, preferred = started(0, 0, 1)
+    expire(preferred)
+    cluster.wait(0.3)
+    priorities = [message.priority for _, message in preferred.sent if isinstance(message, HeartbeatReply)]
+    assert (max(priorities), priorities[-1]) == (1, 0)

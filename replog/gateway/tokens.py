@@ -45,8 +45,6 @@ class TokenFile:
         self._callers = self._read()
         self._read_at_s = time.monotonic()
         self._failure = ""
-        if not self._callers:
-            raise ConfigError(f"{path} has no token; {_EXAMPLE}.")
 
     def __call__(self, request: Request) -> Caller | None:
         if time.monotonic() - self._read_at_s >= RELOAD_INTERVAL_S:
@@ -91,6 +89,8 @@ class TokenFile:
                     raise ConfigError(
                         f"{self._path}: [{other.name}] and [{name}] have the same token; give each its own."
                     )
+        if not callers:
+            raise ConfigError(f"{self._path} has no token; {_EXAMPLE}.")
         return callers
 
 

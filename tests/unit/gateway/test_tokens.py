@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from starlette.requests import Request
+from structlog.testing import capture_logs
 
 from replog import ConfigError
 from replog.gateway import Caller
@@ -57,3 +58,18 @@ def test_a_mistake_is_named_without_the_token(tmp_path: Path, text: str, named: 
     message = str(caught.value).replace(str(path), "")
     assert named in message
     assert "s3cret" not in message
+
+
+@pytest.mark.parametrize("text", ["", "# nobody\n", ENTRY + "[bob]\n"])
+def test_an_empty_or_invalid_file_refuses_everyone_and_is_logged_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str
+) -> None:
+    monkeypatch.setattr("replog.gateway.tokens.RELOAD_INTERVAL_S", 0.0)
+    (path := tmp_path / "tokens").write_text(ENTRY)
+    tokens = TokenFile(path)
+    path.write_text(text)
+    with capture_logs() as lines:
+        assert [caller_for(tokens, f"Bearer {SECRET}") for _ in range(3)] == [None] * 3
+    assert [line["event"] for line in lines] == ["gateway_tokens_refused"]
+    path.write_text(ENTRY)
+    assert caller_for(tokens, f"Bearer {SECRET}")

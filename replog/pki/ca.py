@@ -187,8 +187,9 @@ class Authority:
         outdated = [one.folder.name for one in holders(self.folder) if not self._has_signed(one.folder)]
         if outdated:
             raise Refused(
-                f"the certificates of {', '.join(outdated)} are signed by the old CA and would be rejected. First run "
-                f"`{_command('renew', self.folder)}` and copy their directories."
+                f"the certificates of {', '.join(outdated)} are signed by the old CA and would be rejected. To lock "
+                f"one out, delete its directory from {self.folder}. Then run `{_command('renew', self.folder)}` for "
+                "those that stay, and copy their directories."
             )
         self._trust([self._own])
 

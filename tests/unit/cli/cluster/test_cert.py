@@ -48,6 +48,7 @@ def test_ca_rotation_refuses_steps_that_lock_out_a_certificate_holder(certs: Pat
     done = replog("cert", "ca", certs, "--retire")
     assert done.code == 4
     assert "certificates of n2, ops are signed by the old CA" in done.err
+    assert "To lock one out, delete its directory" in done.err
     assert replog("cert", "renew", certs).code == 0
     assert replog("cert", "ca", certs, "--retire").code == 0
     assert before not in (certs / "n2/ca.crt").read_bytes()

@@ -12,6 +12,7 @@ import msgspec
 import trio
 
 from replog.errors import ConfigError
+from replog.net.tls.expiry_log import ExpiryLog
 from replog.node.event_log import EventLog
 from replog.node.settings import ReplicaConfig
 from replog.node.transport.tls_policy import TlsPolicy
@@ -61,6 +62,7 @@ class BlankStart:
         self._directory = directory
         self._trust = trust
         self._log = log
+        self._expiries = ExpiryLog(log)
         self._placement = placement_of(config.bootstrap)
         self._cluster = cluster_bytes(config.bootstrap.cluster)
         published = Candidate(directory.incarnation, directory.has_seen_cluster)
@@ -111,9 +113,10 @@ class BlankStart:
 
     def _reload_certificates(self) -> None:
         """Pick up renewed certificates, because a wait can outlast one. Unusable files leave the old ones in use."""
-        if self._trust.credentials is not None:
+        if (credentials := self._trust.credentials) is not None:
             with suppress(ConfigError):
-                self._trust.credentials.reload()
+                credentials.reload()
+            self._expiries.warn_if_overdue(str(credentials.own.principal), credentials.chain)
 
     def _on_member_called(self, hello: Hello) -> None:
         if caller_shows_cluster(self._placement, hello.incarnation, hello.lineage.genesis):

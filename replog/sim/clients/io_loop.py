@@ -118,7 +118,7 @@ class SimIoLoop:
         """Try to connect. A paused node does not answer the handshake, but may resume before the timeout."""
         if self.connection.is_closed:
             return
-        if not host.is_up or host.is_foreign:
+        if not host.is_up or host.is_foreign or host.has_expired_certificate:
             self._scheduler.after(self._faults.delay_s, self._unreached, ConnectionRefusedError())
         elif not host.is_paused:
             self._link = ClientLink(self._scheduler, self._faults, self._random, self._count, host, self)

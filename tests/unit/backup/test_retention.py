@@ -183,3 +183,29 @@ def test_pruning_generated_folders_keeps_the_newest_intact_backup_of_each_log(qu
             backup.path.unlink()
         kept = sorted(sample for path, sample in intact.items() if path.exists())
         assert kept == list(dict(sorted(intact.values())).items()), seed
+
+
+@pytest.mark.usefixtures("always_intact")
+@pytest.mark.parametrize(
+    ("slots", "kept"),
+    [
+        ([10, 50, 20, 60, 70], [50, 20, 70]),
+        ([10, 100, 20, 30, 110, 120], [100, 20, 30, 120]),
+        ([10, 10, 20], [20]),
+    ],
+    ids=["a rollback", "a clone with two backups", "an idle cluster"],
+)
+def test_backups_stay_if_a_later_one_has_a_lower_slot(slots: list[int], kept: list[int]) -> None:
+    backups = [attrs.evolve(one, slot=slot) for one, slot in zip(every(1, len(slots))[::-1], slots, strict=True)]
+    for _ in range(2):
+        gone, _ = surplus(backups, parse_keep("1d"))
+        backups = [one for one in backups if one not in gone]
+        assert [one.slot for one in backups] == kept
+
+
+@pytest.mark.usefixtures("always_intact")
+def test_a_named_backup_or_another_state_at_the_same_slot_shows_a_fork() -> None:
+    new, middle, old = every(1, 3)
+    new = attrs.evolve(new, slot=20)
+    assert surplus([new, attrs.evolve(middle, slot=5, is_named=True), old], parse_keep("1d"))[0] == []
+    assert surplus([new, attrs.evolve(middle, digest="other"), old], parse_keep("1d"))[0] == []

@@ -2,6 +2,7 @@
 
 ``python -m tests.unit.backup.drill`` (``make drill``) uses 6,919 real orders, and the tests use a few. The drill runs
 the same commands as an operator, on untidy files: two archivers have written them, and some uploads were cut off.
+The archive is pruned while the first archiver runs.
 """
 
 from __future__ import annotations
@@ -133,8 +134,13 @@ async def drill(folder: Path, *, orders: int | None = None, say: Callable[[str],
             nursery.start_soon(customers.buy)
             async with archived(cluster, folder / "archive"):
                 await customers.wait_for_more_orders()
+                await eventually(lambda: len(list(folder.glob("archive/*.segment"))) > 1, deadline_s=DEADLINE_S)
                 say(f"{customers.placed:,} orders placed so far; taking a backup")
                 backup = await replog("backup", "create", folder, "--endpoints", ",".join(cluster.endpoints))
+                pruned = await replog("backup", "prune", folder, "--keep", "7d", "--archive", folder / "archive")
+                assert pruned["deleted_segments"], pruned
+                assert not pruned["warnings"], pruned
+                say(f"pruned {len(pruned['deleted_segments'])} of the archive's segments")
             say("the archiver's host is lost")
             await customers.wait_for_more_orders()
             expected = await count(cluster)

@@ -35,6 +35,8 @@ def logs(tmp_path_factory):
         later=KnownLog(folder / "later", 10**6),
         earlier=KnownLog(folder / "earlier", -(10**6)),
         forked=KnownLog(folder / "forked", fork_slot=25),
+        rolled_back=KnownLog(folder / "rolled back", fork_slot=6, pause_ms=10**5),
+        cloned=KnownLog(folder / "cloned", fork_slot=4, pause_ms=5_500),
     )
 
 

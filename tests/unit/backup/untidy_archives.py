@@ -12,16 +12,19 @@ from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP
 from replog.storage.files.header import PAGE_BYTES
 
-from .sample_backups import CLUSTER, ReplicaHistory, save
+from .sample_backups import CLUSTER, SECOND_MS, ReplicaHistory, save
 
 LAST = 40
 BACKUP_SLOTS = (2, 10, 14, 20)
 
 
 class KnownLog:
-    """A log with its digest and log time after each slot. Every seventh slot has no timestamp."""
+    """A log with its digest and log time after each slot. Every seventh slot has no timestamp.
 
-    def __init__(self, folder: Path, later_ms: int = 0, fork_slot: int = LAST + 1) -> None:
+    From ``fork_slot`` on it has other commands, which are ``pause_ms`` later, as after a rollback.
+    """
+
+    def __init__(self, folder: Path, later_ms: int = 0, fork_slot: int = LAST + 1, pause_ms: int = 0) -> None:
         folder.mkdir()
         life = ReplicaHistory(folder / "state", later_ms)
         self.folder, self.values, self.digests, self.times_ms = folder, life.log, {}, {}
@@ -34,7 +37,8 @@ class KnownLog:
                 life.applier.apply(slot, NO_OP)
             else:
                 sequence += 1
-                life.slot(life.commands(sequence, b"b" if slot >= fork_slot else b"a%d" % later_ms))
+                time_ms = self.times_ms[1] + (slot - 1) * SECOND_MS + pause_ms * (slot >= fork_slot)
+                life.slot(life.commands(sequence, b"b" if slot >= fork_slot else b"a%d" % later_ms), time_ms=time_ms)
             self.digests[slot], self.times_ms[slot] = life.applier.digest.hex(), life.applier.log_time_ms
             if slot in BACKUP_SLOTS:
                 save(life, self.backup(slot))

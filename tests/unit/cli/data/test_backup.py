@@ -145,6 +145,17 @@ def test_a_cut_off_backup_is_named_and_fails_verify_if_it_is_the_newest(replog, 
     (quick_path / "replica.toml.backup").write_text("a file of another kind")
     done = replog("backup", "verify", quick_path, "--json")
     assert (done.code, f"{torn}.backup" in done.out) == (code, True)
+    if code:
+        assert done.fields["newest_intact"]["path"] == str(quick_path / "monday.backup")
+
+
+def test_verify_names_the_newest_intact_backup_after_corrupt_ones(replog, backup, quick_path):
+    whole, paths = backup.read_bytes(), [place_of(quick_path, MADE_AT_MS + day * DAY_MS, 4) for day in range(1, 4)]
+    for path in paths:
+        path.write_bytes(whole if path == paths[0] else whole[:-4] + b"flip")
+    done = replog("backup", "verify", quick_path)
+    assert (done.code, f"{paths[0]}: slot 4" in done.out, paths[1].name in done.err) == (5, True, True)
+    assert backup.name not in done.out
 
 
 def test_prune_keeps_and_names_the_backup_of_a_recreated_cluster(replog, quick_path):

@@ -1,0 +1,251 @@
+"""``backup prune --archive`` deletes the segments that no backup needs, leaves no hole, and says what stays."""
+
+from __future__ import annotations
+
+import errno
+import os
+import random
+import shutil
+import time
+from pathlib import Path
+
+import pytest
+
+from replog.backup import archive_listing, archive_retention, retention
+from replog.backup.archive_listing import list_archive
+from replog.backup.archive_retention import UPLOAD_MARK
+from replog.backup.restore import RestoreTarget, restore_backup
+from replog.backup.retention import place_of
+from replog.backup.segment_file import PARTIAL_NAME, read_segment_header
+from replog.errors import Damaged, Refused
+from replog.storage.files.header import encode_page
+from replog.storage.state.backup_file import BackupFile
+from tests.unit.cli.conftest import replog
+from tests.unit.node.machines import Ledger
+
+from .sample_backups import MADE_AT_MS
+from .test_archive_resolver import advised_slot, folder, logs
+from .untidy_archives import BACKUP_SLOTS, LAST, generate
+
+__all__ = ["folder", "logs", "replog"]
+
+DAY_MS = 86_400_000
+
+
+@pytest.fixture
+def shelf(quick_path, monkeypatch):
+    """Return the backup directory. For ``--archive-days``, a day is the second of log time that a slot takes."""
+    monkeypatch.setattr(archive_retention, "_DAY_MS", 1_000)
+    (quick_path / "shelf").mkdir()
+    return quick_path / "shelf"
+
+
+@pytest.fixture
+def prune(replog, shelf, folder):
+    return lambda *words, keep="99d": replog("backup", "prune", shelf, "--keep", keep, "--archive", folder, *words)
+
+
+def put(shelf, log, slot, name="", made_ms=None):
+    made_ms = made_ms or log.times_ms[slot] + slot * DAY_MS
+    return Path(shutil.copy(log.backup(slot), shelf / name if name else place_of(shelf, made_ms, slot)))
+
+
+def corrupt(path):
+    path.write_bytes(path.read_bytes()[:-4] + b"flip")
+
+
+def last_slots(folder):
+    return sorted(int(path.name[21:41]) for path in folder.glob("*.segment"))
+
+
+def reach(log, start, folder):
+    """Return how far a restore, or the one that its error advises, follows the true log, and whether it had to ask."""
+    slot = None
+    for is_advised in (False, True):
+        shutil.rmtree(directory := folder.with_name("restored"), ignore_errors=True)
+        point = RestoreTarget(archive=folder, make_machine=Ledger, slot=slot)
+        try:
+            stood = restore_backup(log.backup(start), directory, node=1, founders=(1,), point=point).stood
+        except (Damaged, Refused) as error:
+            slot = advised_slot(error)
+        else:
+            is_true = stood.digest.hex() == log.digests[stood.applied_through]
+            return (stood.applied_through, not is_advised) if is_true else (0, False)
+    return start, False
+
+
+def check_seed(seed, logs, shelf, folder, prune):
+    draw = random.Random(seed)
+    shutil.rmtree(folder, ignore_errors=True)
+    for path in shelf.iterdir():
+        path.unlink()
+    other = draw.choice([logs.later, logs.earlier, logs.rolled_back, logs.cloned])
+    files = generate(folder, draw, logs.own, [other])
+    if draw.random() < 0.5:
+        other.write(folder, 1, *sorted(draw.sample(range(1, draw.choice([9, 20, LAST])), 5)))
+    intact = {}
+    for number in range(draw.randint(1, 4)):
+        log, slot = draw.choice([logs.own, logs.own, other]), draw.choice([*BACKUP_SLOTS, 14, 20, 20])
+        path = put(shelf, log, slot, draw.choice(["", "", f"{number}.backup"]))
+        intact[path] = log, slot
+        if draw.random() < 0.15:
+            corrupt(path)
+            del intact[path]
+    before = {path: reach(log, slot, folder) for path, (log, slot) in intact.items()}
+    days, names, listing = draw.choice([None, None, 0, 5]), set(os.listdir(folder)), list_archive(folder)
+    words, keep = ["--json", *(() if days is None else ("--archive-days", days))], draw.choice(["1d", "2d", "9d"])
+    planned = prune(*words, "--dry-run", keep=keep).fields["deleted_segments"]
+    assert set(os.listdir(folder)) == names
+    holes = {hole.last_slot for hole in listing.holes}
+    for count in range(len(planned)):  # an interruption after each deletion
+        left = [one for one in listing.segments if one.path.name not in planned[: count + 1]]
+        assert {
+            one.last_slot for one in archive_listing.ArchiveListing(folder, left, listing.unreadable).holes
+        } <= holes
+    assert prune(*words, keep=keep).fields["deleted_segments"] == planned
+    assert set(os.listdir(folder)) == names - set(planned)
+    assert set(planned) <= {one.path.name for one in listing.segments if one.facts.cluster_id != "cd" * 16}
+    assert not (planned and not intact), files
+    staying = {path: found for path, found in intact.items() if path.exists()}
+    for path, (log, slot) in staying.items():
+        family = [one for one in staying.values() if one[0] is log or other in (logs.rolled_back, logs.cloned)]
+        times = sorted(one.times_ms[place] for one, place in family)
+        if days is not None and len(list(shelf.iterdir())) > len(staying):
+            times.append(float("inf"))  # a corrupt backup may have the newest log time
+        if days is None or not any(log.times_ms[slot] < one <= times[-1] - days * 1_000 for one in times):
+            assert reach(log, slot, folder) >= before[path], path
+    return bool(planned)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", [range(20), pytest.param(range(20, 1000), marks=pytest.mark.long)], ids=str)
+def test_after_any_prune_each_backup_that_keeps_segments_restores_as_far(logs, shelf, folder, prune, seeds):
+    outcomes = set()
+    for seed in seeds:
+        try:
+            outcomes.add(check_seed(seed, logs, shelf, folder, prune))
+        except Exception as error:
+            error.add_note(f"seed {seed}")
+            raise
+    assert outcomes == {True, False}
+
+
+def test_the_oldest_intact_backup_that_stays_decides(logs, shelf, folder, prune):
+    logs.own.write(folder, 1, 1, 5, 9, 10, 12, 15, 19, 30)
+    paths = [put(shelf, logs.own, slot) for slot in BACKUP_SLOTS]
+    done = prune(keep="3d")
+    assert (done.code, done.err, "deleted  3 of" in done.out, last_slots(folder)[0]) == (0, "", True, 10)
+    corrupt(paths[1])
+    done = prune("--json")
+    assert (done.code, done.fields["damaged"], last_slots(folder)[0]) == (5, [paths[1].name], 15)
+    corrupt(paths[2])
+    corrupt(paths[3])
+    assert ("no intact backup" in prune().err, last_slots(folder)[0]) == (True, 15)
+
+
+def test_the_last_segment_and_the_last_timestamp_stay_on_the_first_night(logs, shelf, folder, prune):
+    put(shelf, logs.own, 20)
+    assert prune().code == 2
+    folder.mkdir()
+    assert (prune().code, "has no segments" in prune().err) == (0, True)
+    logs.own.write(folder, 1, 3, 6, 7, 9)[-1].path.rename(folder / PARTIAL_NAME)
+    assert (prune().err, last_slots(folder)) == ("", [6, 7])
+
+
+@pytest.mark.parametrize(("days", "is_recent", "first"), [(8, 0, 5), (7, 0, 16), (0, 0, 30), (7, 1, 5)])
+def test_archive_days_needs_a_newer_backup_that_is_old_by_both_clocks(
+    logs, shelf, folder, prune, days, is_recent, first
+):
+    logs.own.write(folder, 1, 1, 5, 9, 12, 16, 30)
+    put(shelf, logs.own, 2, "first.backup")
+    corrupt(put(shelf, logs.own, 10))
+    put(shelf, logs.own, 14, made_ms=is_recent and int(time.time() * 1000) + DAY_MS)  # its last stamp is at slot 13
+    put(shelf, logs.own, 20)
+    prune("--archive-days", days)
+    assert last_slots(folder)[0] == first
+
+
+@pytest.mark.parametrize("words", [["--archive-days", "1"], ["--archive", ".", "--archive-days=-1"]])
+def test_archive_days_must_make_sense(replog, shelf, words):
+    assert replog("backup", "prune", shelf, "--keep", "1d", *words).code == 2
+
+
+def test_a_backup_that_holds_segments_for_good_is_named(logs, shelf, folder, prune):
+    logs.own.write(folder, 1, 5, 12, 30)
+    named, old = put(shelf, logs.own, 10, "move.backup"), put(shelf, logs.own, 20)
+    assert ("move.backup holds" in prune().err, last_slots(folder)) == (True, [12, 30])
+    assert "move.backup holds" in prune("--archive-days", 99, keep="1d").err
+    assert prune("--archive-days", 99, keep="9d").err == ""
+    named.unlink()
+    rolled_back = put(shelf, logs.rolled_back, 14, made_ms=MADE_AT_MS + 30 * DAY_MS)
+    done = prune(keep="1d")
+    assert (f"{old.name} holds" in done.err, f"{old.name}, {rolled_back.name}" in done.err) == (True, True)
+    rolled_back.unlink()
+    put(shelf, logs.later, 14, made_ms=MADE_AT_MS + 30 * DAY_MS)
+    assert f"{old.name} holds" in prune("--archive-days", 0).err
+    old.unlink()
+    assert "no intact backup is of their log" in prune().err
+
+
+def test_a_recreated_cluster_without_a_backup_keeps_its_segments(logs, shelf, folder, prune):
+    logs.own.write(folder, 1, 5, 16, 30)
+    logs.later.write(folder, 7, 7, 9, 12)
+    put(shelf, logs.own, 20)
+    assert ("no intact backup" in prune().err, last_slots(folder)) == (True, [7, 9, 12, 30])
+    assert list_archive(folder).holes == []
+
+
+def test_a_chain_stops_at_an_unreadable_header(logs, shelf, folder, prune):
+    torn = logs.own.write(folder, 1, 3, 6, 9, 12, 30)[2].path
+    torn.write_bytes(b"")
+    put(shelf, logs.own, 20)
+    done = prune()
+    assert (done.code, torn.name in done.err, last_slots(folder)) == (0, True, [9, 12, 30])
+
+
+def test_a_torn_upload_does_not_become_the_start_of_the_archivers_chain(logs, shelf, folder, prune):
+    logs.own.write(folder, 1, 6, 12, 30)
+    logs.own.write(folder, 9, 12)[0].path.write_bytes(b"")
+    put(shelf, logs.own, 20)
+    assert (prune().code, last_slots(folder)) == (0, [12, 12, 30])
+
+
+@pytest.mark.parametrize("name", ["", "named.backup"])
+@pytest.mark.parametrize("reason", ["Permission denied", "format"])
+def test_a_backup_that_cannot_be_opened_keeps_every_segment(
+    logs, shelf, folder, prune, replog, monkeypatch, name, reason
+):
+    def forbidding(one):
+        if one == path:
+            raise PermissionError(errno.EACCES, reason, str(one))
+        return BackupFile(one)
+
+    logs.own.write(folder, 1, 5, 30)
+    path, _ = put(shelf, logs.own, 2, name), put(shelf, logs.own, 20)
+    if reason == "format":
+        with BackupFile(path) as backup:
+            path.write_bytes(encode_page("backup", 99, backup.facts))
+    else:
+        monkeypatch.setattr(retention, "BackupFile", forbidding)
+    os.utime(path, (1, 1))
+    for done in (prune("--json"), replog("backup", "inspect", shelf, "--json")):
+        assert (done.code, done.fields["damaged"], reason in done.fields["unreadable"][path.name]) == (5, [], True)
+    for words in (["inspect"], ["verify"], ["prune", "--keep", "1d"]):
+        done = replog("backup", *words, shelf)
+        assert (reason in done.out + done.err, "damaged" in done.out + done.err) == (True, False)
+    assert last_slots(folder) == [5, 30]
+
+
+def test_segments_that_wait_for_their_upload_stay(logs, shelf, folder, prune):
+    logs.own.write(folder, 1, 5, 30)
+    (folder / UPLOAD_MARK).touch()
+    put(shelf, logs.own, 20)
+    assert ("Prune the store" in prune().err, last_slots(folder)) == (True, [5, 30])
+
+
+def test_prune_reads_only_the_oldest_headers_and_the_last(logs, shelf, folder, prune, monkeypatch):
+    chain, read = logs.own.write(folder, 1, 5, 12, 15, 20, 30), set()
+    monkeypatch.setattr(archive_listing, "read_segment_header", lambda one: read.add(one) or read_segment_header(one))
+    put(shelf, logs.own, 10)
+    prune()
+    assert read == {chain[place].path for place in (0, 1, 4)}

@@ -249,3 +249,33 @@ def test_prune_reads_only_the_oldest_headers_and_the_last(logs, shelf, folder, p
     put(shelf, logs.own, 10)
     prune()
     assert read == {chain[place].path for place in (0, 1, 4)}
+
+
+def test_after_a_rollback_the_lowest_slot_and_the_earliest_time_decide(logs, shelf, folder, prune):
+    logs.own.write(folder, 1, 9, 10, 12, 30)
+    put(shelf, logs.own, 20)
+    put(shelf, logs.rolled_back, 10)
+    assert (prune().code, last_slots(folder)) == (0, [10, 12, 30])
+
+
+def test_a_chain_that_ends_goes_before_one_that_continues_from_the_same_slot(logs, shelf, folder, prune):
+    (ending,), (continued, _) = logs.own.write(folder, 1, 9), logs.own.write(folder, 5, 9, 30)
+    put(shelf, logs.own, 20)
+    assert prune("--json").fields["deleted_segments"] == [ending.path.name, continued.path.name]
+
+
+def test_the_last_segment_stays_although_another_chain_has_a_later_time(logs, shelf, folder, prune):
+    logs.earlier.write(folder, 1, 3, 12)
+    logs.own.write(folder, 1, 5)
+    put(shelf, logs.own, 20)
+    assert (prune().code, last_slots(folder)) == (0, [5, 12])
+
+
+def test_a_backup_that_gave_up_its_segments_is_advised_to_restore_alone(logs, shelf, folder, prune):
+    logs.own.write(folder, 1, 5, 12, 30)
+    old, _ = put(shelf, logs.own, 2), put(shelf, logs.own, 20)
+    prune("--archive-days", 0)
+    with pytest.raises(Refused, match="omit --archive"):
+        restore_backup(
+            old, shelf / "new", node=1, founders=(1,), point=RestoreTarget(archive=folder, make_machine=Ledger)
+        )

@@ -19,6 +19,7 @@ DAY = timedelta(days=1)
     [
         ((-2, 365, 366), ["--time", NOW.isoformat()], 3, True),
         ((-2, 365, 366), ["--slot", 3], 3, True),
+        ((-2, 365, 366), ["--slot", 2], 2, True),  # the backup's own slot, so no segment is replayed
         ((-4, -2, 2), ["--time", (NOW - 3 * DAY).isoformat()], 3, True),  # only a later segment is still in the future
         ((-2, 365, 366), [], 5, False),
         ((-4, -2, -1), ["--time", (NOW - 3 * DAY).isoformat()], 3, False),

@@ -537,6 +537,16 @@ def test_a_new_leaders_timestamp_exceeds_that_of_a_learned_batch() -> None:
     assert stamps[1] > LATE_MS
 
 
+def test_a_promise_does_not_carry_a_doubted_clock() -> None:
+    """P11: a new leader takes the quorum clock from the promises."""
+    right_ms = 1_764_000_000_000
+    replica = single_replica(msgspec.structs.replace(recovered(), log_time_ms=right_ms))
+    for time_ms in (right_ms, 2 * right_ms):
+        replica.tick(0.0, time_ms)
+    replica.on_message(N2, Prepare(ballot(1, 2), Slot(1)))
+    assert [one.message.time_ms for one in replica.take_effects().send_after_write] == [right_ms]
+
+
 def test_chosen_through_is_written_together_with_the_next_slot() -> None:
     """The leader writes a new ``chosen_through`` together with the next slot, and not in a write of its own."""
     trio = ThreeReplicas()

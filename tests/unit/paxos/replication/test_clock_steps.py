@@ -12,7 +12,7 @@ from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions
 from replog.paxos.replication.log_time import LogTime
 from replog.paxos.shared.outbox import Outbox
-from tests.unit.paxos.build import FIVE, N1, N2, N3, THREE, members
+from tests.unit.paxos.build import FIVE, N1, N2, N3, N4, THREE, members
 
 NOW_MS = 1_764_000_000_000
 START_OF_2020_MS = 1_577_836_800_000
@@ -260,6 +260,55 @@ def test_a_doubt_continues_when_the_node_becomes_the_only_voter() -> None:
     assert cluster.stamp() == near(1_000)
 
 
+def test_a_doubt_continues_when_the_only_voter_is_joined_by_a_learner_that_started_during_the_step() -> None:
+    cluster = Cluster(Membership(1, (N1,), (N2,)))
+    cluster.set_clocks(YEAR_MS)
+    cluster.restart(N2)
+    cluster.run(10)
+    cluster.membership = Membership(2, (N1, N2))
+    for node, state in cluster.states.items():
+        state.on_membership(cluster.membership, Slot(1))
+        cluster.peers[node].follow(cluster.membership)
+    cluster.run(10)
+    assert [cluster.stamp(node) for node in (N1, N2)] == [near(1_000)] * 2
+
+
+def test_a_learner_doubts_a_step_too_and_does_not_count_towards_the_majority() -> None:
+    cluster = Cluster(Membership(1, (N1, N2, N3), (N4,)))
+    cluster.set_clocks(YEAR_MS)
+    assert (cluster.nodes[N4].is_astray, cluster.nodes[N1].astray) == (True, set())
+    cluster.restart(N3, N4)
+    cluster.run(1)
+    assert (cluster.stamp(), cluster.nodes[N1].astray) == (near(0), {N3, N4})
+
+
+def test_a_node_that_believes_a_wrong_startup_clock_doubts_a_further_large_step() -> None:
+    cluster = Cluster()
+    cluster.set_clocks(YEAR_MS, N3)
+    cluster.restart(N3)
+    cluster.run(1)
+    cluster.set_clocks(2 * YEAR_MS)
+    cluster.restart(N2)
+    cluster.run(1)
+    assert cluster.stamp() == near(0)
+
+
+def test_a_step_that_lasts_one_round_is_not_reported() -> None:
+    cluster = Cluster()
+    for offset_ms in (YEAR_MS, 0):
+        cluster.offsets[N1] = offset_ms
+        cluster.run(0.1, rounds=1)
+    assert cluster.notices() == []
+
+
+def test_peers_that_report_no_clock_do_not_confirm_a_doubted_step() -> None:
+    cluster = Cluster()
+    cluster.set_clocks(YEAR_MS)
+    for peer in cluster.peers[N1].values():
+        cluster.nodes[N1].on_clock(peer, 0)
+    assert cluster.stamp() == near(0)
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_brief_steps_with_restarts_of_a_minority_never_move_log_time(seed: int) -> None:
     """The clocks step one by one, and to different times. Any node leads, and any minority is cut off."""
@@ -273,3 +322,51 @@ def test_brief_steps_with_restarts_of_a_minority_never_move_log_time(seed: int) 
         cluster.cut_off = set(draw.sample(nodes, draw.randint(0, len(minority))))
         cluster.run(draw.choice((0.5, 4, 100)))
         assert cluster.stamp(draw.choice([node for node in nodes if node not in cluster.cut_off])) == near(0)
+
+
+class Rules:
+    """The manual's rules for voters that share one time server, in absolute times and with a stamp at every moment."""
+
+    def __init__(self, wall_ms: float, *, is_single: bool) -> None:
+        self.is_single, self.threshold_ms = is_single, 5_000 if is_single else 7 * DAY_MS
+        self.wall_ms = self.clock_ms = self.log_ms = wall_ms
+        self.lasted_ms: float | None = None
+
+    def restart(self) -> None:
+        self.clock_ms, self.log_ms, self.lasted_ms = self.wall_ms, max(self.log_ms, self.wall_ms), None
+
+    def advance(self, elapsed_ms: float, wall_ms: float) -> None:
+        is_new_step = wall_ms - self.wall_ms - elapsed_ms > self.threshold_ms
+        clock_ms = self.clock_ms + elapsed_ms
+        log_ms = max(self.log_ms + 0.9 * elapsed_ms, clock_ms)
+        self.lasted_ms = 0 if self.lasted_ms is None or is_new_step else self.lasted_ms + elapsed_ms
+        is_large = wall_ms - log_ms > self.threshold_ms and log_ms >= START_OF_2020_MS
+        if is_large and self.lasted_ms < max(300_000, (wall_ms - log_ms) / 100):
+            self.clock_ms = min(wall_ms, clock_ms + elapsed_ms / 10) if self.is_single else log_ms
+        else:
+            is_slewing_back = self.is_single and clock_ms - wall_ms > self.threshold_ms
+            self.clock_ms = max(wall_ms, clock_ms - elapsed_ms / 10) if is_slewing_back else wall_ms
+            self.lasted_ms = None
+        self.wall_ms, self.log_ms = wall_ms, max(self.log_ms + 0.9 * elapsed_ms, self.clock_ms)
+
+
+@pytest.mark.parametrize("membership", [ONE, THREE, FIVE], ids=["one", "three", "five"])
+@pytest.mark.parametrize("seed", range(8))
+def test_log_time_follows_a_plain_model_of_the_rules(membership: Membership, seed: int) -> None:
+    draw = random.Random(seed)
+    cluster = Cluster(membership, draw.choice((0, 0, -7 * YEAR_MS)))
+    rules = Rules(cluster.true_ms + cluster.offsets[N1], is_single=membership is ONE)
+    for _ in range(40):
+        step_ms = draw.choice((0, 0, 1, 1, 1, -1)) * draw.choice((3_100, HOUR_MS, 6 * DAY_MS, 9 * DAY_MS, YEAR_MS))
+        if draw.random() < 0.2:
+            step_ms = round(rules.log_ms - rules.wall_ms)
+        cluster.set_clocks(cluster.offsets[N1] + step_ms)
+        rules.advance(0, rules.wall_ms + step_ms)
+        if draw.random() < 0.1:
+            cluster.restart(*membership.members)
+            cluster.run(0)
+            rules.restart()
+        for seconds in (0, draw.choice((1, 131, 311, 5_003, 200_003))):
+            cluster.run(seconds, rounds=1)
+            rules.advance(seconds * 1000, rules.wall_ms + seconds * 1000)
+            assert cluster.stamp(draw.choice(membership.voters)) + cluster.true_ms == near(rules.log_ms)

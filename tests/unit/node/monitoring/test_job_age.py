@@ -1,7 +1,9 @@
-"""The age of a job that became ready before the upgrade to cluster version 12."""
+"""The age of a job that became ready before the upgrade to cluster version 12, or during a doubted clock step."""
 
 from __future__ import annotations
 
+import re
+import time
 from pathlib import Path
 
 import pytest
@@ -26,3 +28,17 @@ async def test_a_job_without_a_time_ages_from_the_finalized_upgrade(tmp_path: Pa
         await eventually(lambda: has_age("mail") and not has_age("reports"))
         await client.call(App.mail.take)
         await eventually(lambda: not has_age("mail"))
+
+
+@pytest.mark.slow
+async def test_a_doubted_clock_step_ages_neither_a_job_nor_a_clients_last_call(tmp_path: Path, monkeypatch) -> None:
+    async with running_cluster(tmp_path, count=1, machine=lambda _: App()) as cluster, cluster.client() as client:
+        await client.finalize_upgrade()
+        node, time_ns, year_s = cluster.members[0].node, time.time_ns, 365 * 86_400
+        monkeypatch.setattr(time, "time_ns", lambda: time_ns() + year_s * 10**9)
+        await eventually(lambda: not node.status().is_clock_right, "the step is doubted")
+        await client.call(App.mail.push, "a")
+        assert node.status().versions.client_versions[1] < year_s / 2
+        waiting = r'replog_queue_oldest_ready_seconds\{queue="mail"\} (?!0\.0\n)(.*)'
+        await eventually(lambda: re.search(waiting, metrics(node)), "the job has an age")
+        assert float(re.findall(waiting, metrics(node))[0]) < year_s / 2

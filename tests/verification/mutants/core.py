@@ -1351,6 +1351,7 @@ MUTANTS = (
                 "self.due_from = self.due_from or pending.first\n        if self._began",
             ),
         ),
+        tests=("tests/unit/client/core/test_retry.py",),
     ),
     Mutant(
         "a client never disconnects from a node that hangs",

@@ -10,7 +10,7 @@ from .mutation import Change, Mutant
 JOURNALED, TURNS = "storage/log/journal/store.py", "storage/log/group_commit.py"
 READING = "storage/log/journal/recovery.py"
 LOG_DISK = ("tests/unit/sim/test_log_disk.py",)
-"""Tests for a mutant that only large commands expose. The simulator's commands are too small."""
+"""Tests for a mutant that the simulator exposes rarely, or never because its commands are too small."""
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = ()) -> Mutant:
@@ -66,6 +66,7 @@ MUTANTS = (
         JOURNALED,
         '``LmdbLogStore.install_floor``."""\n        self.checkpoint()\n',
         '``LmdbLogStore.install_floor``."""\n',
+        LOG_DISK,
     ),
     _mutant(
         "the log is compacted without a checkpoint first",

@@ -88,6 +88,7 @@ MUTANTS = (
         WATCHERS,
         "if not (held or self._position.applier.is_inside_slot):",
         "if not held:",
+        WATCH_TESTS,
     ),
     _mutant(
         "a watch's slot advances inside a snapshot", WATCHES, "batch.slot if batch.is_complete else 0", "batch.slot"

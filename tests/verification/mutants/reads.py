@@ -134,11 +134,13 @@ MUTANTS = (
         "a long query's lookups see later writes",
         0,
         (Change(SNAPSHOTS, "old[key] if key in old else self._store.get(key)", "self._store.get(key)"),),
+        tests=LONG_TESTS,
     ),
     Mutant(
         "a long query's scans see later writes",
         0,
         (Change(SNAPSHOTS, "store.window, (self.undo,)", "store.window, (Generation(),)"),),
+        tests=LONG_TESTS,
     ),
     Mutant(
         "a long query's answer names the slot at its end",

@@ -35,3 +35,12 @@ def test_withdrawing_an_unsent_resend_does_not_invalidate_gap_reports() -> None:
     resending.withdraw()
     resending.on_gap(7, 4, pending)
     assert resending.due_from == 7
+
+
+def test_a_gap_report_moves_a_resend_that_is_already_due_back_to_the_first_pending_command() -> None:
+    pending, resending = Pending(), Resending()
+    pending.next_sequence = 11
+    pending.calls = dict.fromkeys(range(4, 11))  # type: ignore[assignment]  # only their numbers are looked at
+    resending.ask_again(9)
+    resending.on_gap(6, 4, pending)
+    assert resending.due_from == 4

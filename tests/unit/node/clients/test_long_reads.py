@@ -89,6 +89,18 @@ def test_writes_pings_and_short_reads_overtake_a_long_query() -> None:
     assert leader.received(QueryAnswers)[-1].applied_through == slot
 
 
+@pytest.mark.parametrize("way", ["scan", "get"])
+def test_a_long_query_does_not_see_later_writes(way: str) -> None:
+    cluster, leader = filled()
+    leader.request(Query(1, False, [request(Accounts.total, way)]))
+    turn_until(leader, lambda: running(leader))
+    leader.submit(request(Accounts.fill, 2))
+    turn_until(leader, lambda: len(leader.received(Replies)) == 2)
+    assert not answers(leader.link)
+    cluster.settle()
+    assert answers(leader.link) == [(1, ROWS)]
+
+
 def test_a_client_that_waits_for_a_long_query_is_not_idle() -> None:
     """``ask_query`` sends no pings. A client that no longer reads its answers is still disconnected."""
     _, leader = filled()

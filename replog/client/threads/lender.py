@@ -154,6 +154,14 @@ class Loan:
             self.progress = (sequence + 1 if isinstance(result, Receipt) else sequence, None)
         return result
 
+    def read_unasked(self) -> None:
+        """Read what the node has sent to the idle connection, including its end. Call this after ``end``."""
+        try:
+            while not self.link.is_closed and (frames := self.link.read_once()):
+                self.unhandled = [*self.unhandled, *frames]
+        except (LinkClosed, FrameError) as error:
+            self.error = error
+
     def end(self) -> bool:
         """Keep all callers from using the connection again. Return False if one may be using it, or left it torn."""
         self.is_recalled = True
@@ -221,7 +229,14 @@ class Lender:
             self._wake.send(b"\0")
             if loan.unsent:
                 loan.link.write(loan.unsent)
+        else:
+            loan.read_unasked()
         self._loop.wake(self._reader)
+
+    @property
+    def has_link_failed(self) -> bool:
+        """Whether the recalled connection has ended. A command that is never sent on it keeps a certain outcome."""
+        return self._unfinished is not None and self._unfinished.error is not None
 
     def check(self) -> None:
         """Recall the loan if no caller has used it since the last check, or the node has sent something unasked.
@@ -238,16 +253,16 @@ class Lender:
         """Wait until the connection is not lent, and pass the frames that the callers have left to ``on_frames``.
 
         Raises:
-            LinkClosed, FrameError: A caller's read has failed.
+            LinkClosed, FrameError: A read of the lent connection has failed.
         """
         while (loan := self._unfinished) is not None:
             while self.loan is not None:
                 await self._loop.park(self._reader)
             self._unfinished = None
-            if loan.error is not None:
-                raise loan.error
             if not loan.link.is_closed:
                 on_frames(loan.unhandled)
+            if loan.error is not None:
+                raise loan.error
 
     def on_lost(self) -> None:
         """Forget a connection that is about to be closed."""

@@ -205,6 +205,25 @@ def test_a_call_times_out_without_waiting_for_a_check_of_the_loan(
             client.close()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("has_last_message", [False, True])
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_a_command_after_an_unnoticed_close_has_a_certain_outcome(
+    leader: Leader, monkeypatch: pytest.MonkeyPatch, has_last_message: bool, is_batch: bool
+) -> None:
+    monkeypatch.setattr(lender.Lender, "check", lambda _: None)
+    with blocking.connect([leader.address], options=TICKING) as client:
+        loan, node = borrow(client), leader.connections[0]
+        monkeypatch.setattr(ScriptedConnection, "welcome", lambda _: None)
+        if has_last_message:
+            leader.in_thread(node.send, MembersChanged(2, ((1, leader.address), (2, "127.0.0.1:9"))))
+        leader.in_thread(node.link.close)
+        assert select.select([loan.link], [], [], DEADLINE_S)[0]
+        with pytest.raises(Unavailable):
+            client.submit_many([b"a", b"b"], timeout=0.05) if is_batch else client.submit(b"a", timeout=0.05)
+        assert ("127.0.0.1:9" in client._runner.client._endpoints.addresses) == has_last_message
+
+
 def test_a_slow_call_does_not_hold_up_another_thread(leader: Leader, client: blocking.Client) -> None:
     once(leader, b"slow", lambda _: None)
     with ThreadPoolExecutor(1) as pool:

@@ -53,6 +53,7 @@ class JoinedRuns:
             return 0
         joined = self._leading(batch[first : first + max(0, min(self._lookahead, run.capacity))])
         if len(joined) < self.fast_path.commands_min:
+            self.fast_path.count_miss()
             return 0
         yield from self.fast_path.apply([submission.payloads[0] for submission in joined.values()], run, time_ms)
         replies, run.replies, run.weight = run.replies, [], 0

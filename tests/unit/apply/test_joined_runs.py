@@ -206,6 +206,25 @@ def test_other_commands_back_off_without_delaying_the_runs_of_one_client(monkeyp
     assert sum(steps) > 140
 
 
+@pytest.mark.parametrize("period", [1, 3])
+def test_submissions_that_form_no_run_are_rarely_decoded_twice(monkeypatch: pytest.MonkeyPatch, period: int) -> None:
+    pair, orders, decoded, decode = Pair(60), usual_orders(random.Random(0)), [], joined_runs.decode_submission
+    pair.apply(pair.one_each(orders))
+    monkeypatch.setattr(joined_runs, "decode_submission", lambda data: decoded.append(data) or decode(data))
+    for _ in range(5):
+        pair.apply(
+            [
+                client.next([c.encode_command(next(orders))], acknowledges=number % period > 0)
+                for number, client in enumerate(pair.clients)
+            ]
+        )
+    assert len(decoded) < 75
+    runs = pair.runs
+    for _ in range(3):
+        pair.apply(pair.one_each(orders))
+    assert pair.runs > runs
+
+
 def test_a_run_takes_no_session_that_an_earlier_reply_evicts(monkeypatch: pytest.MonkeyPatch) -> None:
     pair, orders = Pair(12), usual_orders(random.Random(0))
     pair.apply([pair.clients[-1].next([c.encode_command(next(orders)) for _ in range(20)])])

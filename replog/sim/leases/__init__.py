@@ -3,18 +3,10 @@
 They take part in every simulation of ``Leased``: ``replog sim --state-machine replog.sim.leases:Leased``.
 """
 
-from replog.sim.service_workload import ServiceWorkload
-
 from .clients import LeaseClients
 from .service import Leased
 
 __all__ = ["Leased"]
 
-
-class _Workload(ServiceWorkload):
-    _replog_workers = LeaseClients
-
-
-def sim_workload() -> ServiceWorkload:
-    """Return the usual workload of a service, which also brings the workers."""
-    return _Workload(Leased)
+# The service's workload brings these workers. The class cannot name them itself, because they import it.
+Leased._replog_workers = LeaseClients  # type: ignore[attr-defined]

@@ -3,18 +3,10 @@
 Run it with ``replog sim --state-machine replog.sim.payments:Payments``.
 """
 
-from replog.sim.service_workload import ServiceWorkload
-
 from .clients import PaymentClients
 from .service import Payments
 
 __all__ = ["Payments"]
 
-
-class _Workload(ServiceWorkload):
-    _replog_workers = PaymentClients
-
-
-def sim_workload() -> ServiceWorkload:
-    """Return the usual workload of a service, which also brings the workers."""
-    return _Workload(Payments)
+# The service's workload brings these workers. The class cannot name them itself, because they import it.
+Payments._replog_workers = PaymentClients  # type: ignore[attr-defined]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator
+from itertools import chain
 
 import attrs
 import msgspec
@@ -192,6 +193,20 @@ def test_the_orders_of_many_clients_form_runs_of_a_limited_length(monkeypatch: p
     pair, steps = Pair(2 * joined_runs.JOINED_MAX + 10), count_steps(monkeypatch)
     pair.apply(pair.one_each(usual_orders(random.Random(0))))
     assert (sum(steps), pair.runs) == (len(pair.clients), 3)
+
+
+def test_runs_grow_again_after_a_short_one() -> None:
+    pair, orders = Pair(100), usual_orders(random.Random(0))
+    pair.apply(pair.one_each(chain([replace(next(orders), customer="nobody")], orders)))
+    assert 0 < pair.runs <= 4
+
+
+def test_a_time_slice_can_end_inside_a_run() -> None:
+    pair = Pair(20)
+    pair.fast.applier.expect_slow_work()
+    pair.fast.is_over = lambda: True
+    pair.apply(pair.one_each(usual_orders(random.Random(0))))
+    assert (pair.runs, pair.seen["pause"]) == (1, 19)
 
 
 def test_other_commands_back_off_without_delaying_the_runs_of_one_client(monkeypatch: pytest.MonkeyPatch) -> None:

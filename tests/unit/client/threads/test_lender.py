@@ -160,6 +160,18 @@ def test_an_idle_client_still_handles_messages(leader: Leader) -> None:
         wait_until(lambda: "127.0.0.1:9" in client._runner.client._endpoints.addresses)
 
 
+def test_one_check_finds_a_message_on_a_loan_that_was_just_used(leader: Leader, client: blocking.Client) -> None:
+    loan, runner = borrow(client), client._runner
+    leader.in_thread(leader.connections[0].send, MembersChanged(2, ((1, leader.address), (2, "127.0.0.1:9"))))
+    assert select.select([loan.link], [], [], DEADLINE_S)[0]
+
+    async def check() -> None:
+        runner._lender.check()
+
+    runner.call(check())
+    assert loan.is_recalled
+
+
 def wait_until_without_timers(client: blocking.Client) -> None:
     """Wait until the client's event loop reads the connection itself, and has no timer that could wake it."""
     loop = client._runner._loop
@@ -188,16 +200,19 @@ def test_an_idle_client_stops_polling_and_still_handles_messages(leader: Leader)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_lost", [False, True], ids=["silent", "unreachable"])
+@pytest.mark.parametrize("fault", ["silent", "unreachable", "torn"])
 def test_a_call_times_out_without_waiting_for_a_check_of_the_loan(
-    leader: Leader, monkeypatch: pytest.MonkeyPatch, is_lost: bool
+    leader: Leader, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
     monkeypatch.setattr(io_loop, "_LOAN_CHECK_INTERVALS", 10**6)
     options = attrs.evolve(TICKING, watch_interval_s=0.05)
     with blocking.connect([leader.address], options=options) as client, ThreadPoolExecutor(1) as pool:
         wait_until(lambda: borrow(client) and client._runner.client._io_loop._poller.waiter and loan_of(client))
         monkeypatch.setattr(ScriptedConnection, "welcome", lambda _: None)
-        once(leader, b"a", lambda connection: is_lost and connection.link.close())
+        once(leader, b"a", lambda connection: fault == "unreachable" and connection.link.close())
+        if fault == "torn":
+            end = lender.Loan.end
+            monkeypatch.setattr(lender.Loan, "end", lambda loan: end(loan) and False)
         call = pool.submit(client.submit, b"a", timeout=0.05)
         try:
             assert isinstance(call.exception(DEADLINE_S), OutcomeUnknown)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import random
 import shutil
 
 import pytest
@@ -54,10 +55,46 @@ async def test_the_scrub_alternates_between_the_newest_and_ever_older_segments(f
         return ""
 
     monkeypatch.setattr(archiver, "damage_of", record)
+    monkeypatch.setattr(archiver, "random_slot", lambda _: 7)
     with pytest.raises(EOFError), trio.fail_after(60):
         await scrubber(folder, chain[-1], troubles)()
-    assert slots[:11] == [24, 23, 22, 22, 21, 20, 19, 24, 23, 22, 19]
+    assert slots[:11] == [24, 23, 22, 7, 6, 5, 4, 24, 23, 22, 4]
     assert (set(slots), troubles) == (set(range(1, 25)), [])
+
+
+async def test_the_scrub_reaches_every_segment_although_each_run_is_short(folder, chain, monkeypatch):
+    slots = []
+
+    def record(segment):
+        slots.append(segment.facts.last_slot)
+        if len(slots) % 7 == 0:
+            raise EOFError
+        return ""
+
+    monkeypatch.setattr(archiver, "damage_of", record)
+    monkeypatch.setattr(archive_listing, "random", random.Random(1))
+    for _ in range(60):
+        with pytest.raises(EOFError), trio.fail_after(60):
+            await scrubber(folder, chain[-1], [])()
+    assert (set(slots[::7]), set(slots)) == ({24}, set(range(1, 25)))
+
+
+@pytest.mark.parametrize("harm", [tear, lambda one: one.path.write_bytes(b"")])
+async def test_the_scrub_reads_every_header_only_once_for_damage_in_another_chain(
+    logs, folder, chain, monkeypatch, harm
+):
+    def counting(folder, *slots):
+        calls.append(len(slots))
+        if len(calls) == 60:
+            raise EOFError
+        return list_archive(folder, *slots)
+
+    calls, troubles = [], []
+    harm(logs.own.write(folder, 2, 9)[0])
+    monkeypatch.setattr(archiver, "list_archive", counting)
+    with pytest.raises(EOFError), trio.fail_after(60):
+        await scrubber(folder, chain[-1], troubles)()
+    assert (len(troubles), calls.count(1)) == (1, 1)
 
 
 @pytest.mark.parametrize("harm", [tear, lambda one: one.path.unlink(), lambda one: one.path.write_bytes(b"")])

@@ -203,6 +203,35 @@ def test_a_chain_stops_at_an_unreadable_header(logs, shelf, folder, prune):
     assert (done.code, torn.name in done.err, last_slots(folder)) == (0, True, [9, 12, 30])
 
 
+def test_segments_that_this_user_may_not_read_get_one_warning(logs, shelf, folder, prune, monkeypatch):
+    def forbidding(path):
+        raise PermissionError(errno.EACCES, "Permission denied", str(path))
+
+    logs.own.write(folder, 1, 3, 6, 30)
+    put(shelf, logs.own, 20)
+    monkeypatch.setattr(archive_listing, "read_segment_header", forbidding)
+    (warning,) = prune("--json").fields["warnings"]
+    assert ("the archiver's user" in warning, last_slots(folder)) == (True, [3, 6, 30])
+
+
+def test_a_failed_deletion_leaves_no_hole(logs, shelf, folder, prune, monkeypatch):
+    def failing(path, **options):
+        if path == stuck.path:
+            raise PermissionError(errno.EPERM, "Operation not permitted", str(path))
+        unlink(path, **options)
+
+    stuck, unlink = logs.own.write(folder, 1, 3, 6, 9, 30)[1], Path.unlink
+    put(shelf, logs.own, 20)
+    monkeypatch.setattr(Path, "unlink", failing)
+    assert (prune().code != 0, last_slots(folder)) == (True, [6, 9, 30])
+
+
+def test_a_segment_that_ends_at_the_backups_log_time_stays(logs, shelf, folder, prune):
+    logs.own.write(folder, 1, 12, 13, 30)
+    put(shelf, logs.own, 14)  # its last stamp is at slot 13
+    assert (prune().code, last_slots(folder)) == (0, [13, 30])
+
+
 def test_a_torn_upload_does_not_become_the_start_of_the_archivers_chain(logs, shelf, folder, prune):
     logs.own.write(folder, 1, 6, 12, 30)
     logs.own.write(folder, 9, 12)[0].path.write_bytes(b"")

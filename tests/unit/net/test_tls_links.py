@@ -182,8 +182,21 @@ def test_reload_picks_up_changed_files_unless_they_are_unusable(tmp_path: Path) 
     Path(options.certificate).write_bytes(good)
     os.utime(options.certificate, (0, 0))  # two writes within one clock tick would have the same time
     assert credentials.reload() == "renewed"
-    Path(options.ca).write_bytes(Path(options.ca).read_bytes() * 2)
-    assert credentials.reload() == "other authorities"
+
+
+def test_reload_tells_a_removed_ca_from_an_added_one(tmp_path: Path) -> None:
+    options = TlsOptions.in_folder(cluster_certificates(tmp_path / "own", "shop", nodes=1) / "n1")
+    own = Path(options.ca).read_bytes()
+    second, third = ((cluster_certificates(tmp_path / name, "shop", nodes=0) / "ca.crt").read_bytes() for name in "ab")
+    credentials = Credentials(options, is_of_node=True)
+    for content, change in [
+        (own + second, "renewed"),
+        (b"# reordered\n" + second + own + own, "renewed"),
+        (own + third, "authority removed"),
+        (own + b"# " + third, "authority removed"),
+    ]:
+        Path(options.ca).write_bytes(content)
+        assert credentials.reload() == change
 
 
 def test_reload_notices_a_change_that_keeps_the_size_and_the_time_of_a_file(tmp_path: Path) -> None:

@@ -27,6 +27,7 @@ from replog.node.interface.events import CertificatesEnding
 from replog.node.transport import certificate_reloader, overdue_clients
 from replog.node.transport.certificate_reloader import CertificateReloader
 from replog.node.transport.overdue_clients import OverdueClients
+from replog.pki.ca import Authority
 from replog.wire.addresses import split_address
 from replog.wire.codec import Kind
 from tests.certificates import DAY, cluster_certificates, forge
@@ -187,3 +188,23 @@ async def test_a_polling_command_outlasts_half_renewed_files(tmp_path: Path, mon
             assert list((await poll_cluster(cluster.endpoints, timeout_s=DEADLINE_S)).statuses) == ["n1"]
         with pytest.raises(ConfigError):
             await connect(cluster.endpoints).__aenter__()
+
+
+@pytest.mark.slow
+async def test_only_retiring_a_ca_closes_connections(tmp_path: Path) -> None:
+    folder = cluster_certificates(tmp_path / "certificates", NAME, nodes=1)
+    authority, credentials = Authority(folder), Credentials(TlsOptions.in_folder(folder / "ops"))
+    async with running_cluster(tmp_path, count=1, tls=folder) as cluster:
+        node = cluster[1].node
+        connection, _ = await dial(cluster[1].address, b"", "", timeout_s=DEADLINE_S, credentials=credentials)
+        await eventually(lambda: node.transport.limiter.clients)
+        (served,) = node.transport.limiter.clients
+        authority.begin_replacement()
+        await node.certificates._reload(node.transport.trust.credentials)
+        assert (node.log.counts["certificates_renewed"], served.is_closed) == (1, False)
+        authority.issue("node", "n1")
+        shutil.rmtree(folder / "ops")
+        authority.retire()
+        await node.certificates._reload(node.transport.trust.credentials)
+        assert served.is_closed
+        connection.close()

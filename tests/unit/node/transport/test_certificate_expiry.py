@@ -75,6 +75,22 @@ async def test_a_node_ranks_last_before_it_hands_over_and_recovers_after_a_renew
     ]
 
 
+async def test_a_node_ranks_last_first_even_if_its_clock_steps_past_the_expiry(wall_clock: MockClock) -> None:
+    """After a step of all clocks, the peers need one reload interval to report that their certificates ended too."""
+    credentials = Mock(chain=chain(DAY), key_warning="", reload=lambda: "same")
+    log, told = Mock(), list[CertificatesEnding]()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(
+            CertificateReloader(Mock(trust=Mock(credentials=credentials), peer_links={}), log, told.append).run
+        )
+        await trio.sleep(1)
+        wall_clock.jump(2 * 86_400)
+        await trio.sleep(100)
+        nursery.cancel_scope.cancel()
+    assert told == [CertificatesEnding(True, False), CertificatesEnding(True, True)]
+    assert [call.args[0] for call in log.warning.call_args_list].count("leading_avoided") == 1
+
+
 async def test_an_overdue_client_is_logged_daily_and_forgotten_once_it_stops_showing(wall_clock: MockClock) -> None:
     log, connection = Mock(), link(10 * DAY)
     clients = OverdueClients(log, lambda: (connection,))

@@ -23,7 +23,7 @@ _log: Final = Logger(__name__)
 class HttpsCertificate:
     """A certificate chain and its key. New connections get the latest usable files, and open ones are not touched.
 
-    A pipe can be read only once, so a certificate or key from a pipe is neither renewed nor watched.
+    A pipe can be read only once, so nothing is renewed if a file is a pipe. A certificate from one is not watched.
 
     Raises:
         ConfigError: The files cannot be loaded. A certificate outside its validity period only causes a warning.
@@ -36,7 +36,7 @@ class HttpsCertificate:
         self.context = self._newest = self._load()
         """The context to listen with."""
         self.context.sni_callback = self._use_newest  # OpenSSL also calls it for a client that names no server
-        self._chain = self._read_chain() if self._are_files else None
+        self._chain = self._read_chain() if certificate.is_file() else None
 
     def _use_newest(self, connection: ssl.SSLObject | ssl.SSLSocket, _name: str | None, _context: object) -> None:
         connection.context = self._newest
@@ -54,7 +54,7 @@ class HttpsCertificate:
 
     def _reload(self, old: Chain) -> None:
         """Switch to changed files if they are usable now. Refused files are tried again, as they may become valid."""
-        if (seen := self._stamp()) == self._used:
+        if not self._are_files or (seen := self._stamp()) == self._used:
             return
         try:
             context, chain, now = self._load(), self._read_chain(), datetime.now(UTC)

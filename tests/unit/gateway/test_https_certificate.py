@@ -84,14 +84,16 @@ async def test_a_start_with_a_doubtful_certificate_warns_once(
     assert await events_of(loaded(tmp_path, leaf)) == [event]
 
 
-async def test_a_key_from_a_pipe_is_read_once(tmp_path: Path) -> None:
-    install(tmp_path, [OLD])
+async def test_a_key_from_a_pipe_is_read_once_and_its_certificate_is_watched(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    install(tmp_path, [overdue := issue("web", MIDDLE, DAY, age=90 * DAY)])
     reading, writing = os.pipe()
     os.write(writing, (tmp_path / "tls.key").read_bytes())
     os.close(writing)
     certificate = HttpsCertificate(tmp_path / "tls.crt", Path(f"/dev/fd/{reading}"))
     os.close(reading)
-    assert (await events_of(certificate), serves(certificate, OLD)) == ([], True)
+    assert (await events_of(certificate), serves(certificate, overdue)) == (["certificate_expires"], True)
 
 
 def test_a_chain_without_a_newline_is_not_blamed_on_the_key(tmp_path: Path) -> None:

@@ -12,11 +12,13 @@ from pathlib import Path
 import attrs
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 import replog
 from replog import blocking
 from replog.storage.datadir.bootstrap_marker import open_candidate
-from tests.certificates import cluster_certificates
+from tests.certificates import DAY, cluster_certificates, forge
+from tests.polling import eventually
 from tests.ports import reserved_ports
 from tests.system.processes.ledger_machine import Ledger
 
@@ -134,3 +136,24 @@ def test_an_interrupt_stops_a_blocking_replica_that_waits_for_the_other_founders
     assert is_interrupted.wait(DEADLINE_S)
     with open_candidate(first.data_dir, LABELS[0]):  # The directory lock is free.
         pass
+
+
+@pytest.mark.slow
+async def test_a_waiting_founder_warns_of_its_overdue_certificate(tmp_path: Path) -> None:
+    folder = cluster_certificates(tmp_path / "certificates", "shop", nodes=0)
+    own = forge(folder, "web-0", "replog://shop/node/web-0", valid_from=-90 * DAY)
+    with capture_logs() as lines:
+        async with running(attrs.evolve(configs(tmp_path)[0], tls=replog.TlsOptions.in_folder(own))):
+            await eventually(lambda: any(line["event"] == "bootstrap_waiting" for line in lines))
+    assert [line["holder"] for line in lines if line["event"] == "certificate_expires"] == ["node/web-0"]
+
+
+@pytest.mark.slow
+async def test_a_node_warns_of_an_access_entry_that_takes_no_role_away(tmp_path: Path) -> None:
+    (config,) = configs(tmp_path, ("only",))
+    access = {"anonymous": ["read", "write", "admin"], "client/shop-*": ["read"], "client/shop-2": []}
+    with capture_logs() as lines:
+        async with replog.open_replica(attrs.evolve(config, access=access), Ledger()):
+            pass
+    (reason,) = [line["reason"] for line in lines if line["event"] == "access_not_restricted"]
+    assert "client/shop-2" in reason

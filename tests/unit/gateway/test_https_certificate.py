@@ -1,7 +1,8 @@
-"""The gateway's HTTPS certificate: renewals and warnings."""
+"""The gateway's certificates: renewals and warnings."""
 
 from __future__ import annotations
 
+import asyncio
 import os
 import ssl
 from contextlib import suppress
@@ -13,9 +14,11 @@ from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from replog.errors import ConfigError
+from replog.gateway import Gateway
 from replog.gateway.https_certificate import HttpsCertificate
 from replog.net.tls.certificate import certificates_of
 from tests.certificates import DAY
+from tests.ports import reserved_ports
 from tests.unit.net.test_certificate_chains import HOUR, MIDDLE, ROOT, Issued, install, issue
 
 OLD, NEW = issue("old", MIDDLE, 30 * DAY), issue("new", MIDDLE, 90 * DAY)
@@ -101,3 +104,17 @@ def test_a_chain_without_a_newline_is_not_blamed_on_the_key(tmp_path: Path) -> N
     (tmp_path / "tls.crt").write_bytes(OLD.pem.rstrip() + MIDDLE.pem)
     with pytest.raises(ConfigError, match="newline"):
         HttpsCertificate(tmp_path / "tls.crt", tmp_path / "tls.key")
+
+
+def test_an_idle_gateway_warns_of_its_client_certificate(tmp_path: Path) -> None:
+    tls = install(tmp_path, [issue("replog://shop/client/idle", MIDDLE, DAY, age=90 * DAY), MIDDLE])
+    gateway = Gateway([f"127.0.0.1:{reserved_ports(1)[0]}"], authenticate=lambda _request: None, tls=tls)
+
+    async def run() -> None:
+        async with gateway._lifespan(None), asyncio.timeout(10):
+            while not lines:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+
+    with capture_logs() as lines:
+        asyncio.run(run())
+    assert [(line["event"], line["holder"]) for line in lines] == [("certificate_expires", "client/idle")]

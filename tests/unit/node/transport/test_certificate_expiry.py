@@ -24,6 +24,7 @@ from replog.net.tls.certificate import ChainLink
 from replog.net.tls.chain import Chain
 from replog.net.tls.credentials import Credentials, TlsOptions
 from replog.node.interface.events import CertificatesEnding
+from replog.node.monitoring.metrics import METRICS, Scrape
 from replog.node.transport import certificate_reloader, overdue_clients
 from replog.node.transport.certificate_reloader import CertificateReloader
 from replog.node.transport.overdue_clients import OverdueClients
@@ -156,6 +157,8 @@ async def test_every_node_and_the_client_name_an_overdue_certificate(
             forge(folder, "ops", f"replog://{NAME}/client/ops", valid_from=-90 * DAY)
             nodes = [member.node.transport.overdue_clients for member in cluster.members]
             await eventually(lambda: all("client/ops" in node.review() for node in nodes))
+            (gauge,) = [one for one in METRICS if one.name == "replog_client_certificate_left_seconds"]
+            assert 0 < gauge.read(Scrape(cluster[1].node))["client/ops"] <= DAY.total_seconds()
             await client.submit(b"b", timeout=DEADLINE_S)
             assert client._io_loop.link is connection
     warned = [(line.get("node", ""), line["holder"]) for line in lines if line["event"] == "certificate_expires"]
@@ -224,3 +227,17 @@ async def test_only_retiring_a_ca_closes_connections(tmp_path: Path) -> None:
         await node.certificates._reload(node.transport.trust.credentials)
         assert served.is_closed
         connection.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "holder", "logger"), [("ops", "client/poll", ""), ("n1", "node/n1", "n1")])
+async def test_a_polling_command_warns_of_its_certificate_unless_its_own_node_does(
+    tmp_path: Path, name: str, holder: str, logger: str
+) -> None:
+    folder = cluster_certificates(tmp_path / "certificates", NAME, nodes=1)
+    own = forge(folder, name, f"replog://{NAME}/{holder}", valid_from=-90 * DAY)
+    with capture_logs() as lines:
+        async with running_cluster(tmp_path, count=1, tls=folder) as cluster:
+            assert (await poll_cluster(cluster.endpoints, timeout_s=DEADLINE_S, tls=own)).statuses
+    warned = [line for line in lines if line["event"] == "certificate_expires" and "host" not in line]
+    assert [(line.get("node", ""), line["holder"]) for line in warned] == [(logger, holder)]

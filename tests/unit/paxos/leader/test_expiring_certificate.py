@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from replog.node.interface.events import CertificatesEnding
 from replog.paxos.messages import HeartbeatReply
+from replog.paxos.options import PaxosOptions
 
 from .test_apply_lag import each_ending, started, successor
 from .test_priority import WAIT_S
@@ -90,3 +91,34 @@ def test_an_expiring_voter_reports_no_priority_to_a_leader_of_an_older_release()
     cluster.wait(0.3)
     priorities = [message.priority for _, message in preferred.sent if isinstance(message, HeartbeatReply)]
     assert (max(priorities), priorities[-1]) == (1, 0)
+
+
+def test_a_preferred_voter_of_an_older_release_gets_no_lead_while_its_certificate_is_expiring():
+    cluster, leader, _, preferred = started(0, 0, 1)
+    change_replies(preferred, is_expiring=None)
+    leader.driver.put(CertificatesEnding(False, False, (preferred.number,)))
+    cluster.wait(WAIT_S + 0.5)
+    assert cluster.transfers == 0
+    leader.driver.put(CertificatesEnding(False, False))
+    cluster.until(lambda: preferred.is_leading)
+
+
+def test_a_leader_with_a_wrong_clock_stays_if_every_certificate_has_expired():
+    cluster, leader, first, second = started()
+    expire(leader, first, second, is_imminent=False)
+    cluster.wait(0.3)
+    leader.turn = lambda: leader.driver.turn(cluster.clock.now_s, int(cluster.clock.now_s * 1000) + 60_000)
+    cluster.until(lambda: leader.driver.replica.status().is_clock_astray)
+    cluster.wait(0.5)
+    assert cluster.transfers == 0
+    first.driver.put(CertificatesEnding(False, False))
+    cluster.until(lambda: first.is_leading)
+
+
+def test_an_expiring_voter_gives_a_good_one_an_extra_timeout_and_then_takes_over():
+    cluster, leader, good, expiring = started()
+    expire(expiring)
+    cluster.wait(0.3)
+    good.driver.replica._election.consider = lambda *_positions, **_health: None  # it never campaigns
+    leader.is_partitioned = True
+    assert cluster.until(lambda: expiring.is_leading) >= 2 * PaxosOptions().election_timeout_s

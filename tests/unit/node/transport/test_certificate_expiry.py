@@ -14,7 +14,7 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
-from replog.client import certificate_watch, connect
+from replog.client import Client, certificate_watch, connect
 from replog.client.admin.status_poll import poll_cluster
 from replog.errors import ConfigError
 from replog.net.dial import connected_socket, dial
@@ -241,3 +241,12 @@ async def test_a_polling_command_warns_of_its_certificate_unless_its_own_node_do
             assert (await poll_cluster(cluster.endpoints, timeout_s=DEADLINE_S, tls=own)).statuses
     warned = [line for line in lines if line["event"] == "certificate_expires" and "host" not in line]
     assert [(line.get("node", ""), line["holder"]) for line in warned] == [(logger, holder)]
+
+
+async def test_a_client_warns_before_it_starts_its_background_task(tmp_path: Path) -> None:
+    """The warning may import structlog. A child that is forked during that import could never import it."""
+    folder = cluster_certificates(tmp_path, NAME, nodes=0)
+    client = Client(["127.0.0.1:1"], tls=forge(folder, "app", f"replog://{NAME}/client/app", valid_from=-90 * DAY))
+    with capture_logs() as lines:
+        client._enter()
+    assert [(line["event"], line["holder"]) for line in lines] == [("certificate_expires", "client/app")]

@@ -72,7 +72,7 @@ async def test_the_scrub_reaches_every_segment_although_each_run_is_short(folder
         return ""
 
     monkeypatch.setattr(archiver, "damage_of", record)
-    monkeypatch.setattr(archive_listing, "random", random.Random(1))
+    monkeypatch.setattr(archive_listing, "secrets", random.Random(1))
     for _ in range(60):
         with pytest.raises(EOFError), trio.fail_after(60):
             await scrubber(folder, chain[-1], [])()

@@ -46,7 +46,7 @@ class JoinedRuns:
 
         This generator yields True when a time slice has ended.
         """
-        # The replies of a run are smaller than one piece. With that much room, they fill no slot and evict no session.
+        # The replies of a run are smaller than one piece. If one piece fits, they fill no slot and evict no session.
         if run.replies_bytes + REPLIES_PIECE_BYTES > SLOT_REPLIES_BYTES_MAX:
             return 0
         if not self._sessions.has_room(REPLIES_PIECE_BYTES):

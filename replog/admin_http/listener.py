@@ -17,6 +17,8 @@ from typing import Any, Final
 import h11
 import trio
 
+from replog.net.listeners import open_listeners
+
 from .routes import Reply, Routes
 
 LINKS_MAX: Final = 16
@@ -85,7 +87,7 @@ class AdminListener:
             try:
                 # "::" also means IPv4, but port 0 needs a single address
                 bind_host = None if host == "::" and port else host
-                self._listeners = await trio.open_tcp_listeners(port, host=bind_host, backlog=LINKS_MAX)
+                self._listeners = await open_listeners(bind_host, port, backlog=LINKS_MAX)
                 address = _address_of(self._listeners[0].socket.getsockname())
                 port = port or self._listeners[0].socket.getsockname()[1]
                 on_listening(address)

@@ -1,0 +1,62 @@
+"""Opens the listening sockets for a host name or an IP address.
+
+``trio.open_tcp_listeners`` binds every result of ``getaddrinfo``, and fails if one of them fails. That is too strict
+for a name from ``/etc/hosts``, which may be on two lines, or have an IPv6 address on a machine without IPv6.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+from contextlib import ExitStack
+from typing import Any, Final
+
+import trio
+
+_UNUSABLE_IPV6_ERRORS: Final = (errno.EADDRNOTAVAIL, errno.EINVAL, errno.ENODEV)
+"""No interface has the address, or it is a link-local address that names no interface or an unknown one."""
+
+
+async def open_listeners(host: str | None, port: int, *, backlog: int) -> list[trio.SocketListener]:
+    """Listen once on each address of ``host``, in the resolver's order. None means all addresses of this machine.
+
+    An IPv6 address that this machine lacks is skipped if another address is bound. A missing IPv4 address is an error:
+    the network may not be up yet, and a server that skipped it could stay on a loopback address for good.
+
+    Raises:
+        OSError: The name is unknown, or an address cannot be bound. No socket stays open.
+    """
+    found = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    families = {_numeric_host(address): family for family, *_, address in found}
+    listeners: list[trio.SocketListener] = []
+    skipped: list[OSError] = []
+    with ExitStack() as on_failure:
+        for numeric_host, family in families.items():
+            try:
+                (listener,) = await trio.open_tcp_listeners(port, host=numeric_host, backlog=backlog)
+            except OSError as error:
+                if not _may_skip(family, error):
+                    raise
+                skipped.append(error)
+            else:
+                on_failure.callback(listener.socket.close)
+                listeners.append(listener)
+        if not listeners:
+            raise skipped[0]
+        on_failure.pop_all()
+    return listeners
+
+
+def _numeric_host(address: tuple[Any, ...]) -> str:
+    """Return the IP address of a socket address, with its zone if it is a link-local IPv6 address."""
+    match address:
+        case (ip, _port, _flow, zone) if zone:
+            return f"{ip}%{zone}"
+        case _:
+            return str(address[0])
+
+
+def _may_skip(family: socket.AddressFamily, error: OSError) -> bool:
+    if error.errno == errno.EAFNOSUPPORT:  # The kernel lacks the whole family.
+        return True
+    return family == socket.AF_INET6 and error.errno in _UNUSABLE_IPV6_ERRORS

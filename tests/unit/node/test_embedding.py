@@ -525,3 +525,20 @@ async def test_a_relative_data_dir_keeps_working_after_chdir(
     os.chdir(tmp_path)
     async with replog.open_replica(config, ChangesDirectory()) as replica:
         assert await replica.query(b"a") == b"2"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_dedicated", [False, True])
+async def test_the_log_lines_of_an_embedded_replica_name_its_directory(
+    tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch, is_dedicated: bool
+) -> None:
+    """Two clusters in one process both have an n1. The lines of ``replog serve`` need no such field."""
+    monkeypatch.setattr("replog.embedding.runner.is_process_dedicated", lambda: is_dedicated)
+    acme = formatted(tmp_path / "acme", 1, unused_ports[:1])
+    globex = formatted(tmp_path / "globex", 1, unused_ports[1:2])
+    with structlog.testing.capture_logs() as lines:
+        async with replog.open_replica(acme, Ledger()), replog.open_replica(globex, Ledger()) as replica:
+            await replica.submit(b"a")
+    expected = [None, None] if is_dedicated else [str(globex.data_dir), str(acme.data_dir)]
+    assert [line.get("directory") for line in lines if line["event"] == "stopped"] == expected
+    assert {line.get("directory") for line in lines} == set(expected)

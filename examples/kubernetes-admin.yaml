@@ -16,7 +16,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: admin
-      image: replog-shop:0.11
+      image: replog-shop:0.12
       command: [sleep, infinity]
       env:
         - name: REPLOG_ENDPOINTS

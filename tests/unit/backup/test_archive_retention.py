@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import errno
+import gzip
 import os
 import random
 import shutil
 import time
+from datetime import UTC, datetime
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from replog.backup import archive_listing, archive_retention, retention
 from replog.backup.archive_listing import list_archive
-from replog.backup.archive_retention import UPLOAD_MARK
+from replog.backup.archive_retention import UPLOAD_MARK, needed_for_window
 from replog.backup.restore import RestoreTarget, restore_backup
-from replog.backup.retention import place_of
+from replog.backup.retention import StoredBackup, Verifier, parse_keep, place_of, surplus
 from replog.backup.segment_file import PARTIAL_NAME, read_segment_header
 from replog.errors import Damaged, Refused
 from replog.storage.files.header import encode_page
@@ -86,13 +89,17 @@ def check_seed(seed, logs, shelf, folder, prune):
     intact = {}
     for number in range(draw.randint(1, 4)):
         log, slot = draw.choice([logs.own, logs.own, other]), draw.choice([*BACKUP_SLOTS, 14, 20, 20])
-        path = put(shelf, log, slot, draw.choice(["", "", f"{number}.backup"]))
+        suffix = ".bak" if number % 2 else ".backup"
+        path = put(shelf, log, slot, draw.choice(["", "", f"{number}{suffix}"]))
         intact[path] = log, slot
         if draw.random() < 0.15:
             corrupt(path)
             del intact[path]
+    has_series = draw.random() < 0.3  # the policy may drop the start of the window, and keep an older backup
+    for slot in BACKUP_SLOTS if has_series else ():
+        intact[put(shelf, logs.own, slot, "first.backup" if slot == BACKUP_SLOTS[0] else "")] = logs.own, slot
     before = {path: reach(log, slot, folder) for path, (log, slot) in intact.items()}
-    days, names, listing = draw.choice([None, None, 0, 5]), set(os.listdir(folder)), list_archive(folder)
+    days, names, listing = draw.choice([None, 0, 5, 5]), set(os.listdir(folder)), list_archive(folder)
     words, keep = ["--json", *(() if days is None else ("--archive-days", days))], draw.choice(["1d", "2d", "9d"])
     planned = prune(*words, "--dry-run", keep=keep).fields["deleted_segments"]
     assert set(os.listdir(folder)) == names
@@ -114,7 +121,22 @@ def check_seed(seed, logs, shelf, folder, prune):
             times.append(float("inf"))  # a corrupt backup may have the newest log time
         if days is None or not any(log.times_ms[slot] < one <= times[-1] - days * 1_000 for one in times):
             assert reach(log, slot, folder) >= before[path], path
+    if days is not None and other in (logs.later, logs.earlier):  # a fork has no single window
+        check_window(logs.own, days, intact, before, shelf, folder)
     return bool(planned)
+
+
+def check_window(log, days, intact, before, shelf, folder):
+    """If a backup from before the window stays, the newest such backup stays too, and restores as far as it did."""
+    times = {path: log.times_ms[slot] for path, (origin, slot) in intact.items() if origin is log}
+    start_ms = max(times.values(), default=0) - days * 1_000
+    old = [path for path in times if times[path] <= start_ms]
+    staying = [path for path in old if path.exists()]
+    has_corrupt = not set(shelf.iterdir()) <= set(intact)  # it may have the newest log time
+    if staying and not has_corrupt:
+        newest = max(staying, key=times.get)
+        assert times[newest] == max(map(times.get, old))
+        assert reach(*intact[newest], folder) >= before[newest]
 
 
 @pytest.mark.slow
@@ -163,6 +185,137 @@ def test_archive_days_needs_a_newer_backup_that_is_old_by_both_clocks(
     put(shelf, logs.own, 20)
     prune("--archive-days", days)
     assert last_slots(folder)[0] == first
+
+
+def nightly(day):
+    made_ms = MADE_AT_MS + day * DAY_MS
+    return StoredBackup(made_ms, day, datetime.fromtimestamp(made_ms / 1000, UTC), Path(f"/{day}"), "ab")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("keep", "days"), [("7d4w12m", 21), ("7d4w12m", 14), ("3d3m", 2), ("2d3m", 30), ("7d4w", 21)])
+def test_nightly_prunes_keep_the_window_as_far_as_the_policy_covers_it(monkeypatch, keep, days):
+    monkeypatch.setattr(retention, "_is_intact", lambda _path: True)
+    backups, by_policy, first_archived_day = [], [], 0
+    for today in range(100):
+        by_policy.insert(0, nightly(today))
+        by_policy = sorted(set(by_policy) - set(surplus(by_policy, parse_keep(keep))[0]), reverse=True)
+        backups.insert(0, nightly(today))
+        gone, _ = surplus(backups, parse_keep(keep))
+        spared = needed_for_window(backups, gone, days, Verifier())
+        backups = [one for one in backups if one in spared or one not in gone]
+        first_archived_day = max(first_archived_day, archive_retention._holders(backups, days, Verifier())[-1].slot)
+        first_restorable_day = min(one.slot for one in backups if one.slot >= first_archived_day)
+        assert first_restorable_day <= max(today - days, by_policy[-1].slot), today
+        assert (backups[-1], len(set(backups) - set(by_policy)) <= 1) == (by_policy[-1], True), today
+
+
+@pytest.mark.parametrize("name", ["old.backup", "old.bak"])
+def test_the_backup_at_the_start_of_the_window_stays_while_an_older_one_does(logs, shelf, folder, prune, name):
+    logs.own.write(folder, 1, 5, 9, 12, 16, 30)
+    old = put(shelf, logs.own, 2, name)
+    start, middle, _ = (put(shelf, logs.own, slot) for slot in (10, 14, 20))
+    done = prune("--archive-days", 8, "--json", keep="1d")
+    assert (done.fields["deleted"], last_slots(folder)[0]) == ([middle.name], 12)
+    assert f"{start.name} holds" in done.err  # under this policy, no later backup gets old enough to replace it
+    old.unlink()
+    assert prune("--archive-days", 8, "--json", keep="1d").fields["deleted"] == [start.name]
+
+
+def test_a_corrupt_backup_at_the_start_of_the_window_is_reported(logs, shelf, folder, prune):
+    logs.own.write(folder, 1, 5, 12, 30)
+    put(shelf, logs.own, 2, "old.backup")
+    corrupt(start := put(shelf, logs.own, 10))
+    put(shelf, logs.own, 20)
+    done = prune("--archive-days", 8, "--json", keep="1d")
+    assert (done.code, done.fields["damaged"], start.exists()) == (5, [start.name], True)
+
+
+@pytest.mark.parametrize(("hours", "count"), [(23, 2), (24, 1)])
+def test_a_day_of_the_window_has_24_hours(monkeypatch, hours, count):
+    monkeypatch.setattr(retention, "_is_intact", lambda _path: True)
+    made = nightly(0).made
+    backups = [StoredBackup(MADE_AT_MS - age * 3_600_000, 99 - age, made, Path(str(age))) for age in (0, hours, 99)]
+    assert archive_retention._holders(backups, 1, Verifier()) == backups[: count + 1]
+
+
+def test_the_backups_of_one_cluster_do_not_limit_the_segments_of_another(logs, shelf, folder, prune):
+    other = "cd" * 16
+    logs.own.write(folder, 1, 5, 12, 30)
+    logs.own.write(folder, 1, 6, 11, 29, cluster_id=other)
+    put(shelf, logs.own, 20)
+    assert "do not expire" in prune().err
+    assert last_slots(folder) == [6, 11, 29, 30]
+
+
+def test_each_cluster_has_its_own_limit(logs, shelf, folder, prune):
+    other = "cd" * 16
+    logs.own.write(folder, 1, 5, 12, 30)
+    logs.own.write(folder, 1, 6, 11, 29, cluster_id=other)
+    put(shelf, logs.own, 20)
+    path = put(shelf, logs.own, 10)
+    with BackupFile(path) as backup:
+        header = encode_page("backup", 1, msgspec.structs.replace(backup.facts, cluster_id=other))
+    path.write_bytes(header + path.read_bytes()[len(header) :])
+    assert (prune().code, last_slots(folder)) == (0, [11, 29, 30])
+
+
+@pytest.mark.parametrize("name", ["20231124T221329Z-slot-10.backup.keep", "old.bak", "before the move", "x.BACKUP"])
+def test_a_renamed_backup_stays_and_keeps_its_segments(logs, shelf, folder, prune, name):
+    logs.own.write(folder, 1, 5, 12, 30)
+    renamed = put(shelf, logs.own, 10, name)
+    put(shelf, logs.own, 20)
+    done = prune(keep="1d")
+    assert (done.code, f"{name} holds" in done.err, renamed.exists(), last_slots(folder)) == (0, True, True, [12, 30])
+
+
+def test_a_link_with_any_name_keeps_its_target(logs, shelf, folder, prune):
+    logs.own.write(folder, 1, 5, 12, 30)
+    (shelf / "pinned").symlink_to(target := put(shelf, logs.own, 10))
+    put(shelf, logs.own, 20)
+    assert (prune(keep="1d").code, target.exists(), last_slots(folder)) == (0, True, [12, 30])
+
+
+def test_other_files_keep_no_segments_and_do_not_fail_the_prune(logs, shelf, folder, prune):
+    logs.own.write(folder, 1, 5, 12, 30)
+    put(shelf, logs.own, 20)
+    whole = put(shelf, logs.own, 2, "new.backup.partial").read_bytes()
+    corrupt(put(shelf, logs.own, 2, "set-aside.corrupt"))
+    (shelf / "cut.bak").write_bytes(whole[:-1])
+    (shelf / "x.backup.gz").write_bytes(gzip.compress(whole))
+    (shelf / "empty").touch()
+    (shelf / "folder").mkdir()
+    (shelf / "dangling").symlink_to("nowhere")
+    os.mkfifo(shelf / "pipe")
+    names = set(os.listdir(shelf))
+    done = prune(keep="1d")
+    assert (done.code, last_slots(folder), set(os.listdir(shelf))) == (0, [30], names)
+    assert ("cut.bak keeps no" in done.err, "set-aside.corrupt keeps no" in done.err) == (True, True)
+
+
+@pytest.mark.parametrize(("name", "code", "first"), [("x.backup.keep", 5, 5), ("x.backup.age", 0, 30), ("key", 0, 30)])
+def test_the_name_of_an_unreadable_file_decides(logs, shelf, folder, prune, monkeypatch, name, code, first):
+    def forbidding(opener):
+        def guarded(one, *arguments, **options):
+            if one == path:
+                raise PermissionError(errno.EACCES, "Permission denied", str(one))
+            return opener(one, *arguments, **options)
+
+        return guarded
+
+    logs.own.write(folder, 1, 5, 30)
+    path = put(shelf, logs.own, 2, name)
+    put(shelf, logs.own, 20)
+    monkeypatch.setattr(Path, "open", forbidding(Path.open))
+    monkeypatch.setattr(retention, "BackupFile", forbidding(BackupFile))
+    assert (prune().code, last_slots(folder)[0]) == (code, first)
+
+
+def test_the_chain_of_a_recreated_cluster_is_said_to_expire(logs, shelf, folder, prune):
+    logs.own.write(folder, 1, 5, 12, 30)
+    put(shelf, logs.later, 10)
+    (warning,) = prune("--json").fields["warnings"]
+    assert ("not expire" in warning, "move the chain" in warning, last_slots(folder)) == (False, True, [12, 30])
 
 
 @pytest.mark.parametrize("words", [["--archive-days", "1"], ["--archive", ".", "--archive-days=-1"]])

@@ -222,7 +222,7 @@ VALIDATORS := .venv/deployment/bin
 deployment: .venv/.deployment  # validate the Dockerfile, the Compose file and the Kubernetes manifests in examples/
 	$(VALIDATORS)/hadolint examples/Dockerfile
 	$(VALIDATORS)/check-jsonschema --builtin-schema vendor.compose-spec examples/compose.yaml
-	$(VALIDATORS)/kubernetes-validate --strict examples/kubernetes.yaml examples/kubernetes-admin.yaml
+	$(VALIDATORS)/kubernetes-validate --strict $(wildcard examples/kubernetes*.yaml)
 
 .venv/.deployment: constraints/deployment.txt | env
 	$(PYTHON) -m venv .venv/deployment

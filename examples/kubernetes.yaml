@@ -1,6 +1,6 @@
 # Three replicas with mutual TLS. docs/operate/containers.md shows how to create the Secret replog-tls.
 #
-# This needs Kubernetes 1.30 or later, a default StorageClass, and three untainted hosts, each with 1 CPU and 512 MiB
+# This needs Kubernetes 1.30 or later, a default StorageClass, and three untainted hosts, each with 1 CPU and 1 GiB
 # to spare.
 apiVersion: v1
 kind: Service
@@ -105,9 +105,11 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # /readyz succeeds once the pod has caught up and votes.
+          # /readyz succeeds once the pod has caught up and votes. A new pod has a new IP address, and DNS caches keep
+          # the old one for up to 30 s. The delay keeps a deploy or a drain from evicting the next pod meanwhile.
           readinessProbe:
             httpGet: {path: /readyz, port: admin}
+            initialDelaySeconds: 35
             periodSeconds: 2
             timeoutSeconds: 2
           resources:

@@ -58,11 +58,19 @@ class Engine:
     def volume(self, index: int) -> Path:
         return self.folder / f"volume-{index}"
 
+    def claim(self, name: str) -> Path:
+        """Return the volume of a PersistentVolumeClaim. A StatefulSet's claims end with their pod's ordinal."""
+        ordinal = name.removeprefix("data-replog-")
+        return self.volume(int(ordinal)) if ordinal.isdigit() else self.folder / name
+
     def _command(self, container: Container, index: int | None, command: Sequence[str]) -> list[str]:
         mounts = [(self.folder / container.secret[0], container.secret[1], "ro")] if container.secret else []
-        if index is not None:
-            (self.volume(index) / "lost+found").mkdir(parents=True, exist_ok=True)
-            mounts.append((self.volume(index), container.volume, "rw"))
+        volumes = {self.claim(name): target for name, target in container.claims.items()}
+        if index is not None and container.volume:
+            volumes[self.volume(index)] = container.volume
+        for source, target in volumes.items():
+            (source / "lost+found").mkdir(parents=True, exist_ok=True)
+            mounts.append((source, target, "rw"))
         steps = [["hostname", container.hostname]]
         steps += [
             ["mount", "-n", "--bind", f"{self.folder}/{name}", f"/etc/{name}"] for name in ("hosts", "nsswitch.conf")
@@ -73,7 +81,7 @@ class Engine:
             steps += [["mkdir", "-p", target], ["mount", "-n", "--bind", "-o", mode, str(source), target]]
         steps.append(["mount", "-n", "-o", "remount,bind,ro", "/"])
         variables = [f"{name}={value}" for name, value in container.environment.items()]
-        steps.append(["exec", "env", "-i", f"PATH={Path(sys.executable).parent}", *variables, *command])
+        steps.append(["exec", "env", "-i", f"PATH={Path(sys.executable).parent}:/usr/bin:/bin", *variables, *command])
         machine = self.network.bridge if index is None else self.network.machine(index + 1)
         script = " && ".join(map(shlex.join, steps))
         return ["ip", "netns", "exec", machine, "unshare", "--uts", "--mount", "sh", "-c", script]

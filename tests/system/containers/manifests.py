@@ -24,6 +24,7 @@ class Container:
     Attributes:
         names: The DNS names under which others reach it.
         volume: Where its own volume is mounted, if it has one.
+        claims: Where it mounts each PersistentVolumeClaim that it names.
         secret: The name of its Secret and where that is mounted, if it has one.
         secret_mode: The permissions of the Secret's files.
     """
@@ -33,6 +34,7 @@ class Container:
     command: tuple[str, ...]
     environment: Mapping[str, str]
     volume: str = ""
+    claims: Mapping[str, str] = attrs.field(factory=dict)
     secret: tuple[str, str] | None = None
     secret_mode: int = 0o644
 
@@ -72,9 +74,9 @@ def compose_containers() -> list[Container]:
     ]
 
 
-def resource(kind: str) -> dict[str, Any]:
+def resource(kind: str, name: str = "replog") -> dict[str, Any]:
     documents = [one for path in EXAMPLES.glob("kubernetes*.yaml") for one in yaml.safe_load_all(path.read_text())]
-    (found,) = [document for document in documents if document["kind"] == kind]
+    (found,) = [one for one in documents if one["kind"] == kind and one["metadata"]["name"] == name]
     return found
 
 
@@ -82,13 +84,25 @@ def replica_pod(ordinal: int) -> Container:
     """Return the StatefulSet's pod with this ordinal."""
     stateful_set = resource("StatefulSet")
     name, service = f"{stateful_set['metadata']['name']}-{ordinal}", stateful_set["spec"]["serviceName"]
-    names = (f"{name}.{service}", f"{name}.{service}.{NAMESPACE}.svc")
+    names = (f"{name}.{service}", f"{name}.{service}.{NAMESPACE}.svc", service)
     return _pod(name, names, stateful_set["spec"]["template"]["spec"])
 
 
 def admin_pod() -> Container:
-    pod = resource("Pod")
-    return _pod(pod["metadata"]["name"], (), pod["spec"])
+    return _pod("replog-admin", (), resource("Deployment", "replog-admin")["spec"]["template"]["spec"])
+
+
+def archiver_pod() -> Container:
+    return _pod("replog-archiver", (), resource("Deployment", "replog-archiver")["spec"]["template"]["spec"])
+
+
+def backup_pod() -> Container:
+    job = resource("CronJob", "replog-backup")["spec"]["jobTemplate"]
+    return _pod("replog-backup", (), job["spec"]["template"]["spec"])
+
+
+def maintenance_pod() -> Container:
+    return _pod("replog-maintenance", (), resource("Pod", "replog-maintenance")["spec"])
 
 
 def probe(kind: str) -> tuple[int, str]:
@@ -108,8 +122,12 @@ def _pod(name: str, names: tuple[str, ...], spec: Mapping[str, Any]) -> Containe
         text = entry["value"] if "value" in entry else fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
         own[entry["name"]] = re.sub(r"\$\((\w+)\)", lambda match: own[match[1]], text)
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
-    (volume,) = spec["volumes"]
-    return Container(
+    claims = {
+        volume["persistentVolumeClaim"]["claimName"]: mounts[volume["name"]]
+        for volume in spec["volumes"]
+        if "persistentVolumeClaim" in volume
+    }
+    pod = Container(
         hostname=name,
         names=names,
         command=(
@@ -118,6 +136,10 @@ def _pod(name: str, names: tuple[str, ...], spec: Mapping[str, Any]) -> Containe
         ),
         environment=variables | own,
         volume=mounts.get("data", ""),
-        secret=(volume["secret"]["secretName"], mounts[volume["name"]]),
-        secret_mode=volume["secret"]["defaultMode"],
+        claims=claims,
     )
+    for volume in spec["volumes"]:
+        if secret := volume.get("secret"):
+            mounted = (secret["secretName"], mounts[volume["name"]])
+            return attrs.evolve(pod, secret=mounted, secret_mode=secret["defaultMode"])
+    return pod

@@ -12,6 +12,8 @@ import pytest
 
 from .manifests import ROOT, compose, dockerfile, replica_pod, resource
 
+DNS_CACHE_S = 30
+
 
 @pytest.mark.slow
 def test_unready_pods_are_started_and_can_find_each_other() -> None:
@@ -33,6 +35,27 @@ def test_the_service_and_the_disruption_budget_select_the_replicas() -> None:
 def test_only_evictions_restart_pods() -> None:
     """A ``RollingUpdate`` of parallel pods deletes a ready pod while another is down."""
     assert resource("StatefulSet")["spec"]["updateStrategy"] == {"type": "OnDelete"}
+
+
+def test_a_new_pod_is_ready_only_after_dns_caches_have_dropped_its_old_address() -> None:
+    (container,) = resource("StatefulSet")["spec"]["template"]["spec"]["containers"]
+    assert container["readinessProbe"]["initialDelaySeconds"] > DNS_CACHE_S
+
+
+@pytest.mark.parametrize("name", ["replog-admin", "replog-archiver"])
+def test_a_tool_pod_can_be_drained_and_does_not_count_as_a_replica(name: str) -> None:
+    deployment = resource("Deployment", name)["spec"]
+    labels = deployment["template"]["metadata"]["labels"]
+    assert labels == deployment["selector"]["matchLabels"] != resource("Service")["spec"]["selector"]
+    assert not [volume for volume in deployment["template"]["spec"]["volumes"] if "emptyDir" in volume]
+
+
+def test_the_backup_volume_is_never_needed_on_two_hosts() -> None:
+    archiver = resource("Deployment", "replog-archiver")["spec"]
+    job = resource("CronJob", "replog-backup")["spec"]["jobTemplate"]["spec"]
+    (term,) = job["template"]["spec"]["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    assert term == {"topologyKey": "kubernetes.io/hostname", "labelSelector": archiver["selector"]}
+    assert archiver["strategy"] == {"type": "Recreate"}
 
 
 def test_the_founders_get_a_host_each_and_tainted_hosts_do_not_count() -> None:

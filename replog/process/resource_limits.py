@@ -59,6 +59,8 @@ _REMEDIES: Final = {
 }
 """The advice for each errno, worded to fit inside a sentence."""
 _NO_PROCESS: Final = "allow more threads and processes (TasksMax, pids.max, ulimit -u), or stop other processes"
+_NO_TEMPORARY_DIRECTORY: Final = "No usable temporary directory"
+"""The text by which the error of ``tempfile`` is recognised. It lists the directories tried, and has errno ENOENT."""
 _TEXTS: Final = {os.strerror(code): code for code in _EXHAUSTION_ERRNOS} | {"closed/deleted/dropped": errno.ENOMEM}
 """Maps LMDB's error texts to errnos, which LMDB's exceptions lack.
 
@@ -82,10 +84,18 @@ def exhaustion_errno(error: BaseException | None) -> int:
 
 def remedy_of(error: BaseException) -> str:
     """Return advice for an operating system error, or "" if there is none."""
+    if isinstance(error, FileNotFoundError) and str(error.strerror).startswith(_NO_TEMPORARY_DIRECTORY):
+        return _temporary_directory_remedy()
     code = (error.errno or 0) if isinstance(error, OSError) else exhaustion_errno(error)
     if code == errno.EAGAIN and isinstance(error, OSError | RuntimeError) and getattr(error, "filename", None) is None:
         return _NO_PROCESS  # an EAGAIN without a file name comes from starting a thread or a process
     return _REMEDIES.get(code, "")
+
+
+def _temporary_directory_remedy() -> str:
+    """Return the advice for a process that can write no temporary file, as under a read-only root file system."""
+    folder = os.environ.get("TMPDIR") or "/tmp"
+    return f"make {folder} a writable directory with free space, or set TMPDIR to one"
 
 
 def lacking(what: object, error: BaseException) -> Lacking | None:

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 import lmdb
 
 from replog.errors import AddressSpaceFull, Lacking, StorageError
-from replog.process.operating_system import allocate, fsync, lock_file, require_supported, unlock_file
+from replog.process.operating_system import allocate, fsync, lock_file, require_lmdb_platform, unlock_file
 from replog.process.resource_limits import exhaustion_errno, lacking
 from replog.storage.files.preallocation import exhaustion_error
 
@@ -73,7 +73,9 @@ def open_environment(path: Path, map_bytes: int, *, is_readonly: bool = False) -
         lmdb.Error: LMDB cannot open the file.
         Lacking: The reader table stays unavailable (see ``begin_reading``).
         OSError: The disk has no space for the reader table.
+        Refused: This platform has another page layout (see ``require_lmdb_platform``).
     """
+    require_lmdb_platform()
     if not is_readonly:
         _allocate_readers(path)
     try:
@@ -137,7 +139,7 @@ def locked_directory(path: Path, *, is_shared: bool) -> Iterator[None]:
     The lock is on the directory because a file in it may be replaced, and because closing one of LMDB's files would
     release LMDB's own locks on that file. Raises ``OSError``.
     """
-    require_supported()
+    require_lmdb_platform()
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         with suppress(OSError):  # some file systems, such as NFS, cannot lock directories

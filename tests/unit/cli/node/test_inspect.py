@@ -18,6 +18,7 @@ from replog.storage.log.space import MIB, LogLimits
 from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.system.faults.directories import quick_path
 from tests.unit.cli.conftest import Replog
+from tests.unit.storage.page_size import PAGE_BYTES
 
 __all__ = ["quick_path"]
 
@@ -197,7 +198,7 @@ def test_verify_reports_a_truncated_data_file(replog: Replog, directory: Path, f
     """A truncated data file, which would crash the process inside LMDB, produces a finding that names the file."""
     path = directory / folder / DATA_FILE
     with path.open("r+b") as file:
-        file.truncate(3 * 4096)
+        file.truncate(3 * PAGE_BYTES)
     ((problem, consequence),) = findings(replog, directory)
     assert str(path) in problem
     assert consequence.startswith({LOG_FOLDER: "the node does not start", STATE_FOLDER: "the node stops"}[folder])
@@ -255,7 +256,7 @@ def test_a_long_check_shows_its_progress_on_stderr(
     replog: Replog, directory: Path, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     state = LmdbStateStore.open(directory / STATE_FOLDER, map_step_bytes=MIB)
-    state.write({b"%0400d" % number: b"" for number in range(1_499)})
+    state.write({b"%0400d" % number: bytes((PAGE_BYTES - 4096) // 9) for number in range(1_499)})
     state.begin_flush(Slot(21))
     state.flush()
     state.end_flush()

@@ -24,9 +24,9 @@ from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import inspect_state
 from tests.system.faults.acknowledged import LIMITS
 from tests.system.faults.directories import formatted
+from tests.unit.storage.page_size import PAGE_BYTES
 from tests.unit.storage.state_cases import STEP_BYTES, flush
 
-PAGE_BYTES = 4096
 HEADER_BYTES = 16
 BRANCH, LEAF = 1, 2
 BALLOT = Ballot(1, NodeId(1))
@@ -91,6 +91,7 @@ def test_the_shape_fast_path_gives_the_same_verdict_for_every_bit_flip(
     assert sum("keys out of order" in str(one) for one in by_shapes) > 500
 
 
+@pytest.mark.skipif(PAGE_BYTES != 4096, reason="the log's leaves are equal only if two chunks fill a page")
 def test_equal_leaves_share_one_shape_and_are_read_in_batches(file: bytearray, monkeypatch: pytest.MonkeyPatch) -> None:
     """The checker learns one shape for equal leaves, and reads several pages per call.
 
@@ -112,7 +113,7 @@ def test_a_shape_in_a_state_is_learned_only_if_it_recurs(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch, row_count: int, shape_count: int
 ) -> None:
     with closing(LmdbStateStore.open(quick_path / "state", map_step_bytes=STEP_BYTES)) as store:
-        store.write({b"%03d" % number: bytes(900) for number in range(row_count)})
+        store.write({b"%03d" % number: bytes(PAGE_BYTES // 4 - 124) for number in range(row_count)})
         flush(store, 1)
     learned: list[bytes] = []
     learn = LeafShapes.learn

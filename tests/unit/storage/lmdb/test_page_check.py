@@ -7,7 +7,6 @@ For a longer campaign, run ``python -m tests.unit.storage.lmdb.test_page_check F
 from __future__ import annotations
 
 import contextlib
-import mmap
 import os
 import random
 import struct
@@ -27,8 +26,8 @@ from replog.storage.lmdb.page_check import Layout, PageReport, check_pages, chec
 from replog.storage.log.environment import LOG_LAYOUT
 from replog.storage.state.environment import STATE_LAYOUT
 from tests.unit.seeds import long_except
+from tests.unit.storage.page_size import PAGE_BYTES
 
-PAGE_BYTES = min(mmap.PAGESIZE, 32_768)
 MAP_BYTES = 2**32
 LAYOUTS = {
     name: attrs.evolve(layout, transaction_of=lambda data: int.from_bytes(data[:8], "little"))

@@ -17,7 +17,7 @@ from replog.storage.lmdb.read_only import pinned_rows
 from replog.storage.state.environment import STATE_LAYOUT
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import inspect_state, open_snapshot_read_only
-from tests.unit.storage.log.test_bit_flips import PAGE_BYTES
+from tests.unit.storage.page_size import PAGE_BYTES
 from tests.unit.storage.state_cases import STEP_BYTES, flush
 
 ROWS = 2000
@@ -61,6 +61,7 @@ def test_each_value_is_requested_once_and_shortly_before_the_scan_reads_it(
     path: Path, advice: Advice, first: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(prefetch, "_READS_PER_FAULT", 2 * ROWS)
+    monkeypatch.setattr(prefetch, "_BYTES_PER_FAULT_CHECK", 2 * PAGE_BYTES)  # no second fault within the last page
     data, requested, seen = (path / DATA_FILE).read_bytes(), {first}, 0
     with pinned_rows(path, STATE_LAYOUT, next_step="") as (transaction, trees, prefetcher):
         rows = prefetcher.scan(transaction, b"data", trees[0], key_of(first))
@@ -73,6 +74,7 @@ def test_each_value_is_requested_once_and_shortly_before_the_scan_reads_it(
     assert len(set(advice)) == len(advice)
 
 
+@pytest.mark.skipif(2 * PAGE_BYTES > _BLOCK_BYTES, reason="a block has only one page of this size")
 def test_blocks_cover_the_same_pages_in_fewer_reads(
     path: Path, advice: Advice, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -27,8 +27,8 @@ from replog.storage.log.environment import LOG_LAYOUT
 from replog.storage.log.read_only import PinnedLog, open_pinned_log
 from tests.system.faults.acknowledged import LIMITS
 from tests.system.faults.directories import formatted
+from tests.unit.storage.page_size import PAGE_BYTES
 
-PAGE_BYTES = 4096
 ROOT_BYTES = 16 + 136
 FREE_SPACE_STRIDE = 61
 OPENING_STRIDE = 401

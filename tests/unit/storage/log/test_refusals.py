@@ -32,6 +32,7 @@ from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.log.records import FORMAT_VERSION, IDENTITY_KEY, seal
 from tests.system.faults.acknowledged import CLUSTER, LIMITS, MEMBERSHIP, NODE, ballot_of, record_of
 from tests.system.faults.directories import adopt
+from tests.unit.storage.page_size import PAGE_BYTES
 
 
 @pytest.fixture
@@ -296,7 +297,7 @@ def test_a_missing_log_is_refused_instead_of_recreated(directory: Path) -> None:
     assert "only node, restore a backup" in text
 
 
-@pytest.mark.parametrize("size", [0, 100, 4096, 3 * 4096, 6 * 4096])
+@pytest.mark.parametrize("size", [0, 100, PAGE_BYTES, 3 * PAGE_BYTES, 6 * PAGE_BYTES])
 def test_a_truncated_log_is_refused_before_it_is_mapped(directory: Path, size: int) -> None:
     """The page check reports a truncated file before LMDB maps it, because reading past its end causes SIGBUS."""
     os.truncate(directory / LOG_FOLDER / DATA_FILE, size)
@@ -310,7 +311,7 @@ def test_a_truncated_log_is_refused_before_it_is_mapped(directory: Path, size: i
 def test_zeroed_root_pages_are_refused(directory: Path, pages: tuple[int, ...]) -> None:
     """A log with a zeroed root page is reported as corrupt, and is not treated as empty."""
     for page in pages:
-        overwrite(directory / LOG_FOLDER / DATA_FILE, page * 4096, bytes(4096))
+        overwrite(directory / LOG_FOLDER / DATA_FILE, page * PAGE_BYTES, bytes(PAGE_BYTES))
     assert f"root page {pages[0]} is overwritten or zeroed" in refusal(directory, Damaged)
 
 

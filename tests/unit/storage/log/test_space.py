@@ -31,8 +31,8 @@ from replog.storage.log.journal.store import JournaledLogStore
 from replog.storage.log.records import CHUNK_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES
 from replog.storage.log.space import MIB, PATH_BYTES, LogLimits
 from tests.system.faults.acknowledged import CLUSTER, MEMBERSHIP, NODE
+from tests.unit.storage.page_size import PAGE_BYTES
 
-PAGE_BYTES = 4096
 BALLOT = Ballot(1, NODE)
 
 
@@ -181,6 +181,7 @@ def test_a_restore_onto_a_full_disk_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(PAGE_BYTES != 4096, reason="with larger pages, these writes do not reach the end of the map")
 def test_the_log_reuses_free_pages_when_its_memory_map_cannot_grow(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

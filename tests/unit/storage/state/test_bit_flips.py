@@ -20,7 +20,8 @@ from replog.storage.lmdb.read_only import PinnedEnvironment, pinned
 from replog.storage.state.environment import POSITION_KEY, STATE_LAYOUT, decode_position
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import damaged_rows, verify_state
-from tests.unit.storage.log.test_bit_flips import PAGE_BYTES, Flipped, offsets_in
+from tests.unit.storage.log.test_bit_flips import Flipped, offsets_in
+from tests.unit.storage.page_size import PAGE_BYTES
 from tests.unit.storage.state_cases import STEP_BYTES, Contents, contents, flush
 
 ROWS = 16

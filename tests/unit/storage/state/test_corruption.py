@@ -27,9 +27,9 @@ from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import DAMAGED_ROWS_SHOWN, open_records_read_only, read_genesis, verify_state
 from replog.storage.state.row_checksums import DATA, RECORDS, are_sound, is_sound, seal
+from tests.unit.storage.page_size import PAGE_BYTES
 from tests.unit.storage.state_cases import STEP_BYTES, chunks, contents, fill, flush, transfer
 
-PAGE_BYTES = 4096
 BIG = b"big/" * 3000
 """A value that is large enough to need overflow pages."""
 

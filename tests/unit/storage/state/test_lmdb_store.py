@@ -19,6 +19,7 @@ from replog.paxos.ballot import Slot
 from replog.storage.lmdb.environment import locked_directory, replace_data_file
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import open_snapshot_read_only
+from tests.unit.storage.page_size import PAGE_BYTES
 from tests.unit.storage.state_cases import STEP_BYTES, chunks, contents, fill, flush, transfer
 
 ROOT = Path(__file__).parents[4]
@@ -72,7 +73,7 @@ def test_a_truncated_file_is_reported_as_corrupt(path: Path) -> None:
     fill(store, 3000, 1)
     store.close()
     data = (path / "data.mdb").read_bytes()
-    for size in (len(data) // 8, 8192, 4096, 100, 0):
+    for size in (len(data) // 8, 2 * PAGE_BYTES, PAGE_BYTES, 100, 0):
         (path / "data.mdb").write_bytes(data[:size])
         with pytest.raises(Damaged, match=r"data\.mdb is corrupt.*truncated.*other nodes"):
             open_store(path)
@@ -83,8 +84,8 @@ def test_a_zeroed_root_page_is_reported_as_corrupt(path: Path, page: int) -> Non
     """A state with a zeroed root page is reported as corrupt, and is not treated as empty."""
     open_store(path).close()
     with (path / "data.mdb").open("r+b") as file:
-        file.seek(page * 4096)
-        file.write(bytes(4096))
+        file.seek(page * PAGE_BYTES)
+        file.write(bytes(PAGE_BYTES))
     with pytest.raises(Damaged, match=rf"root page {page} is overwritten"):
         open_store(path)
 
@@ -114,9 +115,9 @@ def test_an_older_root_page_that_appears_newest_is_reported_as_corrupt(path: Pat
     flush(store, 2)
     store.close()
     data = bytearray((path / "data.mdb").read_bytes())
-    numbers = [int.from_bytes(data[page * 4096 + 144 : page * 4096 + 152], "little") for page in (0, 1)]
+    numbers = [int.from_bytes(data[at : at + 8], "little") for at in (144, PAGE_BYTES + 144)]
     older = numbers.index(min(numbers))
-    data[older * 4096 + 144 + 1] ^= 1
+    data[older * PAGE_BYTES + 144 + 1] ^= 1
     (path / "data.mdb").write_bytes(data)
     with pytest.raises(Damaged, match="they must be consecutive"):
         open_store(path)
@@ -139,7 +140,7 @@ def test_opening_finishes_a_flush_whose_root_page_appears_oldest(path: Path) -> 
     newest, before = store._environment.position.transaction, contents(store)
     store.close()
     data = bytearray((path / "data.mdb").read_bytes())
-    at = newest % 2 * 4096 + 144
+    at = newest % 2 * PAGE_BYTES + 144
     assert int.from_bytes(data[at : at + 8], "little") == newest
     data[at] ^= 2
     (path / "data.mdb").write_bytes(data)

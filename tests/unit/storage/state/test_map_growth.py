@@ -11,9 +11,10 @@ import pytest
 from replog.storage.lmdb import environment as lmdb_environment
 from replog.storage.state import environment, lmdb_store
 from replog.storage.state.lmdb_store import LmdbStateStore
+from tests.unit.storage.page_size import PAGE_BYTES
 from tests.unit.storage.state_cases import flush
 
-STEP_BYTES = 2**16
+STEP_BYTES = 16 * PAGE_BYTES
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@ from replog.paxos.ballot import Slot
 from replog.process.operating_system import evict_from_cache
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.state.lmdb_store import LmdbStateStore
+from tests.unit.storage.page_size import PAGE_BYTES
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="only Linux controls read-ahead")]
 
@@ -84,7 +85,7 @@ def test_a_write_reads_little_more_than_its_page(store: LmdbStateStore, before: 
         flush(store)
 
     before(store)
-    assert disk_reads(update, store)[0] <= 8192 * len(keys)
+    assert disk_reads(update, store)[0] <= 2 * PAGE_BYTES * len(keys)
 
 
 def scan(store: LmdbStateStore) -> None:

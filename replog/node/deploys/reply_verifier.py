@@ -48,7 +48,8 @@ def divergence_error(slot: Slot, digest: str, other: str) -> StateDiverged:
     return StateDiverged(
         f"this replica's state differs from the others' at slot {slot} (digest {digest}, theirs {other}). Possible "
         "causes: the state machine is not deterministic; its code, a library, the Python version or a [sessions] "
-        "setting differs between nodes; a command needed more memory than some nodes have; this node's stored state is "
+        "setting differs between nodes; a command uses `math` or `**` on floats, and the nodes' processors or C "
+        "libraries differ; a command needed more memory than some nodes have; this node's stored state is "
         "corrupt; or disks were rolled back to an earlier snapshot."
     )
 

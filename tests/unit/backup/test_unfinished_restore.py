@@ -64,7 +64,7 @@ class History:
         return restored.stood.digest.hex()
 
     def saved_slot_after(self, build, backup: str = "a.backup") -> int | None:
-        with pytest.raises(Diverged):
+        with pytest.raises(Diverged, match="kind of processor"):
             self.restore(build, backup)
         return check_backup(self.saved)[0].slot if self.saved.exists() else None
 
@@ -178,7 +178,7 @@ def test_a_digest_before_the_first_command_is_no_progress(quick_path: Path) -> N
         (writer := SegmentWriter(archive, CLUSTER.hex(), segment)).add(slot, life.log[slot])
         segment = writer.finish({slot: life.applier.digest.hex()})
     point = RestoreTarget(archive=archive, make_machine=Changed)
-    with pytest.raises(Diverged):
+    with pytest.raises(Diverged, match="kind of processor"):
         restore_backup(quick_path / "a.backup", directory, node=1, founders=(1,), point=point)
     assert not any(directory.iterdir())
 

@@ -282,7 +282,7 @@ async def test_a_node_whose_state_diverges_from_the_majority_stops(tmp_path: Pat
         await client.submit(b"odd", timeout=DEADLINE_S)
         error = await cluster[2].ended()
         (told,) = [str(inner) for inner in within(error) if isinstance(inner, StateDiverged)]
-        for cause in ("slot", "not deterministic", "Python", "[sessions]", "corrupt"):
+        for cause in ("slot", "not deterministic", "Python", "[sessions]", "processors", "corrupt"):
             assert cause in told
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
         assert len(cluster.running) == 2

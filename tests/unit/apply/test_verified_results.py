@@ -268,6 +268,6 @@ def test_a_replay_across_a_change_of_behaviour_is_refused_at_the_first_differenc
     slot = log.add(b"reply")
     log.add(log.certificate(log.old))
     slots = [(Slot(number), value) for number, value in enumerate(log.values, 1)]
-    with pytest.raises(Refused, match=f"slot {slot}.*code old"):
+    with pytest.raises(Refused, match=f"slot {slot}.*code old.*kind of processor"):
         replay(Applier(Machine(is_changed=True), MemoryStateStore()), slots)
     assert replay(Applier(Machine(is_changed=False), MemoryStateStore()), slots).compared_through == slot

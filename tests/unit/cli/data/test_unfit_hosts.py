@@ -10,6 +10,7 @@ import pytest
 
 from replog.errors import Refused
 from replog.storage.datadir.layout import open_directory
+from replog.storage.lmdb.environment import make_environment
 from tests.system.faults.directories import formatted, quick_path
 from tests.unit.cli.conftest import Replog
 
@@ -62,3 +63,13 @@ def test_an_existing_directory_is_refused_and_not_called_corrupt(
     for words in (("verify", directory), ("inspect", directory), ("recover", "survey", directory, "--plan", plan)):
         done = replog(*words)
         assert (done.code, reason in done.err) == (4, True), done.err
+
+
+@each_platform
+def test_lmdb_writes_no_file_in_another_layout(
+    quick_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, value: object, reason: str
+) -> None:
+    monkeypatch.setattr(sys, name, value)
+    with pytest.raises(Refused, match=reason):
+        make_environment(quick_path, 2**20)
+    assert not list(quick_path.iterdir())

@@ -34,7 +34,7 @@ READERS_MAX: Final = 1024
 """The limit on concurrent read transactions across all processes. The node needs a few, and each tool one."""
 _READER_BYTES: Final = 64
 """The size of one entry in LMDB's reader table (one cache line). The table's header takes two more."""
-_BEGINNING_BYTES: Final = READERS_MAX * _READER_BYTES + 2**16
+_BEGINNING_BYTES: Final = READERS_MAX * _READER_BYTES + 16 * mmap.PAGESIZE
 _FULL_TRIES: Final = 50
 _FULL_PAUSE_S: Final = 0.01
 _LOCK_TRIES: Final = 500

@@ -37,6 +37,7 @@ from tests.unit.storage.log.test_space import (
     record,
     write_and_compact,
 )
+from tests.unit.storage.page_size import PAGE_BYTES
 
 WAIT_S = 30.0
 
@@ -83,7 +84,8 @@ def _write_slots(store: JournaledLogStore, first: int, last: int) -> None:
 def test_formatting_without_enough_space_reports_a_full_disk(quick_path: Path) -> None:
     """Formatting reports a full disk however little is missing, although LMDB calls a short write an I/O error."""
     told = set[tuple[str, str]]()
-    for size_kib in range(4, 400, 12):
+    pages_kib = 16 * PAGE_BYTES // 1024
+    for size_kib in range(4, 336 + pages_kib, 12):
         with small_disk(quick_path / f"{size_kib}", f"{size_kib}k") as disk:
             try:
                 format_directory(disk / "node", node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
@@ -96,7 +98,7 @@ def test_formatting_without_enough_space_reports_a_full_disk(quick_path: Path) -
     assert told == {
         ("its disk is full. Free some space, then run the command again.", "")
     }  # formatting is not retried automatically
-    assert 100 < size_kib < 300
+    assert 100 < size_kib < 236 + pages_kib
 
 
 def test_the_writer_resumes_without_loss_once_disk_space_is_freed(quick_path: Path) -> None:

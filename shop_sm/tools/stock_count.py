@@ -23,6 +23,10 @@ from .csv_files.import_diagnostics import LineMessages
 from .csv_files.products import FileProduct
 
 SHORTAGE = "open orders need {:,} more of {} than were counted; cancel them, then count under a new reference"
+UNMATCHED = (
+    "the file has {:,} of {} committed, but open orders here have {:,}, so sold goods may go on sale; "
+    "import the open orders with their SKUs, then count under a new reference"
+)
 
 
 class StockCount:
@@ -30,7 +34,8 @@ class StockCount:
 
     Attributes:
         pending: The adjustments that ``compare`` found unbooked, by line number. A ``delta`` may be 0.
-        shortages: The lines whose count does not cover the open orders.
+        shortages: The lines whose count does not cover the open orders, or that have more units committed than the
+            open orders have.
     """
 
     def __init__(self, sender: Sender, reference: str) -> None:
@@ -40,10 +45,11 @@ class StockCount:
 
     async def compare(self, products: Iterable[FileProduct]) -> None:
         """Compute the adjustments. Raises ``Refused`` if the leader cannot answer, or the reference has another use."""
-        counts = [(one.line, one.product.sku, one.stock) for one in products if one.stock is not None]
+        counts = [(one, one.stock) for one in products if one.stock is not None]
+        skus = [one.product.sku for one, _ in counts]
         shelves: list[Shelf] = []
         for start in range(0, len(counts), SCANNED_PER_QUERY_MAX):
-            query = ShelvesQuery([sku for _, sku, _ in counts[start : start + SCANNED_PER_QUERY_MAX]], self._reference)
+            query = ShelvesQuery(skus[start : start + SCANNED_PER_QUERY_MAX], self._reference)
             try:
                 shelves += page(
                     await self._sender.retried(partial(self._sender.shop.ask, query)), ShelvesAnswer
@@ -52,12 +58,15 @@ class StockCount:
                 raise Refused(f"nothing was imported: start every replica with this release ({error})") from None
             except ValueError as error:
                 raise Refused(f"nothing was imported: {error}") from None
-        for (line, sku, units), shelf in zip(counts, shelves, strict=True):
+        for (one, units), sku, shelf in zip(counts, skus, shelves, strict=True):
+            line = one.line
             reason, free = f"Counted {units}", units - shelf.open_units
             if shelf.booked_reason is None:
                 self.pending[line] = AdjustStock(sku, max(free, 0) - shelf.on_hand, self._reference, reason)
                 if free < 0:
                     self.shortages.add(line, SHORTAGE.format(-free, sku))
+                elif one.committed > shelf.open_units:
+                    self.shortages.add(line, UNMATCHED.format(one.committed, sku, shelf.open_units))
             elif shelf.booked_reason != reason:
                 raise Refused(
                     f"nothing was imported: line {line}: {sku} already has another count or adjustment under "

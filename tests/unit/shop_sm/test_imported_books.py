@@ -44,9 +44,48 @@ def on_sale_after_count(log: MemoryLog, run_import: Import, reference: str) -> i
 def test_included_tax_is_reported_as_missing(shop: Shop, run_import: Import) -> None:
     included = ["paid,fulfilled,EUR,1,123,23,123,0", "pending,,EUR,1,12,2,12,0", "paid,,JPY,1,110,10,110,0"]
     others = ["paid,,EUR,1,100,19,119,0", "refunded,,EUR,1,123,23,123,123"]
-    assert "25.00 EUR and 10 JPY of tax" in run_import("order", export(*included, *others)).err
+    assert "23.00 EUR and 10 JPY of tax" in run_import("order", export(*included, *others)).err
     [said] = shop("sales", "--json").fields["notes"]
     assert ("may lack" in said, said in shop("sales").err) == (True, True)
+
+
+@pytest.mark.parametrize(
+    ("order", "tax"),
+    [
+        ("pending,fulfilled,EUR,1,120,20,120,0", "1.00"),
+        ("partially_refunded,fulfilled,EUR,1,120,20,120,30", "16.00"),
+        ("partially_refunded,fulfilled,EUR,1,120,20,120,120", "1.00"),
+        ("partially_refunded,fulfilled,EUR,1,120,20,120,150", "1.00"),
+        ("paid,fulfilled,EUR,-1,120,-20,-120,0", "-19.00"),
+    ],
+)
+def test_included_tax_is_that_of_the_sales(run_import: Import, order: str, tax: str) -> None:
+    assert f" {tax} EUR of tax" in run_import("order", export("paid,,EUR,1,6,1,6,0", order)).err
+
+
+@pytest.mark.parametrize(
+    ("statuses", "is_noted"),
+    [
+        ("paid,unfulfilled", True),
+        ("pending,", True),
+        ("paid,fulfilled", False),
+        ("pending,fulfilled", False),
+        ("voided,", False),
+    ],
+)
+def test_a_line_of_an_open_order_without_a_sku_gets_a_note(run_import: Import, statuses: str, is_noted: bool) -> None:
+    header = HEADER.replace("Lineitem sku", "Lineitem name,Lineitem sku")
+    rows = f"#1,2023-03-02,Tea,tea,{statuses},EUR,1,10,0,20,0\n#1,2023-03-02,Ring,,,,,1,10,,,\n"
+    done = run_import("order", header + rows)
+    assert (done.code, done.err.count("no SKU"), "line 3: this line" in done.err) == (0, is_noted, is_noted)
+
+
+def test_a_count_subtracts_an_order_once_its_sku_is_filled_in(log: MemoryLog, run_import: Import) -> None:
+    orders = "order,date,description,sku,quantity,price,status\n1,2023-03-02,Green tea,{},2,10,paid\n"
+    assert "no SKU" in run_import("order", orders.format("")).err
+    assert on_sale_after_count(log, run_import, "first") == 20
+    assert "no SKU" not in run_import("order", orders.format("tea"), "--update").err
+    assert on_sale_after_count(log, run_import, "second") == 18
 
 
 def test_a_plain_table_reports_included_tax_too(run_import: Import) -> None:

@@ -16,11 +16,12 @@ Other callers, such as the simulator, hand their work to one shared thread (``in
 One difference remains. CPython specializes code that runs often, which can save a level of recursion. A command that
 recurses to almost exactly the limit can therefore still diverge.
 
-The limit on the digits of integer-string conversion is also fixed, at Python's default.
+The limit on the digits of integer-string conversion is also fixed, at Python's default, and no warning is raised as an
+error (``error_filters``).
 
-Both limits belong to the whole process, so other threads see them during a call. The previous values are restored when
-the call returns, which discards whatever the call or another thread set in the meantime. Calls from several threads run
-one at a time. docs/reference/embedding-rules.md lists the resulting rules for a host program.
+These settings belong to the whole process, so other threads see them during a call. The previous limits are restored
+when the call returns, which discards whatever the call or another thread set in the meantime. Calls from several
+threads run one at a time. docs/reference/embedding-rules.md lists the resulting rules for a host program.
 
 Each call also gets an empty ``contextvars`` context, so that it cannot see a decimal precision or other variable set by
 the host program or by an earlier call.
@@ -28,19 +29,19 @@ the host program or by an earlier call.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import sys
 import threading
-import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextvars import Context
 from threading import get_ident
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from replog.process.fork import end_child
 from replog.process.operating_system import register_at_fork
 from replog.process.process_ownership import is_process_dedicated
+
+from .error_filters import ErrorFilters
 
 if sys.version_info >= (3, 12):
     import greenlet
@@ -70,6 +71,8 @@ _caller = 0
 """The id of the thread that runs the call, or 0."""
 _host_limits = (0, 0)
 """The recursion limit and the digit limit to restore after the call."""
+_error_filters = ErrorFilters()
+"""Used only under ``limits_lock``. Otherwise one replica could restore the filters during another one's command."""
 
 
 def depth() -> int:
@@ -97,12 +100,15 @@ def call_with_moved_limit(call: Callable[..., _T], *arguments: Any, context: Con
         limit, digits = _host_limits = get_limit(), get_digits()
         _caller = get_ident()
         try:
+            _error_filters.disable()
             set_limit(depth() + FRAMES)
             set_digits(DIGITS)
             return (Context() if context is None else context).run(call, *arguments)
         finally:
             set_limit(limit)
             set_digits(digits)
+            if _error_filters.disabled:
+                _error_filters.restore()
             _caller = 0
 
 
@@ -171,7 +177,7 @@ _thread_lock = threading.Lock()
 
 
 def _forget_thread() -> None:
-    """Reset the locks and limits in a forked child, which has none of its parent's other threads."""
+    """Reset the locks, limits and warning filters in a forked child, which has none of its parent's other threads."""
     global _thread_lock, _caller, limits_lock, _starting, _thread
     _thread, _thread_lock, _starting = None, threading.Lock(), threading.Lock()
     if _caller != get_ident():
@@ -181,6 +187,7 @@ def _forget_thread() -> None:
             limit, digits = _host_limits
             set_limit(limit)
             set_digits(digits)
+            _error_filters.restore()
 
 
 register_at_fork(after_in_child=_forget_thread)
@@ -253,32 +260,3 @@ class LoopThread:
                     work = loop.switch(result)
         else:
             self._main()
-
-
-@contextlib.contextmanager
-def warnings_never_raised() -> Iterator[None]:
-    """Disable warning filters that raise, so that a replica run with ``-W error`` behaves like the others.
-
-    The filter list is changed in place. Another thread may swap it out and back meanwhile
-    (``warnings.catch_warnings``), and the list that it restores must contain the program's filters again.
-    """
-    rules = cast("list[Any]", warnings.filters)
-    before = rules[:]
-    kept = rules[:] = [rule for rule in before if rule[0] != "error"]
-    try:
-        yield
-    finally:
-        rules[:] = [rule for rule in rules if rule not in kept] + before
-
-
-_rules_seen: list[object] = []
-_is_raising = False
-
-
-def is_raising_warnings() -> bool:
-    """Return whether any warning filter of this process turns warnings into errors."""
-    global _rules_seen, _is_raising
-    if warnings.filters != _rules_seen:  # cached, because this runs for every slot
-        _rules_seen = list(warnings.filters)
-        _is_raising = any(rule[0] == "error" for rule in warnings.filters)
-    return _is_raising

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
+import warnings
 
 import pytest
 
@@ -22,13 +23,16 @@ __all__ = ["_limit"]
 def test_a_child_forked_during_a_call_has_the_limits_of_the_host() -> None:
     """The limits are restored at the fork, because the thread that would restore them does not exist in the child."""
     sys.setrecursionlimit(4_321)
+    warnings.simplefilter("error", UserWarning)
+    filters = warnings.filters[:]
     has_begun, may_end = threading.Event(), threading.Event()
     caller = threading.Thread(target=call_with_moved_limit, args=(lambda: has_begun.set() or may_end.wait(),))
     caller.start()
     has_begun.wait()
     child = os.fork()
     if child == 0:
-        os._exit(call_with_moved_limit(int, 7) if sys.getrecursionlimit() == 4_321 else 1)
+        is_restored = sys.getrecursionlimit() == 4_321 and warnings.filters == filters
+        os._exit(call_with_moved_limit(int, 7) if is_restored else 1)
     may_end.set()
     caller.join()
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7

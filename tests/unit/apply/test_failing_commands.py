@@ -14,7 +14,6 @@ import pytest
 import trio
 
 from replog.apply.execution import command_loop
-from replog.apply.execution.fixed_stack import warnings_never_raised
 from replog.apply.limits import FAILURE_BYTES_MAX
 from replog.apply.outcomes import Replies
 from replog.apply.submission_format import Commands
@@ -286,20 +285,6 @@ def test_a_warning_never_raises_inside_a_command(action: str) -> None:
     with warnings.catch_warnings(record=True):
         warnings.resetwarnings()  # remove every filter that raises
         assert run(b"c") == [b"warned"]
-
-
-def test_the_hosts_warning_filters_are_restored() -> None:
-    """The host's warning filters are restored, even if another thread saved them while a command was running."""
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
-        others = warnings.catch_warnings()
-        with warnings_never_raised():
-            others.__enter__()
-        others.__exit__(None, None, None)
-        assert warnings.filters[0][0] == "error"
-        with warnings_never_raised():
-            warnings.simplefilter("ignore", BytesWarning)
-        assert [rule[0] for rule in warnings.filters[:2]] == ["ignore", "error"]
 
 
 def test_error_text_is_bounded_and_never_raises() -> None:

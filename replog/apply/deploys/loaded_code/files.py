@@ -10,14 +10,18 @@ import warnings
 import zipfile
 from collections.abc import Iterator
 from contextlib import suppress
+from contextvars import Context
 from types import CodeType
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import xxhash
 
 PYC_HEADER_BYTES: Final = 16
 _CODE_FILE: Final = re.compile(r"([\w-]+)(?:\.pyc?|(?:\.[\w-]+)?\.(?:so|pyd))")
 _PACKAGE_DIRECTORY: Final = re.compile(r"(?!__pycache__)[\w-]+")
+_QUIET_FILE: Final = "<replog fingerprint>"
+_QUIET_FILTER: Final = ("ignore", None, Warning, re.compile(_QUIET_FILE), 0)
+"""Ignores the compiler's warnings about the made-up file ``_QUIET_FILE``, and no others."""
 
 Stamp = tuple[int, int, int, int] | None
 """A file's inode, size, modification time and status change time. None if the file is missing."""
@@ -78,11 +82,27 @@ def shown_path(path: str) -> str:
     return text if len(text) <= 120 else f"...{text[-117:]}"
 
 
+def compile_quietly(source: bytes, flags: int = 0) -> Any:
+    """Compile a module like ``compile``, but neither show nor raise the compiler's warnings.
+
+    ``warnings.catch_warnings`` is not thread-safe. It would discard the filters that other threads add meanwhile, and
+    two threads that use it at once can leave every warning ignored. So this adds one narrow filter and removes it.
+    """
+    filters = cast("list[object]", warnings.filters)
+    filters.insert(0, _QUIET_FILTER)
+    try:
+        # From Python 3.14 on, a context can have filters of its own. An empty context uses those of the process.
+        return Context().run(compile, source, _QUIET_FILE, "exec", flags, dont_inherit=True)
+    finally:
+        with suppress(ValueError):  # The program has reset its filters.
+            filters.remove(_QUIET_FILTER)
+
+
 def code_of(path: str, content: bytes) -> CodeType | None:
     """Return the code in a source or bytecode file, or None if this Python cannot import it."""
-    with suppress(SyntaxError, ValueError, EOFError, TypeError), warnings.catch_warnings(action="ignore"):
+    with suppress(SyntaxError, ValueError, EOFError, TypeError):
         if not path.endswith(".pyc"):
-            return compile(content, path, "exec", dont_inherit=True)
+            return cast("CodeType", compile_quietly(content))
         if content.startswith(importlib.util.MAGIC_NUMBER):
             code = marshal.loads(content[PYC_HEADER_BYTES:])
             return code if isinstance(code, CodeType) else None

@@ -11,11 +11,10 @@ import dis
 import importlib.util
 import re
 import unicodedata
-import warnings
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from .files import CodeFile, code_of, nested_code
+from .files import CodeFile, code_of, compile_quietly, nested_code
 
 _SPACE: Final = r"(?:[ \t\f]|\\\n)"
 _LINE: Final = r"(?:[^\n;#\\]|\\\n)*"
@@ -73,8 +72,7 @@ def imports_of(file: CodeFile, content: bytes, package: str, *, is_reached: bool
     if not has_path and not (functions if is_reached else functions & _IMPORTERS.keys()):
         return Imports(frozenset(names))
     try:
-        with warnings.catch_warnings(action="ignore"):
-            tree = ast.parse(content)
+        tree = compile_quietly(content, ast.PyCF_ONLY_AST)
     except (SyntaxError, ValueError):
         return Imports(frozenset(names))
     called = _called_imports(tree, functions, {"__name__": file.module, "__package__": package})

@@ -17,7 +17,7 @@ import pytest
 from replog.errors import Lacking, StorageError
 from replog.storage.datadir.layout import open_directory
 from replog.storage.log.journal.file import JOURNAL_FILE, read_journal
-from replog.storage.log.journal.format import BLOCK_BYTES, FIRST_BLOCK, SECTOR_BYTES, STAMP, STAMPED_MARK_OFFSET
+from replog.storage.log.journal.format import BLOCK_BYTES, FIRST_BLOCK, SECTOR_BYTES, STAMP
 
 from .acknowledged import Acknowledged, check_log, check_state
 from .directories import ROOT, adopt, formatted, workload
@@ -34,10 +34,8 @@ FAULTS = {
 }
 CALL = re.compile(r"\d+ +(\w+)\(")
 BLOCKS_AHEAD = re.compile(r"\d+ +(fallocate\(|pwrite64\(\d+<[^>]+>, \"(\\x00)+\")")
-STAMPS_WRITE = re.compile(rf"\d+ +pwrite64\(\d+<[^>]+/{JOURNAL_FILE}>, \"(\\x00){{8}}.*, (?P<offset>\d+)\) += ")
-"""A write of blank stamps or of the header's mark (J21). Both start with sequence number 0, which no record has."""
-STAMPS_FSYNC = re.compile(rf"\d+ +fsync\(\d+<[^>]+/{JOURNAL_FILE}>")
-"""The workload creates its journal under another name and appends with ``O_DSYNC``, so only stamping fsyncs it."""
+BLANK_BLOCKS = re.compile(rf"\d+ +pwrite64\(\d+<[^>]+/{JOURNAL_FILE}\.partial>, \"(\\x00){{8}}")
+"""A write of a new journal's blank blocks (J21). They start with sequence number 0, which no record has."""
 
 
 @cache
@@ -124,15 +122,12 @@ def _inject_fault(directory: Path, injection: str, words: tuple[str, ...]) -> No
     injected = [line for line in lines if "INJECTED" in line]
     assert len(injected) == 1, injection
     is_without_journal = bool(words) and not (directory / "log" / JOURNAL_FILE).exists()
-    is_full = "error=ENOSPC" in injection and is_without_journal and done.returncode == 0
+    is_cut_short = "retval=" in injection and BLANK_BLOCKS.match(injected[0])
+    is_full = ("error=ENOSPC" in injection or is_cut_short) and is_without_journal and done.returncode == 0
     if is_full or ("error=EIO" not in injection and BLOCKS_AHEAD.match(injected[0])):
         # A failed or partial preallocation is not a failed commit, so the workload continues with the space it has.
         # If there is no space to create the journal, the workload runs without one.
         assert done.returncode == 0, done.stderr
-    elif _postpones_stamping(injection, injected[0]):
-        assert done.returncode == 0, done.stderr
-        is_mark_written = any(map(_is_mark_write, lines[: lines.index(injected[0])]))
-        assert read_journal(directory / "log" / JOURNAL_FILE, None)[0].is_stamped == is_mark_written, injection
     else:
         expected = Lacking if "error=ENOSPC" in injection else StorageError
         assert done.returncode == expected.exit_code, f"{injection}: {done.returncode} {done.stderr}"
@@ -144,20 +139,6 @@ def _inject_fault(directory: Path, injection: str, words: tuple[str, ...]) -> No
     check_state(directory, said)
     _check_can_append(directory, said)
     assert last <= said.slot + 1
-
-
-def _is_mark_write(call: str) -> bool:
-    found = STAMPS_WRITE.match(call)
-    return found is not None and int(found["offset"]) == STAMPED_MARK_OFFSET
-
-
-def _postpones_stamping(injection: str, call: str) -> bool:
-    """Return whether the fault means that there is no space for the stamps, so the workload runs without them (J21).
-
-    A full disk can shorten a write of many sectors, but not the write of the mark, which lies within one sector.
-    """
-    is_stamping = bool(STAMPS_WRITE.match(call) or STAMPS_FSYNC.match(call))
-    return is_stamping and ("error=ENOSPC" in injection or ("retval=" in injection and not _is_mark_write(call)))
 
 
 def _check_stamps(journal: Path) -> None:

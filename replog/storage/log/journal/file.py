@@ -1,8 +1,8 @@
 """The file of the write-ahead journal. This is where a log write becomes durable.
 
 ``Journal.append`` writes a record with one ``pwrite`` of whole blocks. The descriptor is opened with ``O_DSYNC``, so
-the call returns only when the data is on disk, as if followed by fdatasync. The file is zero-filled at creation, so the
-write changes no file system metadata and costs one disk flush. On macOS, ``F_FULLFSYNC`` follows each write.
+the call returns only when the data is on disk, as if followed by fdatasync. The whole file is written at creation, so
+the write changes no file system metadata and costs one disk flush. On macOS, ``F_FULLFSYNC`` follows each write.
 
 Only one write is in flight at a time, and a failed or short write is fatal (J5). A record is never overwritten before
 it is checkpointed into LMDB, and a sequence number is never reused.
@@ -20,7 +20,7 @@ from replog.errors import Damaged, StorageError
 from replog.process.operating_system import fsync, has_volatile_drive_cache
 from replog.process.resource_limits import lacking
 from replog.storage.files.atomic import create_private_file, fsync_directory
-from replog.storage.files.preallocation import NO_SPACE, write_zeros
+from replog.storage.files.preallocation import NO_SPACE
 from replog.storage.lmdb.startup_fsync import settle
 from replog.storage.log.interface import Identity
 from replog.storage.log.records import JournalMark
@@ -55,12 +55,12 @@ def create_journal(path: Path, owner: Identity, size_bytes: int) -> Ring | None:
 
     Raises ``StorageError``.
     """
-    ring = Ring(secrets.token_bytes(16), size_bytes)
+    ring = Ring(secrets.token_bytes(16), size_bytes, is_stamped=True)
     partial = path.with_name(f"{path.name}.partial")
     try:
         descriptor = create_private_file(partial)
         try:
-            write_zeros(descriptor, 0, ring.blocks * BLOCK_BYTES)
+            _write_blank_blocks(descriptor, ring)
             _write_whole(descriptor, encode_header(ring, owner), 0)
             fsync(descriptor, partial)
         finally:
@@ -77,8 +77,21 @@ def create_journal(path: Path, owner: Identity, size_bytes: int) -> Ring | None:
     return ring
 
 
+def _write_blank_blocks(descriptor: int, ring: Ring) -> None:
+    """Write every block after the header, with a blank stamp in each sector (J21). Raises ``OSError``."""
+    blank_block = ring.with_blank_stamps(bytes(BLOCK_BYTES))
+    blank_blocks = blank_block * (_STAMPING_BYTES // BLOCK_BYTES)
+    end = ring.blocks * BLOCK_BYTES
+    for offset in range(FIRST_BLOCK * BLOCK_BYTES, end, _STAMPING_BYTES):
+        data = blank_blocks[: end - offset]
+        if os.pwrite(descriptor, data, offset) < len(data):  # a short write precedes ENOSPC
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
 def stamp_unused_sectors(path: Path) -> None:
     """Give each unused sector a blank stamp and then mark the header, unless it is marked already (J21).
+
+    Only the journal of an earlier release can be unmarked.
 
     All records must be checkpointed. Without space for the writes, as on a file system that copies on write, the
     journal stays usable as it is. Raises ``StorageError``.

@@ -381,11 +381,11 @@ def test_the_store_runs_without_a_journal_if_there_is_no_space_for_one(
 ) -> None:
     """The store removes the partial journal and keeps a warning in ``lack``. The next start tries again (J1)."""
 
-    def full(_descriptor: int, _offset: int, _count: int) -> None:
+    def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as patch:
-        patch.setattr(replog.storage.log.journal.file, "write_zeros", full)
+        patch.setattr(replog.storage.log.journal.file, "_write_blank_blocks", full)
         with opened(directory) as store:
             store.recover()
             assert "the disk is full" in store.lack

@@ -11,8 +11,9 @@ import pytest
 
 from replog.errors import StorageError
 from replog.storage.datadir.inspection import verify
+from replog.storage.datadir.layout import read_identity
 from replog.storage.log.journal import format
-from replog.storage.log.journal.file import read_journal, stamp_unused_sectors
+from replog.storage.log.journal.file import create_journal, read_journal, stamp_unused_sectors
 from replog.storage.log.journal.format import (
     BLOCK_BYTES,
     SECTOR_BYTES,
@@ -139,6 +140,37 @@ def test_a_node_stops_voting_after_zeros_in_its_newest_record(directory: Path) -
     (finding,) = verify(directory).findings
     assert "is corrupt" in finding.problem
     assert "is corrupt" in recovered(directory).damaged_reason
+
+
+@pytest.mark.parametrize("blocks", [4, 65, 150])
+def test_a_new_journal_is_written_once_and_equals_one_that_a_start_has_stamped(
+    directory: Path, monkeypatch: pytest.MonkeyPatch, blocks: int
+) -> None:
+    owner = read_identity(directory)
+    pwrite = os.pwrite
+    written: list[int] = []
+
+    def counting(descriptor: int, data: bytes, offset: int) -> int:
+        written.append(len(data))
+        return pwrite(descriptor, data, offset)
+
+    monkeypatch.setattr(os, "pwrite", counting)
+    create_journal(journal(directory), owner, blocks * BLOCK_BYTES)
+    stamp_unused_sectors(journal(directory))
+    assert sum(written) == journal(directory).stat().st_size
+    created = remove_blank_stamps(directory)
+    stamp_unused_sectors(journal(directory))
+    assert journal(directory).read_bytes() == created
+
+
+def test_a_short_write_leaves_no_new_journal(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The journal would be marked, although some of its sectors have no stamp."""
+    owner = read_identity(directory)
+    journal(directory).unlink()
+    pwrite = os.pwrite
+    monkeypatch.setattr(os, "pwrite", lambda descriptor, data, offset: pwrite(descriptor, data[:BLOCK_BYTES], offset))
+    assert create_journal(journal(directory), owner, RING_BYTES) is None
+    assert not list(journal(directory).parent.glob("journal*"))
 
 
 def test_a_start_stamps_the_journal_of_an_earlier_release(directory: Path) -> None:

@@ -103,6 +103,23 @@ def knows_commands(reply: bytes) -> bool:
     return isinstance(answer, CommandsAnswer) and answer.version >= COMMANDS_VERSION
 
 
+async def other_machine(log: Client, timeout_s: float) -> str:
+    """Return the cluster's state machine as ``module:Class`` if it is no shop. Return "" if it is one, or may be.
+
+    A subclass or a wrapper of the shop can have any name, so the answer to a query decides. A shop that is too old for
+    that query reports no name.
+    """
+    machine = ""
+    try:
+        machine = (await log.status(timeout=timeout_s)).versions.machine
+        reply = await log.query(encode_query(CommandsQuery()), timeout=timeout_s)
+    except CommandFailed:
+        return machine
+    except ReplogError:
+        return ""
+    return "" if knows_commands(reply) else machine
+
+
 async def wait_for_replicas(log: Client) -> None:
     """Wait until no reachable replica runs an older shop version, and for a limited time for hung replicas.
 

@@ -10,9 +10,9 @@ from typing import TypeVar
 import anyio
 
 import replog
-from replog.errors import ConfigError
-from shop_sm.client import ShopClient
-from shop_sm.replicas import CheckedLog
+from replog.errors import CommandFailed, ConfigError, Refused
+from shop_sm.client import ShopClient, UnexpectedAnswer
+from shop_sm.replicas import CheckedLog, other_machine
 from shop_sm.tools.replica_audit import FULL_AUDIT
 
 Outcome = TypeVar("Outcome")
@@ -24,7 +24,15 @@ async def open_shop(endpoints: Sequence[str], timeout_s: float) -> AsyncIterator
     from replog.client import connect
 
     async with connect(endpoints, name="shop") as log:
-        yield ShopClient(CheckedLog(log), timeout_s=timeout_s)
+        try:
+            yield ShopClient(CheckedLog(log), timeout_s=timeout_s)
+        except (CommandFailed, Refused, UnexpectedAnswer) as error:
+            if machine := await other_machine(log, timeout_s):
+                raise Refused(
+                    f"this cluster runs the state machine {machine}, which is not the shop. "
+                    "Pass the shop's addresses with --endpoints, or stop that cluster and start the shop."
+                ) from error
+            raise
 
 
 def with_shop(endpoints: Sequence[str], timeout_s: float, act: Callable[[ShopClient], Awaitable[Outcome]]) -> Outcome:

@@ -13,13 +13,16 @@ import trio
 
 from replog import NodeStatus, ask_status
 from replog.errors import Refused
+from replog.recipes import Store
 from replog.state_machine import StateView
 from shop_sm import Shop, ShopClient, commands, replicas
+from shop_sm.cli.connection import open_shop
 from shop_sm.commands import COMMANDS_VERSION
 from shop_sm.queries import CommandsQuery, decode_query
 from shop_sm.replicas import CheckedLog, Survey, survey_replicas, wait_for_replicas
 from tests.polling import eventually
 from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
+from tests.unit.node.machines import Ledger
 
 WRITTEN = Path(__file__).with_name("commands.txt")
 
@@ -31,6 +34,10 @@ class OlderShop(Shop):
         if isinstance(decode_query(request), CommandsQuery):
             raise msgspec.ValidationError("Invalid value 17")
         return super().query(view, request)
+
+
+class RenamedShop(Shop):
+    """A user's subclass."""
 
 
 def test_the_commands_of_version_1_never_change() -> None:
@@ -110,3 +117,22 @@ async def test_the_survey_treats_another_clusters_node_as_absent(tmp_path: Path)
         of_another = attrs.evolve(await log.status(), cluster_id="00" * 16)
         with patch.object(log, "status", AsyncMock(return_value=of_another)):
             assert await survey_replicas(log, DEADLINE_S) == Survey((), ("n1", "n2", "n3"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("machine", [Store, Ledger])
+async def test_the_shop_command_names_another_applications_state_machine(tmp_path: Path, machine: type) -> None:
+    """A typed service rejects the shop's queries, and a raw state machine may answer them with anything."""
+    async with running_cluster(tmp_path, count=1, machine=lambda _number: machine()) as cluster:
+        for call in (lambda shop: shop.totals(), lambda shop: shop.register_customer("c-1", "Ann")):
+            with pytest.raises(Refused, match=f"runs the state machine .*:{machine.__name__}, which is not the shop"):
+                async with open_shop([cluster[1].address], DEADLINE_S) as shop:
+                    await call(shop)
+
+
+@pytest.mark.slow
+async def test_an_error_from_a_subclass_of_the_shop_is_not_blamed_on_its_name(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, count=1, machine=lambda _number: RenamedShop()) as cluster:
+        with pytest.raises(Refused, match="the original"):
+            async with open_shop([cluster[1].address], DEADLINE_S):
+                raise Refused("the original")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import socket
 import subprocess
@@ -48,14 +49,15 @@ class Terminals(ExitStack):
         for node in self.members:
             replog.format_directory(folder / node, node=node, members=self.members, cluster="page")
 
-    def start(self, *nodes):
-        for node in nodes:
-            with (self._folder / f"{node}.out").open("w") as screen, (self._folder / f"{node}.err").open("w") as errors:
-                words = [sys.executable, "-u", self._launcher, node]
-                streams = {"stdin": subprocess.PIPE, "stdout": screen, "stderr": errors}
-                process = subprocess.Popen(words, cwd=self._folder, bufsize=0, **streams)
-            self.processes[node] = self.enter_context(process)
-            self.callback(process.kill)
+    def start(self, node, *arguments, is_buffered=True):
+        """Start the program. Its output goes to a file, so it must flush each line unless ``is_buffered`` is false."""
+        environment = {**os.environ, "PYTHONUNBUFFERED": "" if is_buffered else "1"}
+        with (self._folder / f"{node}.out").open("w") as screen, (self._folder / f"{node}.err").open("w") as errors:
+            words = [sys.executable, self._launcher, node, *arguments]
+            streams = {"stdin": subprocess.PIPE, "stdout": screen, "stderr": errors}
+            process = subprocess.Popen(words, cwd=self._folder, env=environment, bufsize=0, **streams)
+        self.processes[node] = self.enter_context(process)
+        self.callback(process.kill)
 
     def end(self, node):
         self.processes[node].kill()
@@ -86,37 +88,40 @@ class Terminals(ExitStack):
 
 def test_the_readme_log_goes_on_after_its_leader_is_killed(tmp_path):
     with Terminals("README.md", tmp_path) as terminals:
-        terminals.start(*terminals.members)
-        terminals.type("n2", "hello")
-        terminals.expect(terminals.members, "1 hello")
+        for node in terminals.members:
+            terminals.start(node, "hello")
+        history = ["1 hello", "2 hello", "3 hello"]
+        terminals.expect(terminals.members, *history)
         with replog.blocking.connect(list(terminals.members.values())) as client:
             terminals.end(leader := wait_until(lambda: client.status().leader, "a node leads"))
-        terminals.type(min(terminals.processes), "again")
-        terminals.expect(terminals.processes, "1 hello", "2 again")
-        terminals.start(leader)
-        terminals.expect([leader], "1 hello", "2 again")
+        terminals.start(leader, "again")
+        terminals.expect(terminals.members, *history, "4 again")
         terminals.press_ctrl_c(leader)
 
 
 def test_the_readme_log_waits_for_a_majority_and_ends_on_ctrl_c(tmp_path):
     (tmp_path / "impatient.py").write_text(IMPATIENT)
     with Terminals("README.md", tmp_path, "impatient.py") as terminals:
-        terminals.start("n1")
-        for printed in (["1 early"], ["1 early", "2 alone"]):  # before the second node starts, and after it has died
-            terminals.type("n1", printed[-1].split()[1])
-            terminals.outlast_the_timeout("n1")
-            terminals.start("n2")
-            terminals.expect(["n1", "n2"], *printed)
-            terminals.end("n2")
-        terminals.type("n1", "never")
+        terminals.start("n1", "hello")
+        terminals.outlast_the_timeout("n1")  # before the second node starts
+        terminals.start("n2", "hello")
+        terminals.expect(["n1", "n2"], "1 hello", "2 hello")
+        terminals.end("n2")
+        terminals.outlast_the_timeout("n1")  # after the second node has died
+        terminals.start("n2", "again")
+        terminals.expect(["n1", "n2"], "1 hello", "2 hello", "3 again")
+        terminals.end("n2")
+        terminals.press_ctrl_c("n1")  # while it follows the log
+        terminals.start("n1", "never")
         terminals.outlast_the_timeout("n1")
-        terminals.press_ctrl_c("n1")
+        terminals.press_ctrl_c("n1")  # while it waits to append
 
 
 def test_the_counter_survives_a_kill_of_all_three_processes(tmp_path):
     with Terminals("docs/comparison.md", tmp_path) as terminals:
         for typist, total in (("n1", "5"), ("n3", "10")):
-            terminals.start(*terminals.members)
+            for node in terminals.members:
+                terminals.start(node, is_buffered=False)
             terminals.type(typist, 5)
             terminals.expect([typist], total)
             for node in terminals.members:

@@ -187,7 +187,8 @@ class PageRunner:
         return any(name in words or name.removesuffix(".py") in words for name in self.wanting)
 
     def _say(self, block: Block, command: str, expected: str) -> None:
-        deadline_s = time.monotonic() + (PATIENCE_S if command.startswith("replog status") else 0.0)
+        is_status = re.match(r"(\w+=\S+ )*replog status", command)
+        deadline_s = time.monotonic() + (PATIENCE_S if is_status else 0.0)
         while True:
             done = subprocess.run(
                 ["bash", "-c", command],

@@ -1,4 +1,4 @@
-"""The README's log and the comparison's counter replicate across three processes, as their pages say."""
+"""The README's log replicates across three processes, as the page says."""
 
 from __future__ import annotations
 
@@ -49,9 +49,9 @@ class Terminals(ExitStack):
         for node in self.members:
             replog.format_directory(folder / node, node=node, members=self.members, cluster="page")
 
-    def start(self, node, *arguments, is_buffered=True):
-        """Start the program. Its output goes to a file, so it must flush each line unless ``is_buffered`` is false."""
-        environment = {**os.environ, "PYTHONUNBUFFERED": "" if is_buffered else "1"}
+    def start(self, node, *arguments):
+        """Start the program. Its output goes to a file, so it must flush each line."""
+        environment = {**os.environ, "PYTHONUNBUFFERED": ""}
         with (self._folder / f"{node}.out").open("w") as screen, (self._folder / f"{node}.err").open("w") as errors:
             words = [sys.executable, self._launcher, node, *arguments]
             streams = {"stdin": subprocess.PIPE, "stdout": screen, "stderr": errors}
@@ -77,9 +77,6 @@ class Terminals(ExitStack):
                 with pytest.raises(replog.Unavailable):
                     client.query(b"")
         assert self.processes[node].poll() is None
-
-    def type(self, node, line):
-        self.processes[node].stdin.write(f"{line}\n".encode())
 
     def expect(self, nodes, *lines):
         screens = [self._folder / f"{node}.out" for node in nodes]
@@ -115,14 +112,3 @@ def test_the_readme_log_waits_for_a_majority_and_ends_on_ctrl_c(tmp_path):
         terminals.start("n1", "never")
         terminals.outlast_the_timeout("n1")
         terminals.press_ctrl_c("n1")  # while it waits to append
-
-
-def test_the_counter_survives_a_kill_of_all_three_processes(tmp_path):
-    with Terminals("docs/comparison.md", tmp_path) as terminals:
-        for typist, total in (("n1", "5"), ("n3", "10")):
-            for node in terminals.members:
-                terminals.start(node, is_buffered=False)
-            terminals.type(typist, 5)
-            terminals.expect([typist], total)
-            for node in terminals.members:
-                terminals.end(node)

@@ -17,7 +17,7 @@ import replog
 from replog import blocking
 from tests.polling import wait_until
 from tests.ports import reserved_ports
-from tests.repository.pages.page_runner import ROOT
+from tests.repository.pages.page_runner import ROOT, with_continuation
 from tests.system.storage.helpers import small_disk
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
@@ -88,7 +88,7 @@ class Hosts:
         self.program, self.folder, self.disk, ports = program, folder, disk, reserved_ports(6)
         self.members, self.ports = {f"n{n + 1}": f"127.0.0.1:{ports[n]}" for n in range(size)}, ports[3:]
         self.running, self.acknowledged, self.counter = {}, set(), itertools.count(1)
-        page = (ROOT / f"docs/guide/{program.page}.md").read_text()
+        page = with_continuation(ROOT / f"docs/guide/{program.page}.md")
         self.files = dict(re.findall(r"```python\n# (\w+\.py)\n(.*?)```", page, re.DOTALL))
         self.edit(program.main, "timedelta(hours=1)", "timedelta(seconds=2)")
         self.edit(program.main, program.probe_before, PROBE.format(store=program.store) + program.probe_before)

@@ -18,6 +18,7 @@ from pathlib import Path
 import attrs
 
 from replog.errors import Damaged, Refused, StorageError
+from replog.manual import DOCS
 from replog.paxos.ballot import BEFORE_LOG, Slot, node_name
 from replog.paxos.membership import Membership, newest
 from replog.paxos.messages import AcceptedSlot
@@ -159,7 +160,9 @@ def _refuse_quorum(found: Survey) -> None:
     if has_quorum(found.judgement.memberships, remains):
         raise Refused(
             f"recovery refused: the surviving nodes {', '.join(node_name(one.node) for one in remains)} are a quorum "
-            f"of {len(found.membership.voters)} voters: nothing is lost. Start these nodes; they need no recovery."
+            f"of {len(found.membership.voters)} voters. If these are their current disks, nothing is lost: start "
+            "these nodes; they need no recovery. If they are snapshots, do not start them, and survey only the newest "
+            f"one; see {DOCS}/operate/copies.md."
         )
 
 

@@ -54,13 +54,14 @@ async def keep_membership(node: Node) -> None:
     """Keep the cluster's membership in line with this node's bootstrap settings, until cancelled.
 
     The node asks the leader to make it a voter at its configured address, and to remove older members with its label.
+    A node that distrusts its disk asks for nothing, because it may be a copy that would take its original's address.
     """
     placement, waits = placement_of(node.config.bootstrap), WaitLog(node.log)
     while True:
         await pause()
         membership = node.replica.membership
         change = next_change(placement, node.node, membership)
-        if change is None or not node.replica.leader:
+        if change is None or not node.replica.leader or node.driver.peer_handler.distrusts_disk:
             continue
         known = node.driver.peer_handler.address_book.advertised
         endpoints = [placement.address, *placement.founders.values(), *(address for _, address in known)]

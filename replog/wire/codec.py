@@ -93,6 +93,8 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
         sought: The id of the node that the sender expects to reach, or 0 if not specified.
         lineage: The hash of the first batch and the initial voters, to distinguish clusters with the same id.
         profile: The sender's release and the versions that it supports.
+        process: A random id of the sending node's current run, which tells it from a copy of its disk (P9). It is empty
+            from a client, and from a release before 0.12.
     """
 
     cluster: bytes
@@ -105,6 +107,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     sought: int = 0
     lineage: Lineage = UNKNOWN
     profile: Profile = BASE_PROFILE
+    process: bytes = b""
 
 
 class Welcome(msgspec.Struct, array_like=True, frozen=True):
@@ -122,6 +125,8 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True):
         is_leading: Whether the node believes that it is the leader. True if not specified.
         lineage: The hash of the first batch and the initial voters, to distinguish clusters with the same id.
         profile: The sender's release and the versions that it supports.
+        process: The id of the node's current run, as in ``Hello``.
+        is_abstaining: Whether the node distrusts its own disk, or is verifying a suspected rollback (P9).
     """
 
     cluster: bytes
@@ -138,6 +143,8 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True):
     is_leading: bool = True
     lineage: Lineage = UNKNOWN
     profile: Profile = BASE_PROFILE
+    process: bytes = b""
+    is_abstaining: bool = False
 
 
 def hello_of(welcome: Welcome, sought: int = 0) -> Hello:
@@ -152,6 +159,7 @@ def hello_of(welcome: Welcome, sought: int = 0) -> Hello:
         sought=sought,
         lineage=welcome.lineage,
         profile=welcome.profile,
+        process=welcome.process,
     )
 
 

@@ -9,6 +9,8 @@ import json
 import os
 import re
 import shlex
+import shutil
+import signal
 import subprocess
 import sys
 import textwrap
@@ -142,3 +144,29 @@ def test_deploy_replace_a_node_and_restore_to_a_point_in_time(hosts: Hosts) -> N
     for host in (2, 3):
         hosts.join(host, join.replace("10.0.0.2", f"10.0.0.{host}"), serve)
     wait_for(hosts.is_healthy)
+
+
+def test_make_a_staging_cluster_from_a_snapshot_of_a_running_node(hosts: Hosts) -> None:
+    init, *_, serve = steps("deploy", "Start three nodes")
+    nodes = {}
+    for host in (1, 2, 3):
+        hosts.run(host, init.replace("--node n1", f"--node n{host}"))
+        hosts.configure(host, "deploy", "Start three nodes")
+        nodes[host] = hosts.start(host, serve)
+    wait_for(hosts.is_healthy)
+    hosts.run(1, "replog submit 5 --timeout 120")
+    wait_for(lambda: hosts.run(1, "replog query '' --stale --endpoints 10.0.0.2:7101") == "5\n")
+    nodes[2].send_signal(signal.SIGSTOP)
+    shutil.copytree(hosts.root / "2/data", hosts.root / "4/snapshot")
+    nodes[2].send_signal(signal.SIGCONT)
+
+    settings = (hosts.root / "2/replica.toml").read_text().partition("[members]")[0]
+    (hosts.root / "4/staging.toml").write_text(settings + hosts._localize('[members]\nn2 = "10.0.0.4:7101"\n'))
+    *recovery, serve_staging = steps("copies", "Make a staging cluster")
+    for command in recovery:
+        hosts.run(4, command.replace("/mnt/snapshot", "snapshot"))
+    hosts.start(4, serve_staging)
+    hosts.run(4, "replog submit 100 --timeout 120 --endpoints 10.0.0.4:7101")
+    assert hosts.run(4, "replog query '' --timeout 120 --endpoints 10.0.0.4:7101") == "105\n"
+    assert hosts.run(1, "replog query '' --timeout 120") == "5\n"
+    assert hosts.is_healthy()

@@ -92,6 +92,11 @@ class PeerHandler:
         )
 
     @property
+    def distrusts_disk(self) -> bool:
+        """Whether this node abstains or is verifying a suspected rollback. It may then be an outdated copy (P9)."""
+        return bool(self._replica.local_state.abstain_reason or self.suspected_rollbacks)
+
+    @property
     def problem(self) -> str:
         """The reason why this node is not fully operational; empty if it is."""
         if awaited := self._replica.local_state.awaited_peers:

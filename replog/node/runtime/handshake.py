@@ -37,17 +37,19 @@ class PeerIncarnations(Protocol):
 
 
 class Handshake:
-    """Validates the handshakes of one node's peers and clients."""
+    """Validates the handshakes of one node's peers and clients. ``process`` is the id of the node's current run."""
 
     def __init__(
         self,
         identity: Identity,
+        process: bytes,
         config: ReplicaConfig,
         known_peers: PeerIncarnations,
         driver: Driver,
         links: Mapping[NodeId, Link],
     ) -> None:
         self._identity = identity
+        self._process = process
         self._config = config
         self.known_peers = known_peers
         self._driver = driver
@@ -113,6 +115,8 @@ class Handshake:
             self._driver.replica.is_leading,
             own.lineage,
             own.profile if node and not refusal else replace(own.profile, sample=(), compared_pages=(), page=None),
+            self._process,
+            self._driver.peer_handler.distrusts_disk,
         )
 
 

@@ -80,6 +80,8 @@ class Peer:
     """The peer's applied position in its latest reply, or None before the first reply. Set by Election."""
     held_through: Slot = BEFORE_LOG
     """The last slot up to which the peer has reported a durable log or state. Set by Election."""
+    trusted_through: Slot = BEFORE_LOG
+    """Like ``held_through``, but without the reports that the peer made while it abstained. Set by Election."""
     promised: Ballot = BALLOT_ZERO
     """The highest ballot of this node that the peer has promised or voted at. Set by Proposer."""
     voted_through: Slot = BEFORE_LOG
@@ -145,8 +147,15 @@ class Peer:
         return (not self.is_silent, self.applied_through or BEFORE_LOG, self.node)
 
     def remembered(self, incarnation: bytes) -> Watermark:
-        """Return the log position and promise that the peer has reported as durable."""
-        return Watermark(max(self.held_through, self.voted_through), self.promised, incarnation)
+        """Return the log position and promise that the peer has reported as durable.
+
+        What an abstaining peer reports does not raise an earlier position, because it may be a copy (P9). For example,
+        n2 stops at slot 100. An older copy of its disk starts, abstains, and learns the slots up to 150. The position
+        stays at 100, so n2 does not look rolled back when it returns. If the peer has abstained ever since this node
+        started, its reports are all that this node knows, and they count.
+        """
+        reported_through = self.trusted_through or self.held_through
+        return Watermark(max(reported_through, self.voted_through), self.promised, incarnation)
 
     def begin_round(self, round_begun: int) -> None:
         """Record that the peer is sent the heartbeat of a new round."""
@@ -179,6 +188,8 @@ class Peer:
         self.reply, self.heard_round, self.asked_at_s = reply, round_heard, asked_at_s
         self.applied_through = reply.applied_through
         self.held_through = max(self.held_through, reply.chosen_through)
+        if not reply.is_abstaining:
+            self.trusted_through = max(self.trusted_through, reply.chosen_through)
 
     def remove_in_flight(self, slot: Slot) -> None:
         """Remove the Accept for ``slot`` from the peer's in-flight window."""

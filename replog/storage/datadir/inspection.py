@@ -28,6 +28,7 @@ from replog.storage.state.read_only import StateReport as StateReport
 from replog.storage.state.read_only import inspect_state, read_genesis, verify_state
 
 from .cluster_fingerprint_file import read_genesis_file
+from .copy_mark import refuse_marked_copy
 from .layout import (
     IDENTITY_FILE,
     LOG_FOLDER,
@@ -144,6 +145,7 @@ def is_sound(path: Path) -> bool:
     try:
         log = inspect(path, range(0)).log
         compare_origin(path)
+        refuse_marked_copy(path)
     except (StorageError, Refused, OSError):
         return False
     return not log.distrust and not log.problems

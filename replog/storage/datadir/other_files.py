@@ -24,6 +24,7 @@ from replog.text_file_decoding import TextError, read_text
 
 from .bootstrap_marker import CANDIDATE_FILE
 from .cluster_fingerprint_file import GENESIS_FILE
+from .copy_mark import COPY_MARK_FILE
 from .first_release_migration import MIGRATED_FILE
 from .known_peers import PEERS_FILE
 from .layout import IDENTITY_FILE, LOCK_FILE, LOG_FOLDER, ORIGIN_FILE, REJOIN_FILE, STATE_FOLDER
@@ -32,7 +33,7 @@ from .revealed_file import REVEALED_FILE
 
 _SMALL_FILES: Final = (
     *(IDENTITY_FILE, ORIGIN_FILE, LOCK_FILE, REJOIN_FILE, GENESIS_FILE),
-    *(REVEALED_FILE, CANDIDATE_FILE, MIGRATED_FILE, PEERS_FILE),
+    *(REVEALED_FILE, CANDIDATE_FILE, MIGRATED_FILE, PEERS_FILE, COPY_MARK_FILE),
 )
 """The files beside the two stores. None holds an application's data."""
 _OWN_ENTRIES: Final = {

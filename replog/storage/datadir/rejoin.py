@@ -34,6 +34,7 @@ from replog.storage.log.interface import Identity
 from replog.storage.log.records import decode_identity, encode_identity, seal, unseal
 
 from .cluster_fingerprint_file import note_genesis
+from .copy_mark import COPY_MARK_FILE
 from .first_release_migration import refuse_first_release
 from .layout import (
     IDENTITY_FILE,
@@ -150,6 +151,7 @@ class RejoiningDirectory:
             create_log(log_path, identity)
             fsync_directory(log_path)
             write_origin(self.path)
+            (self.path / COPY_MARK_FILE).unlink(missing_ok=True)  # under its new id it is nobody's copy
             note_genesis(self.path, genesis)
             write_durably(self.path / IDENTITY_FILE, encode_identity(identity))
         self.withdraw()

@@ -187,7 +187,7 @@ def test_a_quorum_without_a_usable_state_needs_recovery(
         life.flush()
         life.store.close()
     if through is None:
-        with pytest.raises(Refused, match="are a quorum of 2 voters: nothing is lost"):
+        with pytest.raises(Refused, match=r"are a quorum of 2 voters.* nothing is lost.* snapshots, do not start"):
             make_plan(both)
         return
     plan = make_plan(both)

@@ -85,6 +85,8 @@ GREETINGS: list[Hello | Welcome] = [
     Welcome(CLUSTER, 1, INCARNATION, name="client/shop"),
     Hello(CLUSTER, 2, INCARNATION, lineage=Lineage(INCARNATION, (NodeId(1), NodeId(2)))),
     Hello(CLUSTER, 2, INCARNATION, profile=Profile("0.2.0", 2, 3, 9, 10, 10, 10, 10, "3.12.1", "app:Accounts", 1, 2)),
+    Hello(CLUSTER, 2, INCARNATION, process=b"one run."),
+    Welcome(CLUSTER, 1, INCARNATION, process=b"one run.", is_abstaining=True),
 ]
 
 PEER_MESSAGES: list[Message] = [

@@ -497,7 +497,8 @@ async def test_a_peers_claim_of_a_disk_rollback_is_verified(tmp_path: Path) -> N
         await client.submit(b"a")
         own = cluster[1].log.identity
         claim = Watermark(Slot(2**62), Ballot(1, NodeId(1)), own.incarnation)
-        link, welcome = await say_hello(cluster[1], hello_of(cluster[2], remembered=claim))
+        process = cluster[2].node.process  # a node tells every client
+        link, welcome = await say_hello(cluster[1], hello_of(cluster[2], remembered=claim, process=process))
         assert not welcome.refusal
         link.close()
         await client.submit(b"b")

@@ -1,6 +1,6 @@
 """Chromium uses two gateways behind nginx, under a path prefix. ``make web`` unpacks nginx and runs this file.
 
-The nginx configuration and the page's ``watch`` function are those of the manual. Only ports and file names differ.
+The nginx configuration is that of the manual, with other ports and file names. The page uses ``examples/watch.js``.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ class Site:
         (folder / "tokens.toml").write_text(f'[page]\ntoken = "{TOKEN}"\nroles = ["read", "write"]\n')
         (folder / "pages").mkdir()
         (folder / "pages/index.html").write_text(PAGE)
-        (folder / "pages/watch.js").write_text(EXAMPLES["js"])
+        (folder / "pages/watch.js").write_text((ROOT / "examples/watch.js").read_text())
 
     def start_gateways(self) -> None:
         options = ["--tokens", str(self._folder / "tokens.toml"), "--behind-tls-proxy", "--timeout", "2"]

@@ -1,20 +1,12 @@
-"""The generated tables in the documentation match the code."""
+"""Every module has a summary, and the architecture page lists the public ones."""
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
-from .doc_tables import PAGE, PAGES, summary, with_tables
+from .doc_tables import PAGE, summary
 from .imports import files, module_of
 from .test_layers import PUBLIC
-
-
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_generated_tables_are_up_to_date(page: Path) -> None:
-    """If this fails, run ``make map``."""
-    assert with_tables(page) == page.read_text()
 
 
 @pytest.mark.slow

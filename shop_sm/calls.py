@@ -26,7 +26,8 @@ def encode_call(method: str, arguments: Mapping[str, str]) -> tuple[bool, bytes]
     Raises:
         TypeError, ValueError: The method is unknown, or the arguments do not fit it.
     """
-    parsers, fields = _parsers(method), {}
+    parsers = _parsers(method)
+    fields = {}
     for name, text in arguments.items():
         if name not in parsers:
             raise TypeError(f"it has no field {name}; its fields are: {', '.join(parsers) or 'none'}")

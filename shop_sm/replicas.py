@@ -125,7 +125,8 @@ async def wait_for_replicas(log: Client) -> None:
 
     Logs a warning that names the replicas being waited for and those that did not respond.
     """
-    logged, hung = "", 0
+    logged = ""
+    hung = 0
     while obstacle := await reason_to_wait(log, is_patient=hung < HANGING_POLLS_MAX):
         hung += obstacle.endswith(HANGS)
         if obstacle != logged:

@@ -144,7 +144,8 @@ def opening(client: int, number: int) -> list[SingleCommand]:
 
 def on_the_web(random: random_module.Random, client: int, number: int, older: PlaceOrder) -> Command:
     """Return a random web request, such as a cart change or checkout, wrapped in an idempotency key."""
-    customer, part = customer_of(client), f"part-{client}-{number % 3}"
+    customer = customer_of(client)
+    part = f"part-{client}-{number % 3}"
     order = CheckOut(f"w-{client}-{number}", customer, [Wanted("tea", 3), Wanted("cup", 1)], -1, 1, PAY_WITHIN_MS)
     commands: list[SingleCommand] = [
         SetCart(customer, random.choice(SKUS), number % 3),
@@ -195,17 +196,20 @@ def of_version_2(random: random_module.Random, client: int, number: int, older: 
 def of_version_3(random: random_module.Random, client: int, number: int) -> list[SingleCommand]:
     """Return commands that replace one of a few imported orders, with another day, status or customer, and use it."""
     name, lines = f"#replaced-{random.randrange(6)}", [ImportedLine("tea", 1 + client, number)]
-    placed_ms, status = 10**12 + random.randrange(2) * 86_400_000, random.choice(list(Status))
+    placed_ms = 10**12 + random.randrange(2) * 86_400_000
+    status = random.choice(list(Status))
     order = ImportOrder(name, random.choice(["", "old"]), lines, "USD", placed_ms, status=status)
     return [ReplaceOrder(order), ShipOrder(name)]
 
 
 def of_version_4(random: random_module.Random, client: int, number: int) -> Command:
     """Return commands for a customer whom all clients share for a while, and whom one of them forgets."""
-    customer, order = f"leaver-{number // 30}", f"f-{client}-{number}"
+    customer = f"leaver-{number // 30}"
+    order = f"f-{client}-{number}"
     if random.random() < 0.2:
         return Once(customer, order, bytes(16), SetCart(customer, "tea", 1))
-    lines, status = [ImportedLine("tea", 1, 199)], random.choice(list(Status))
+    lines = [ImportedLine("tea", 1, 199)]
+    status = random.choice(list(Status))
     steps: list[SingleCommand] = [
         SignUp(customer, f"Leaver {number // 30}", "$argon2id$"),
         SetCart(customer, "cup", 1),

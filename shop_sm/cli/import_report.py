@@ -47,7 +47,8 @@ class ProgressBar:
         columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
         self._bar = Progress(*columns, console=console, transient=True, disable=not console.is_terminal)
         self._task = self._bar.add_task("", total=total)
-        self._name, self._done = "", 0
+        self._name = ""
+        self._done = 0
         self.total = total
 
     def __enter__(self) -> ProgressBar:
@@ -65,7 +66,8 @@ class ProgressBar:
     def advance(self, name: str, count: int) -> None:
         """Add ``count`` finished items to the pass ``name``."""
         if name != self._name:
-            self._name, self._done = name, 0
+            self._name = name
+            self._done = 0
             self._bar.reset(self._task, description=name, total=self.total)
         before, self._done = self._done, self._done + count
         if before // REDRAWN_EVERY != self._done // REDRAWN_EVERY:

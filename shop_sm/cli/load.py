@@ -119,7 +119,8 @@ def report(name: str, notes: list[str], progress: Progress, held: Tally, seconds
 
     ``held`` has the totals of the file's orders, as read back from the shop after the load.
     """
-    sums, differences = held.currencies.get(CURRENCY, Sums()), progress.differences.texts()
+    sums = held.currencies.get(CURRENCY, Sums())
+    differences = progress.differences.texts()
     for text in notes:
         note(f"warning: {text}")
     with done():

@@ -42,7 +42,8 @@ def set_cart(state: State, command: SetCart) -> SingleResult:
 
 def fill_cart(state: State, command: FillCart) -> SingleResult:
     """Set quantities in a customer's cart. A cart reserves no stock, so availability is checked only at checkout."""
-    customer, lines = command.customer, command.lines
+    customer = command.customer
+    lines = command.lines
     if len(lines) > LINES_MAX:
         return InvalidField("lines", f"must be at most {LINES_MAX}")
     if not all(0 <= line.quantity <= QUANTITY_MAX for line in lines):
@@ -124,7 +125,8 @@ def check_out(state: State, command: CheckOut, context: CommandContext) -> Singl
     if terms.tax_ppm or shipping_minor or command.ship_to or is_large or command.keeps_names:
         kind = NamedOrder if command.keeps_names else LargeOrder if is_large else ChargedOrder
         order = records.as_record(kind, order)
-        order.tax_ppm, order.shipping_minor = terms.tax_ppm, shipping_minor
+        order.tax_ppm = terms.tax_ppm
+        order.shipping_minor = shipping_minor
         order.total_minor, order.ship_to = total_minor, command.ship_to
         if isinstance(order, LargeOrder) and is_large:
             order.free_from_minor, order.full_shipping_minor = terms.free_from_minor, terms.shipping_minor

@@ -162,7 +162,8 @@ def _adjust_stock(state: State, command: AdjustStock, context: CommandContext) -
 def _register_customer(state: State, command: RegisterCustomer, context: CommandContext) -> None:
     if not _is_identifier(command.customer) or check_name(command.name) is not None:
         return
-    key, name_key = keys.CUSTOMER + command.customer.encode(), keys.NAME + command.name.encode()
+    key = keys.CUSTOMER + command.customer.encode()
+    name_key = keys.NAME + command.name.encode()
     if state.get(key) is None and state.get(name_key) is None:
         state.put(key, records.encode(Customer(command.name, context.now_ms)))
         state.put(name_key, command.customer.encode())

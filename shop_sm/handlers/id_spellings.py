@@ -15,7 +15,8 @@ TRAILING_ZEROS_MAX = 3
 
 def other_spellings(view: StateView, query: SpellingsQuery) -> dict[str, str]:
     """Return a stored ID of the same value for each of the query's numeric IDs that is not stored itself."""
-    prefix, zeros_max = PREFIXES[query.kind], 0
+    prefix = PREFIXES[query.kind]
+    zeros_max = 0
     while any(True for _ in view.scan(prefix + b"0" * (zeros_max + 1))):
         zeros_max += 1
 

@@ -32,7 +32,8 @@ class OrderRun:
     """
 
     def __init__(self, shop: Any, store: Any, time_ms: int, versions: Any, value_bytes_max: int) -> None:
-        self._store, self._value_bytes_max = store, value_bytes_max
+        self._store = store
+        self._value_bytes_max = value_bytes_max
         self._context = load_context(store, time_ms, shop.shop_version_at(versions.machine))
         self._products: dict[str, tuple[bytes, Product]] = {}
         self._days: dict[str, tuple[bytes, Day]] = {}
@@ -60,8 +61,12 @@ class OrderRun:
 
         Return None in any unusual case. The run must then end, because its decoded rows may be partly changed.
         """
-        context, products = self._context, self._products
-        name, customer, now_ms, within_ms = command.order, command.customer, context.now_ms, command.pay_within_ms
+        context = self._context
+        products = self._products
+        name = command.order
+        customer = command.customer
+        now_ms = context.now_ms
+        within_ms = command.pay_within_ms
         if command.booked_day or not 0 < len(command.lines) <= LINES_MAX or not 0 < within_ms <= PAY_WITHIN_MS_MAX:
             return None
 
@@ -69,7 +74,8 @@ class OrderRun:
         total_minor = units = 0
         currency = ""
         for line in command.lines:
-            sku, quantity = line.sku, line.quantity
+            sku = line.sku
+            quantity = line.quantity
             if sku in lines or not 0 < quantity <= QUANTITY_MAX:
                 return None
             if sku in products:
@@ -92,14 +98,16 @@ class OrderRun:
             units += quantity
 
         day_key, day = self._days.get(currency) or self._read_day(currency)
-        number, due = day.next_number, keys.due(now_ms + within_ms)
+        number = day.next_number
+        due = keys.due(now_ms + within_ms)
         if total_minor > DAY_MINOR_MAX or number >= DAY_ORDERS_MAX or due < context.next_due:
             return None
         day.placed_count += 1
         day.by_status[PLACED] += 1
         day.reserved_units += units
 
-        order_id, position = name.encode(), keys.position(day_key, number)
+        order_id = name.encode()
+        position = keys.position(day_key, number)
         order = Order(position, customer, [*lines.values()], total_minor, units, PLACED, now_ms, 0, within_ms)
         if len(order_row := encode(order)) > self._value_bytes_max:
             return None

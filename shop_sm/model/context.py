@@ -80,5 +80,6 @@ def load_context(state: StateView, time_ms: int, version: int = 1) -> CommandCon
     size = keys.DUE_BYTES
     if len(stored) < 2 * size:
         return CommandContext(now_ms, stored[:size], 0, b"", stored, version, stored[size:])
-    next_event, end = int.from_bytes(stored[size : 2 * size], "big"), len(stored) // size * size
+    next_event = int.from_bytes(stored[size : 2 * size], "big")
+    end = len(stored) // size * size
     return CommandContext(now_ms, stored[:size], next_event, stored[2 * size : end], stored, version, stored[end:])

@@ -10,7 +10,9 @@ from shop_sm.results import CustomerForgotten, SingleResult
 
 async def forget_in_steps(run: Callable[[ForgetCustomer], Awaitable[SingleResult]], customer: str) -> SingleResult:
     """Run ``ForgetCustomer`` until it has visited every order. Return the sums of the steps, or a refusal."""
-    removed, kept, cursor = 0, 0, b""
+    removed = 0
+    kept = 0
+    cursor = b""
     while isinstance(step := await run(ForgetCustomer(customer, cursor)), CustomerForgotten):
         removed, kept, cursor = removed + step.addresses_removed, kept + step.addresses_kept, step.next_cursor
         if not cursor:

@@ -35,7 +35,8 @@ async def find_debts(ask: Ask) -> AsyncGenerator[OrderAnswer, None]:
         # An empty status is read last, if money is still missing: an order may have moved there meanwhile.
         for status in sorted(MAY_OWE, key=lambda status: not day.by_status[status]):
             # One more than the day has, so that the page's cursor shows the end of the day.
-            cursor, limit = begin, min(day.by_status[status] + 1, PAGE_MAX)
+            cursor = begin
+            limit = min(day.by_status[status] + 1, PAGE_MAX)
             while left_minor > 0 and cursor.startswith(begin):
                 try:
                     page = await ask(kind(status, cursor, limit))

@@ -214,7 +214,8 @@ class Import:
         The command needs version 2 of the shop.
         """
         lines = [ImportedLine(self.sku(price), quantity, price, "CD") for price, quantity in split_price(purchase)]
-        order_id, customer = self.order_id(purchase.line), customer_id(purchase.customer)
+        order_id = self.order_id(purchase.line)
+        customer = customer_id(purchase.customer)
         return ImportOrder(order_id, customer, lines, CURRENCY, purchase.day * DAY_MS, is_delivery_assumed=True)
 
     def difference(self, purchase: Purchase | None, order: OrderAnswer) -> str:

@@ -84,7 +84,8 @@ class Loader:
 
     async def load(self) -> Progress:
         """Load the orders that the shop lacks. Raises the replog client's error if the cluster stays unavailable."""
-        progress, missing = self.progress, await self._compare()
+        progress = self.progress
+        missing = await self._compare()
         progress.resumed_at = progress.done = progress.total - len(missing)
         if missing and not progress.differences.count:
             self._as_history = self._as_history and await self._sender.retried(self._sender.shop.has_version_2)

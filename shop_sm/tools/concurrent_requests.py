@@ -94,6 +94,7 @@ def batches(items: Iterable[Item], weight: Callable[[Item], int] = lambda _item:
         size += weight(item)
         if size >= BATCH_COMMANDS_MAX:
             yield group
-            group, size = [], 0
+            group = []
+            size = 0
     if group:
         yield group

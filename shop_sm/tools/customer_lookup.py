@@ -21,7 +21,8 @@ async def find_namesakes(ask: Callable[[CustomerQuery], Awaitable[Answer]], text
     If ``text`` is an ID, that customer's name is looked up too, and forgotten customers are left out.
     """
     own = await ask(CustomerQuery(text))
-    is_id, found = isinstance(own, CustomerAnswer), {}
+    is_id = isinstance(own, CustomerAnswer)
+    found = {}
     for spelling in (text, own.name) if isinstance(own, CustomerAnswer) else (text,):
         for query in (CustomerQuery(name=normalize_name(spelling)), CustomerQuery(customer_id(read_text(spelling)))):
             if isinstance(one := await ask(query), CustomerAnswer) and one != own and (one.name or not is_id):

@@ -28,7 +28,8 @@ class _EarlyFirstByte:
 
     def __init__(self, transport: asyncio.Transport) -> None:
         transport.write(b"H")
-        self._transport, self._bytes_ahead = transport, 1
+        self._transport = transport
+        self._bytes_ahead = 1
 
     def __getattr__(self, name: str) -> object:
         return getattr(self._transport, name)

@@ -172,7 +172,8 @@ def with_listing_skus(rows: Rows, reader: Reader, catalogue: Catalogue) -> Itera
 
 def is_total(row: Row, rows: Rows, reader: Reader, *, are_skus_usual: bool) -> bool:
     """Return whether a row is labelled as a total, or has several signs of one, such as adding up the others."""
-    name, is_sum = keyword(row["name"]), []
+    name = keyword(row["name"])
+    is_sum = []
     for field in ("price", "stock") if row is rows[-1][1] and len(rows) > 2 else ():
         with suppress(ValueError):  # a missing or invalid number
             parts = [reader.notation.number(field, one[field]) for _, one in rows[:-1] if one.get(field)]

@@ -174,7 +174,8 @@ async def put_product(view: View) -> Response:
     A withdrawn product stays withdrawn unless the merchant chooses to sell it again.
     """
     form = view.form
-    sku, currency = form.get("sku", "").strip() or view.request.path_params.get("sku", ""), currency_in(form)
+    sku = form.get("sku", "").strip() or view.request.path_params.get("sku", "")
+    currency = currency_in(form)
     try:
         name, price_minor = parse_product_name(form.get("name", "")), parse_price(form.get("price", ""), currency)
     except Problem as problem:

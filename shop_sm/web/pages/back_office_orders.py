@@ -67,17 +67,17 @@ async def list_orders(view: View) -> Response:
     async def fetch(cursor: bytes, count: int) -> tuple[list[answers.OrderAnswer], bytes]:
         if customer:
             page = await view.ask(queries.CustomerOrdersQuery(customer, cursor, count), answers.OrdersPage)
-            found, cursor = page.orders, page.next_cursor
+            found = page.orders
+            cursor = page.next_cursor
         elif named and cursor != NEWEST and (not cursor or cursor.startswith(NEWEST)):
             query = queries.CustomerOrdersQuery(named.customer, cursor.removeprefix(NEWEST), count)
             page = await view.ask(query, answers.OrdersPage)
-            found, cursor = [one for one in page.orders if status in (None, one.status)], NEWEST + page.next_cursor
+            found = [one for one in page.orders if status in (None, one.status)]
+            cursor = NEWEST + page.next_cursor
         else:
             page = await view.ask(queries.OrdersQuery(status, text, cursor, count), answers.OrdersPage)
-            found, cursor = (
-                [one for one in page.orders if not named or one.customer != named.customer],
-                page.next_cursor,
-            )
+            found = [one for one in page.orders if not named or one.customer != named.customer]
+            cursor = page.next_cursor
         return [order for order in found if not first or order.order != text], cursor
 
     orders, more = await collect(fetch, cursor, DESK_ORDERS_A_PAGE)
@@ -98,7 +98,8 @@ async def advance(view: View) -> Response:
 
     ``ShipOrder`` does not compare the address, so this reads it before the command, and again afterwards.
     """
-    order, back = view.parameter("order"), view.form.get("next")
+    order = view.parameter("order")
+    back = view.form.get("next")
     is_shipping = "ship" in view.form
     step = ShipOrder(order, parse_hidden(view.form.get("units", ""))) if is_shipping else DeliverOrder(order)
     if is_shipping and await has_new_address(view, Status.PAID):
@@ -150,7 +151,8 @@ async def take_back(view: View) -> Response:
     The form carries a reference, so a double click records one return. It also carries the order's unit count, so goods
     that another user has recorded meanwhile are not returned twice.
     """
-    order, form = view.parameter("order"), view.form
+    order = view.parameter("order")
+    form = view.form
     lines = [Wanted(sku, units) for sku, units in returned_units(form).items()]
     if not lines:
         return await show_order(view, 422, NO_RETURN)

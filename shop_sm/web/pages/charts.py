@@ -23,7 +23,8 @@ def bars(days: Sequence[tuple[int, int]], currency: str) -> Markup:
     best = next((index for index, (_, amount) in enumerate(days) if amount == most and most), -1)
     for index, (day, amount) in enumerate(days):
         height = amount / most * plot_height if most else 0
-        x, y = LEFT + index * step, HEIGHT - BOTTOM - height
+        x = LEFT + index * step
+        y = HEIGHT - BOTTOM - height
         date = EPOCH + datetime.timedelta(days=day)
         text = f"{date.day} {date:%B}: {format_money(amount, currency)}"
         parts.append(

@@ -155,7 +155,8 @@ class Feed:
         This skips an unpaid order that was closed before the retained events. The bank drops its unused card
         authorisations after a few days.
         """
-        cursor, closed_since_ms = b"", gap.retained_since_ms if status in _NEVER_PAID else 0
+        cursor = b""
+        closed_since_ms = gap.retained_since_ms if status in _NEVER_PAID else 0
         while True:
             try:
                 page = await self._shop.ask(StatusOrdersQuery(status, cursor, PAGE), within_s=WITHIN_S)
@@ -205,7 +206,8 @@ class Feed:
     async def events(self, after: int) -> AsyncGenerator[EventAnswer | None, None]:
         """Yield the events after ``after`` indefinitely. Yield None after ``STREAM_KEEP_ALIVE_S`` without one."""
         while True:
-            news, events = self._news, []
+            news = self._news
+            events = []
             with suppress(Unavailable, Overloaded):  # the stream outlasts a failover
                 events = (await self._page(after)).events
             for event in events:

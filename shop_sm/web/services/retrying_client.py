@@ -80,8 +80,10 @@ class RetryingShop:
 
     async def _run(self, command: commands.Command, within_s: float) -> Result:
         payload = commands.encode_command(command)
-        deadline_s, left_s = anyio.current_time() + within_s, within_s
-        is_unknown, submit = _is_after_change.get(), self._log.submit
+        deadline_s = anyio.current_time() + within_s
+        left_s = within_s
+        is_unknown = _is_after_change.get()
+        submit = self._log.submit
         while True:
             try:
                 receipt = await submit(payload, timeout=left_s)

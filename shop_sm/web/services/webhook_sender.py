@@ -178,7 +178,8 @@ class WebhookSender:
 
     async def _deliver(self, event: EventAnswer) -> Failure | None:
         """Send an event up to ``tries`` times. Return the last failure, or None if the receiver accepted it."""
-        body, failures = msgspec.json.encode(webhook_of(event)), 0
+        body = msgspec.json.encode(webhook_of(event))
+        failures = 0
         while True:
             headers = signed_headers(self.keys, event.number, body, int(time.time()))
             failure = await anyio.to_thread.run_sync(self.send, self.url, body, headers, abandon_on_cancel=True)

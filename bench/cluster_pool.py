@@ -101,11 +101,13 @@ async def open_cluster_pool(setups: Sequence[Setup], folder: Path) -> AsyncItera
 
 async def wait_until_settled(cluster: Cluster, seconds: float) -> None:
     """Wait until one server has been leader for ``seconds``. A resumed cluster may hold an election first."""
-    leader, since = await cluster.leader(), trio.current_time()
+    leader = await cluster.leader()
+    since = trio.current_time()
     while trio.current_time() < since + seconds:
         await trio.sleep(_POLL_INTERVAL_S)
         if (now_leading := await cluster.leader()) != leader:
-            leader, since = now_leading, trio.current_time()
+            leader = now_leading
+            since = trio.current_time()
 
 
 def _suspend(cluster: Cluster) -> None:

@@ -77,7 +77,8 @@ def estimate_ratio(pairs: Iterable[Pair], metric: Metric) -> Ratio:
         by_instance.setdefault(pair[0].instance, []).append(pair)
     samples = []
     for group in by_instance.values():
-        ours, theirs = metric([pair[0] for pair in group]), metric([pair[1] for pair in group])
+        ours = metric([pair[0] for pair in group])
+        theirs = metric([pair[1] for pair in group])
         if ours > 0 and theirs > 0:
             samples.append(ours / theirs)
     return ratio_of_samples(samples)
@@ -95,7 +96,8 @@ def ratio_of_samples(samples: Iterable[float]) -> Ratio:
 
 def t_critical(degrees: int) -> float:
     """Return the two-sided critical value of Student's t distribution at the level ``CONFIDENCE``."""
-    low, high = 0.0, math.pi / 2
+    low = 0.0
+    high = math.pi / 2
     for _ in range(50):
         angle = (low + high) / 2
         low, high = (angle, high) if _t_probability(angle, degrees) < CONFIDENCE else (low, angle)
@@ -105,7 +107,8 @@ def t_critical(degrees: int) -> float:
 def _t_probability(angle: float, degrees: int) -> float:
     """Return P(|t| < sqrt(degrees) * tan(angle)), which is a finite series for whole degrees of freedom."""
     is_odd = degrees % 2
-    total, term = 0.0, math.cos(angle) if is_odd else 1.0
+    total = 0.0
+    term = math.cos(angle) if is_odd else 1.0
     for power in range(is_odd, degrees - 1, 2):
         total += term
         term *= math.cos(angle) ** 2 * (power + 1) / (power + 2)

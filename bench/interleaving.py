@@ -275,7 +275,8 @@ class _Run:
         def cpu_s() -> dict[str, float]:
             return {name: sum(map(family_cpu_s, servers.values())) for name, servers in others.items()}
 
-        before, began = cpu_s(), trio.current_time()
+        before = cpu_s()
+        began = trio.current_time()
         yield
         self._background_cpu_s.update({name: max(0.0, used - before[name]) for name, used in cpu_s().items()})
         self._background_s.update(dict.fromkeys(others, trio.current_time() - began))

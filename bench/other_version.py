@@ -53,7 +53,8 @@ class Checkout(System):
 
     def environment_in(self, folder: Path) -> dict[str, str]:
         """Copy the loads to ``folder``, and return the variables with which Python imports them and this checkout."""
-        source, copy = Path(__file__).parent, folder / "bench"
+        source = Path(__file__).parent
+        copy = folder / "bench"
         for name in ("load", "apps", "network"):
             shutil.copytree(source / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
         for name in ("__init__.py", "child_process.py", "errors.py"):

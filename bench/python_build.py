@@ -70,10 +70,12 @@ def build_of(python: str, settings: Mapping[str, Any], *, distribution: str) -> 
         distribution: The os-release ``ID`` if the interpreter is a system package, otherwise empty.
     """
     arguments = str(settings.get("CONFIG_ARGS") or "")
-    is_guided, known_from = "--enable-optimizations" in arguments, "CONFIG_ARGS"
+    is_guided = "--enable-optimizations" in arguments
+    known_from = "CONFIG_ARGS"
     if not is_guided and distribution in _PACKAGED and settings.get("PGO_PROF_USE_FLAG") == "":
         # Debian builds with PGO without passing the configure option, and strips the flags from the installed files.
-        is_guided, known_from = True, f"{distribution}'s package, which takes the profile's flags out"
+        is_guided = True
+        known_from = f"{distribution}'s package, which takes the profile's flags out"
     has_lto = "--with-lto" in arguments or "-flto" in str(settings.get("PY_LDFLAGS") or "")
     return Build(python=python, is_profile_guided=is_guided, has_lto=has_lto, known_from=known_from)
 
@@ -136,7 +138,8 @@ def chosen(words: Sequence[str]) -> str:
 
 def _paths_for(path: str) -> list[str]:
     """Return the PYTHONPATH for another interpreter. Add our site-packages if it needs them and has the same ABI."""
-    own, ours = [str(_ROOT)], [str(_ROOT), *dict.fromkeys(sysconfig.get_path(name) for name in ("purelib", "platlib"))]
+    own = [str(_ROOT)]
+    ours = [str(_ROOT), *dict.fromkeys(sysconfig.get_path(name) for name in ("purelib", "platlib"))]
     if not (lack := _import_error(path, own)):
         return own
     if _abi(path) == sysconfig.get_config_var("SOABI"):

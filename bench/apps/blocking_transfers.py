@@ -69,7 +69,8 @@ def _work(
         gc.freeze()
         pipe.send("connected")
         while True:
-            ended_s, times = pipe.recv(), []
+            ended_s = pipe.recv()
+            times = []
             while (sent_s := time.perf_counter()) < ended_s:
                 transfer(*next(transfers))
                 times.append((time.perf_counter(), sent_s))

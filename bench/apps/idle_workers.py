@@ -35,7 +35,8 @@ async def commands_per_job(endpoints: Sequence[str]) -> float:
             async with asyncio.timeout(_DEADLINE_S):
                 await producer.push(b"first")  # Opening the producer's session is not part of a job's cost.
                 await done.get()
-                before, finished = await _settled_count(observer), []
+                before = await _settled_count(observer)
+                finished = []
                 for value in values:
                     await producer.push(value)
                     finished.append(await done.get())

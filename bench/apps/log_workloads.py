@@ -135,7 +135,8 @@ class _Passes(Appends):
     """A workload that repeats one step, and does not cut the last step short at the end of a slice."""
 
     async def run_slice(self, plan: LoadPlan) -> int:
-        log, operations = ReplyLog(plan, operations_per_answer=plan.keys), 0
+        log = ReplyLog(plan, operations_per_answer=plan.keys)
+        operations = 0
         log.open(began_s := time.perf_counter())
         while not operations or time.perf_counter() < began_s + plan.seconds:
             started_s = time.perf_counter()

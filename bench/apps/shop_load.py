@@ -45,7 +45,8 @@ class ShopBackend:
     async def place(self, order: str, basket: Basket) -> int:
         command = PlaceOrder(order, basket.customer, [Wanted(sku, 1) for sku in basket.skus])
         receipt = await self._client.submit(encode_command(command), timeout=_TIMEOUT_S)
-        result, self.last_slot = decode_result(receipt.reply), receipt.slot
+        result = decode_result(receipt.reply)
+        self.last_slot = receipt.slot
         if not isinstance(result, OrderPlaced):
             raise WrongResult(f"order {order} was refused: {result}")
         return result.total_minor

@@ -177,7 +177,8 @@ def random_transfers(accounts: int, changes: Counter[int]) -> Iterator[tuple[int
     """Yield the source, target and amount of random transfers, and add their effect on each balance to ``changes``."""
     below = random.Random().randrange
     while True:
-        source, amount = below(accounts), 1 + below(100)
+        source = below(accounts)
+        amount = 1 + below(100)
         target = (source + 1 + below(accounts - 1)) % accounts
         changes[source] -= amount
         changes[target] += amount
@@ -272,7 +273,8 @@ class Handovers(Workload[LockBackend]):
     async def _operate(self, backend: LockBackend, caller: int) -> None:
         async with backend.hold(self._name) as token:
             self._violations += self._is_held or token <= self._token
-            self._is_held, self._token = True, token
+            self._is_held = True
+            self._token = token
             await asyncio.sleep(0)
             self._is_held = False
 

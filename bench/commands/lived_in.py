@@ -140,7 +140,8 @@ class _OpenShop:
     """A running shop, and the ``facts`` that were measured in it."""
 
     def __init__(self, cluster: replog.LocalCluster, client: replog.Client, orders: int) -> None:
-        self._cluster, self._orders = cluster, orders
+        self._cluster = cluster
+        self._orders = orders
         self._shop = ShopClient(client, timeout_s=_TIMEOUT_S)
         self.facts: list[_Fact] = []
 
@@ -150,7 +151,8 @@ class _OpenShop:
     async def measure(self, name: str, task: Callable[[], Awaitable[_Fact]]) -> None:
         """Run a task beside a steady rate of orders. The task's own facts replace the measured ones."""
         note(f"measuring {name}")
-        sales, ballot = BackgroundCalls(lambda _number: self.sell()), await self._ballot()
+        sales = BackgroundCalls(lambda _number: self.sell())
+        ballot = await self._ballot()
         async with trio.open_nursery() as calls, trio.open_nursery() as load:
             load.start_soon(sales.at_rate, calls, _ORDERS_PER_S)
             began_s = trio.current_time()
@@ -166,7 +168,8 @@ class _OpenShop:
 
     async def load_pages(self, paths: tuple[str, ...], rounds: int, label: str = "") -> None:
         async def load(path: str) -> _Fact:
-            longest_s, failed = 0.0, 0
+            longest_s = 0.0
+            failed = 0
             for _ in range(rounds):
                 began_s = trio.current_time()
                 status, _body = await trio.to_thread.run_sync(_request, port, path, token)
@@ -220,7 +223,8 @@ class _OpenShop:
 
 async def _run_command(line: str, endpoints: tuple[str, ...]) -> _Fact:
     """Run a ``shop`` command, and sample its memory."""
-    command, peak_mib = python_command("shop_sm", *line.split(), "--endpoints", ",".join(endpoints)), 0
+    command = python_command("shop_sm", *line.split(), "--endpoints", ",".join(endpoints))
+    peak_mib = 0
     async with trio.open_nursery() as nursery:
         process = await nursery.start(partial(trio.run_process, command, stdout=subprocess.DEVNULL, check=False))
         while process.returncode is None:
@@ -233,7 +237,9 @@ async def _run_command(line: str, endpoints: tuple[str, ...]) -> _Fact:
 @asynccontextmanager
 async def _web_process(endpoints: tuple[str, ...]) -> AsyncIterator[tuple[int, str]]:
     """Run ``shop serve``, and yield its port and the merchant's session token."""
-    port, status, body = free_ports(1)[0], 0, b""
+    port = free_ports(1)[0]
+    status = 0
+    body = b""
     command = python_command("shop_sm", "serve", "--port", str(port), "--endpoints", ",".join(endpoints))
     login = json.dumps({"name": MERCHANT, "password": PASSWORD})
     async with trio.open_nursery() as nursery:

@@ -102,7 +102,8 @@ class SliceRunner:
         Raises:
             ChildFailed: The generator ended or did not answer in time.
         """
-        servers_before, client_before = self._server_cpu_s(), family_cpu_s(self._child.pid)
+        servers_before = self._server_cpu_s()
+        client_before = family_cpu_s(self._child.pid)
         self._writes.start()
         with suppress(BrokenPipeError):  # Reading reports the exit code and the log.
             self._child.say(f"{ramp_s} {seconds} {rate_per_s}" if rate_per_s else f"{ramp_s} {seconds}")

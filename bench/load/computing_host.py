@@ -19,7 +19,8 @@ from .embedded_host import host
 
 def compute(seconds: float) -> float:
     """Run Python code that never releases the GIL by itself, and return its steps per second."""
-    steps, began_s = 0, time.perf_counter()
+    steps = 0
+    began_s = time.perf_counter()
     while not steps or time.perf_counter() < began_s + seconds:
         sum(number * number for number in range(200))
         steps += 1

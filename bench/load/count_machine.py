@@ -30,7 +30,8 @@ class CountMachine(StateMachine):
     """Stores one counter per caller. A command increments a counter and returns it; a query reads a counter by key."""
 
     def apply(self, state: State, command: Command) -> bytes:
-        key, padding = command.payload[: _NUMBER.size], command.payload[_NUMBER.size :]
+        key = command.payload[: _NUMBER.size]
+        padding = command.payload[_NUMBER.size :]
         count = _NUMBER.pack(read_count((state.get(key) or _EMPTY)[: _NUMBER.size]) + 1)
         state.put(key, count + padding)
         return count

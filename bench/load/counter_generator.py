@@ -94,7 +94,8 @@ class Run:
         emit({"event": "result", **self._sums(), "unread": unread})
 
     async def _run_caller(self, client: replog.Client, number: int, ledger: Ledger) -> None:
-        payload, clock = encode_add(number, b"v" * self._plan.value_bytes), time.perf_counter
+        payload = encode_add(number, b"v" * self._plan.value_bytes)
+        clock = time.perf_counter
         while not self._is_over:
             started = clock()
             try:
@@ -140,7 +141,8 @@ def _read_command_line() -> tuple[list[str], LoadPlan, float]:
     for name in ("seconds", "warmup-s", "deadline-s", "every-s"):
         parser.add_argument(f"--{name}", type=float, default=1.0)
     words = vars(parser.parse_args())
-    endpoints, every_s = str(words.pop("endpoints")), float(words.pop("every_s"))
+    endpoints = str(words.pop("endpoints"))
+    every_s = float(words.pop("every_s"))
     return endpoints.split(","), LoadPlan(**words), every_s
 
 

@@ -33,7 +33,9 @@ class _Caller(asyncio.Protocol):
     """Sends one request at a time until ``end_s``."""
 
     def __init__(self, next_request: Callable[[], bytes], end_s: float, latencies_s: list[float]) -> None:
-        self._next_request, self._end_s, self._latencies_s = next_request, end_s, latencies_s
+        self._next_request = next_request
+        self._end_s = end_s
+        self._latencies_s = latencies_s
         self.ended = asyncio.get_running_loop().create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

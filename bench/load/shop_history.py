@@ -66,7 +66,8 @@ def _sales(orders: int, today: int, skus: list[str], others: list[str], unpaid_s
     random = Random(1)
     owed = set(random.sample(range(orders), min(orders, PENDING_REFUNDS)))
     for number in range(orders):
-        order, later = order_id(number), orders - 1 - number
+        order = order_id(number)
+        later = orders - 1 - number
         if number == max(0, orders - _ORDERS_WITH_EVENTS):
             yield commands.OpenFeed()
         lines = [Wanted(sku, 2) for sku in random.sample(skus, random.randint(1, 3))]

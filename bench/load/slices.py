@@ -81,7 +81,8 @@ class Slice:
         return self._answers * self._operations_per_answer
 
     async def _repeat(self, call: Call) -> None:
-        clock, log = time.perf_counter, self._log
+        clock = time.perf_counter
+        log = self._log
         while self._is_running:
             started = clock()
             try:

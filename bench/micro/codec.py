@@ -159,7 +159,8 @@ class _Log:
 def measure(case: Case, seconds: float) -> dict[str, Any]:
     """Repeat a case for ``seconds``, and return its CPU microseconds per call and per command."""
     case.work()
-    calls, began = 0, time.thread_time()
+    calls = 0
+    began = time.thread_time()
     until = time.perf_counter() + seconds
     while time.perf_counter() < until:
         for _ in range(10):

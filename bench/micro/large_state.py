@@ -104,7 +104,8 @@ def _update(store: LmdbStateStore, keys: int, count: int) -> int:
 
 def _read_snapshot(store: LmdbStateStore, keys: int) -> int:
     with closing(store.open_snapshot()) as snapshot:
-        position, is_last = 0, False
+        position = 0
+        is_last = False
         while not is_last:
             chunk, is_last = snapshot.read(position, _CHUNK_BYTES)
             position += len(chunk)

@@ -127,7 +127,9 @@ def measure_commits(store: str, folder: Path, records: int, seconds: float) -> d
     with STORES[store](folder) as commit:
         for _ in range(20):
             commit(records)()
-        written, durations, cpu_s = _written_bytes(folder), [], 0.0
+        written = _written_bytes(folder)
+        durations = []
+        cpu_s = 0.0
         spent_s = 0.0
         while spent_s < seconds:
             make_durable = commit(records)
@@ -201,7 +203,9 @@ def _write_one_by_one(
     failures: list[BaseException] = []
     writer = LogWriter(log, on_durable=answers.put, on_failure=failures.append)
     writer.start()
-    writes, durations, computed = Writes(), [], 0
+    writes = Writes()
+    durations = []
+    computed = 0
     until = time.perf_counter() + seconds
     for ticket in itertools.count(1):
         began = time.perf_counter()
@@ -230,7 +234,8 @@ def _compute() -> None:
 
 
 def _computed_per_s() -> float:
-    until, count = time.perf_counter() + 0.2, 0
+    until = time.perf_counter() + 0.2
+    count = 0
     while time.perf_counter() < until:
         _compute()
         count += 1
@@ -258,7 +263,9 @@ def _flush_once(store: LmdbStateStore, folder: Path, changed: int, number: int) 
     for key in range(changed):
         store.write({b"key-%08d" % key: b"%08d" % number + _VALUE})
     put_s = time.perf_counter() - began
-    written, cpu, began = _written_bytes(folder), time.process_time(), time.perf_counter()
+    written = _written_bytes(folder)
+    cpu = time.process_time()
+    began = time.perf_counter()
     assert store.begin_flush(Slot(number))
     thread = threading.Thread(target=store.flush)
     thread.start()

@@ -28,7 +28,8 @@ class EtcdDeployment(Deployment):
         return f"https://{self.address(node, _PEER_BASE_PORT)}"
 
     def _serve(self, node: str, state: str) -> None:
-        certificate, key = self.folder.parent / "etcd.crt", self.folder.parent / "etcd.key"
+        certificate = self.folder.parent / "etcd.crt"
+        key = self.folder.parent / "etcd.key"
         tls = {"cert-file": certificate, "key-file": key, "trusted-ca-file": certificate, "client-cert-auth": "true"}
         flags = {
             "name": node,

@@ -33,7 +33,8 @@ class ReplogDeployment(Deployment):
         return self.folder.parent / "certificates" / "admin"
 
     def _serve(self, node: str) -> None:
-        tls, config = f"../certificates/{node}", self.folder / f"{node}.toml"
+        tls = f"../certificates/{node}"
+        config = self.folder / f"{node}.toml"
         config.write_text(
             f'data_dir = "{node}"\nstate_machine = "{Rows.__module__}:Rows"\n'
             f'[tls]\ncertificate = "{tls}/tls.crt"\nkey = "{tls}/tls.key"\nca = "{tls}/ca.crt"\n'

@@ -83,7 +83,8 @@ async def _check_state(cluster: Deployment, node: str, values: list[bytes]) -> N
 async def _catch_up(cluster: Deployment, budget: _Budget) -> _Times:
     """Time a burst of 10 MB until n3 is current again, while steady writes use half of its link."""
     half_bytes_per_s = cluster.regions.bytes_per_s / 2
-    padding, values = random.randbytes(int(half_bytes_per_s / _WRITES_PER_S)), []
+    padding = random.randbytes(int(half_bytes_per_s / _WRITES_PER_S))
+    values = []
 
     async def write() -> None:
         await calls.put(_CLOCK_KEY, struct.pack("d", time.monotonic()) + padding)
@@ -95,7 +96,8 @@ async def _catch_up(cluster: Deployment, budget: _Budget) -> _Times:
 
     async def burst_until_current() -> None:
         values.extend(await _fill(calls, budget.scaled(50), 200_000))
-        ended_s, written_s = time.monotonic(), 0.0
+        ended_s = time.monotonic()
+        written_s = 0.0
         while written_s < max(ended_s, time.monotonic() - _CURRENT_AGE_S):
             await cluster.pause()
             if (found := await cluster.read_at("n3", [_CLOCK_KEY])) and found[0]:
@@ -163,7 +165,8 @@ async def _watch(cluster: Deployment, budget: _Budget) -> _Times:
 async def _import_and_export(cluster: ReplogDeployment, budget: _Budget, importer: Region, exporter: Region) -> _Times:
     """Import 20,000 rows and export them again. Time the command that runs in the far region."""
     rows = [{"key": key, "row": f"{key:041}"} for key in range(budget.scaled(20_000))]
-    source, copy = cluster.folder / "source.jsonl", cluster.folder / "copy.jsonl"
+    source = cluster.folder / "source.jsonl"
+    copy = cluster.folder / "copy.jsonl"
     source.write_text("".join(f"{json.dumps(row)}\n" for row in rows))
     times_s = {
         importer: await budget.timed(cluster.run_command(importer, "table", "import", "names", source)),

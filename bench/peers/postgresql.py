@@ -189,7 +189,8 @@ def open_postgresql(data: Path) -> Iterator[Postgresql]:
     """
     tree = unpacked(Postgresql.name) / "usr"
     with tempfile.TemporaryDirectory(prefix="replog-bench-", dir=data) as name:
-        home, user = Path(name).absolute(), None
+        home = Path(name).absolute()
+        user = None
         if os.geteuid() == 0:
             home.chmod(0o711)
             tree, user = shutil.copytree(tree, home / "usr", symlinks=True), pwd.getpwnam("nobody")

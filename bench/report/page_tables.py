@@ -75,7 +75,8 @@ def _callers(count: int) -> str:
 
 
 def _run(*results: Result) -> Rows:
-    first, machine = results[0], results[0]["machine"]
+    first = results[0]
+    machine = results[0]["machine"]
     versions = {name: about["version"] for result in results for name, about in result["systems"].items()}
     peers = (f"{title.split(',')[0].split()[0]} {versions[name]}" for name, title in _PEERS.items() if name in versions)
     yield "", ""
@@ -91,7 +92,8 @@ def _run(*results: Result) -> Rows:
 def _quick(result: Result) -> Rows:
     yield "Load", "Callers", "Commands a second", "p50 ms", "p99 ms", "Commands a slot", "Longest pause, ms"
     for fact in result["facts"]:
-        rate, latencies = number(fact["rate_per_s"]), map(milliseconds, (fact["p50_ms"], fact["p99_ms"]))
+        rate = number(fact["rate_per_s"])
+        latencies = map(milliseconds, (fact["p50_ms"], fact["p99_ms"]))
         pause = number(fact["longest_pause_ms"]) if fact["load"] == "kill" else ""
         yield TITLES[fact["load"]], str(fact["callers"]), rate, *latencies, number(fact["commands_per_slot"], 1), pause
 
@@ -200,7 +202,8 @@ def _replacement(result: Result) -> Rows:
 
 
 def _migration(migration: Result, loading: Result) -> Rows:
-    migrated, loaded = migration["facts"][0], loading["facts"][0]
+    migrated = migration["facts"][0]
+    loaded = loading["facts"][0]
     yield "Work", "Seconds", "Slowest call meanwhile, ms"
     yield (
         "Try and convert every row, and rebuild a unique index",

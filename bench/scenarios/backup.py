@@ -137,7 +137,8 @@ async def archive_calls(folder: Path, calls: int) -> None:
 
 async def measure_replays(folder: Path) -> tuple[float, float]:
     """Return the seconds that a restore and the history of one row take on the files of ``archive_calls``."""
-    backup, replayed = folder / "people.backup", ("--archive", folder / "archive", "--state-machine", _PEOPLE)
+    backup = folder / "people.backup"
+    replayed = ("--archive", folder / "archive", "--state-machine", _PEOPLE)
     began_s = trio.current_time()
     await run_replog("restore", backup, tempfile.mkdtemp(dir=folder), "--member", "n1=127.0.0.1:7101", *replayed)
     restored_s = trio.current_time()

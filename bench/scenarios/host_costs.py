@@ -48,7 +48,8 @@ async def measure_busy_host(folder: Path, rounds: int, options: RunOptions) -> l
 
 
 async def _busy_round(cluster: ReplogCluster, client: replog.Client, seconds: float) -> Row:
-    leader, ballot = await cluster.leader(), (await client.status()).ballot
+    leader = await cluster.leader()
+    ballot = (await client.status()).ballot
     alone_per_s = await trio.to_thread.run_sync(compute, seconds)
     idle_ms = await _median_ms(client, seconds)
     report = cluster.folder / f"{leader}.rate"
@@ -71,7 +72,8 @@ async def _busy_round(cluster: ReplogCluster, client: replog.Client, seconds: fl
 
 async def _median_ms(client: replog.Client, seconds: float) -> float:
     """Change three random rows with each command, in an open loop, and return the median latency of all commands."""
-    pacer, latencies_s = Pacer(_COMMANDS_PER_S), []
+    pacer = Pacer(_COMMANDS_PER_S)
+    latencies_s = []
 
     async def call(due_s: float) -> None:
         await client.call(Rows.reverse, random.sample(range(_ROWS), 3))
@@ -115,7 +117,8 @@ async def measure_memory(folder: Path, size_mb: int) -> Row:
 
 
 async def _wait_for_flush(client: replog.Client) -> None:
-    applied, deadline_s = (await client.status()).applied_through, trio.current_time() + _WAIT_S_MAX
+    applied = (await client.status()).applied_through
+    deadline_s = trio.current_time() + _WAIT_S_MAX
     while (await client.status()).durable_through < applied:
         if trio.current_time() > deadline_s:
             raise ChildFailed(f"the node did not flush its state within {_WAIT_S_MAX:.0f} s")

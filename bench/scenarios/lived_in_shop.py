@@ -42,7 +42,9 @@ def lived_in_shop(parent: Path, orders: int, unpaid_percent: int = 10) -> Path:
 
 async def _fill(folder: Path, orders: int, unpaid_percent: int) -> Path:
     """Apply the history on one node and restore its backup three times, which is faster than three applying it."""
-    backup, shop, today = folder / "shop.backup", folder / "shop", int(time.time()) // 86_400
+    backup = folder / "shop.backup"
+    shop = folder / "shop"
+    today = int(time.time()) // 86_400
     batches = history(orders, today, _PASSWORD_HASH, unpaid_share=unpaid_percent / 100)
     async with (
         checked_cluster(replicas=1, state_machine=SHOP_MACHINE, data_dir=folder / "one") as cluster,

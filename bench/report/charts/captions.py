@@ -56,7 +56,8 @@ def _short(version: str) -> str:
 
 def rounds_line(result: Result, *more: str) -> str:
     """Return the caption line with the number and length of the rounds, and how they are aggregated."""
-    count, seconds = result["settings"]["rounds"], f"{result['settings']['seconds']:g} s"
+    count = result["settings"]["rounds"]
+    seconds = f"{result['settings']['seconds']:g} s"
     if count == 1:
         return " · ".join([f"one round of {seconds}", *more])
     return " · ".join([f"{count} rounds of {seconds}: rates and CPU are medians, latencies are pooled", *more])

@@ -118,7 +118,8 @@ def _measured(result: Result, line: Line, key: str) -> list[dict[str, Any]]:
 
 def _draw_line(axes: Axes, points: Sequence[dict[str, Any]], key: str, line: Line, theme: Theme) -> None:
     colour = theme.systems[line[0]]
-    xs, ys = [row["ops_per_s"] for row in points], [row[key] for row in points]
+    xs = [row["ops_per_s"] for row in points]
+    ys = [row[key] for row in points]
     axes.plot(xs, ys, color=colour, marker="o", markersize=5, markeredgecolor=theme.page, **_style(line))
 
 
@@ -157,7 +158,8 @@ def _percentiles(result: Result, theme: Theme) -> Figure:
     title = f"Put latency percentiles, {clients:,} in flight"
     figure, all_axes = new_figure(theme, title, _caption(result), size=(8.4, 5.0))
     axes = all_axes[0][0]
-    ends, seen = [], []
+    ends = []
+    seen = []
     for line in _lines(result):
         latencies = _latencies(result, line, clients)
         if latencies.is_empty:

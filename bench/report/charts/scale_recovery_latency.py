@@ -68,7 +68,8 @@ def _recovery(result: Result, theme: Theme) -> Figure:
     caption = f"{machine_line(result)}\n{result['settings']['value_bytes']}-byte values · {times}"
     figure, grid = new_figure(theme, "Replica recovery time", caption, size=(8.4, 4.8))
     axes = grid[0][0]
-    ends, seen = [], []
+    ends = []
+    seen = []
     for number, (kind, title) in enumerate(_RECOVERIES.items()):
         sizes = sorted({fact["commands"] for fact in facts if fact["kind"] == kind})
         if not sizes:

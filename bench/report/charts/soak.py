@@ -75,7 +75,8 @@ def _kills_in_words(facts: dict[str, Any]) -> str:
 
 
 def _caption(result: Result, facts: dict[str, Any]) -> str:
-    settings, found = result["settings"], facts["summary"]
+    settings = result["settings"]
+    found = facts["summary"]
     states = {True: "all replica states equal", False: "STATES DIFFER", None: "states not compared"}[
         found["states_agree"]
     ]

@@ -170,7 +170,9 @@ def new_figure(
     height += _CAPTION_LINE * max(0, caption.count("\n") + 1 - _CAPTION_LINES) + _LEGEND_LINE * max(0, legend_rows - 1)
     figure = Figure(figsize=(width, height))
     above = 0.52 + (0.26 + _LEGEND_LINE * (legend_rows - 1) if legend else 0)
-    left, top, bottom = 0.16 / width, 1 - above / height, _caption_share(caption, height)
+    left = 0.16 / width
+    top = 1 - above / height
+    bottom = _caption_share(caption, height)
     figure.set_layout_engine(ConstrainedLayoutEngine(rect=(left / 2, bottom, 1 - left, top - bottom)))
     axes = figure.subplots(rows, columns, squeeze=False, **grid)
     figure.text(left, 1 - 0.14 / height, title, ha="left", va="top", fontsize=13.5, fontweight="bold")

@@ -69,7 +69,8 @@ async def serve(config: replog.ReplicaConfig, listener: socket.socket, url: str)
 
 def main() -> None:
     arguments = parse_arguments()
-    host, port = arguments.host, arguments.port
+    host = arguments.host
+    port = arguments.port
     family, address = (socket.AF_INET6, f"[{host}]:{port}") if host.version == 6 else (socket.AF_INET, f"{host}:{port}")
     try:
         listener = socket.create_server((str(host), port), family=family)

@@ -72,7 +72,8 @@ class Keyspace(replog.Part):
 
     def write(self, kv: KeyValue) -> None:
         """Store a new version or a deletion. Its ``mod_revision`` is the newest revision, or starts the next one."""
-        head, revision = self.head(), kv.mod_revision
+        head = self.head()
+        revision = kv.mod_revision
         position = head.change_count if revision == head.revision else 0
         if position >= CHANGES_MAX:
             raise errors.unsupported(f"changing more than {CHANGES_MAX} keys in one request")
@@ -115,7 +116,9 @@ class Keyspace(replog.Part):
         head = self.head()
         if start < head.compacted:
             return WatchResponse(watch_id=watch.watch_id, canceled=True, compact_revision=head.compacted)
-        events, size_bytes, through = list[Event](), 0, head.revision
+        events = list[Event]()
+        size_bytes = 0
+        through = head.revision
         for count, ((revision, position), key) in enumerate(self.changes.scan(start=(start,))):
             if position == 0 and (count >= PAGE_CHANGES or size_bytes >= PAGE_BYTES):
                 through = revision - 1

@@ -34,7 +34,8 @@ def parse(body: bytes, kind: type[_M]) -> list[_M]:
         raise EtcdError(*TOO_LARGE)
     messages = []
     try:
-        text, position = body.decode().strip(), 0
+        text = body.decode().strip()
+        position = 0
         while position < len(text):
             document, position = json.JSONDecoder().raw_decode(text, position)
             messages.append(_decode(document, kind, "request", 0))

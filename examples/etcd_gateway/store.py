@@ -190,7 +190,8 @@ class Store(replog.Service):
             raise EtcdError(*errors.TTL_TOO_LARGE)
         if request.id in self.leases:
             raise EtcdError(*errors.LEASE_EXISTS)
-        lease_id, ttl_s = request.id or self._unused_lease_id(), max(request.ttl, TTL_MIN_S)
+        lease_id = request.id or self._unused_lease_id()
+        ttl_s = max(request.ttl, TTL_MIN_S)
         self._renew(lease_id, Lease(ttl_s, self.now))
         return m.LeaseResponse(self.keys.header(), lease_id, ttl_s)
 
@@ -255,7 +256,8 @@ class Store(replog.Service):
         """Add a key to its lease's totals, or subtract it. A lease never gets more than one revision may delete."""
         if kv.lease:
             lease = self.leases[kv.lease]
-            key_count, size_bytes = lease.key_count + sign, lease.size_bytes + sign * size_of(kv)
+            key_count = lease.key_count + sign
+            size_bytes = lease.size_bytes + sign * size_of(kv)
             if key_count > CHANGES_MAX or size_bytes > CHANGED_BYTES_MAX:
                 raise errors.unsupported(f"more than {CHANGES_MAX} keys or {CHANGED_BYTES_MAX // MIB} MiB in one lease")
             self.leases[kv.lease] = replace(lease, key_count=key_count, size_bytes=size_bytes)

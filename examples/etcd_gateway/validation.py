@@ -52,7 +52,8 @@ def _check_fields(request: Operation, operations_max: int) -> None:
 
 def _check_overlaps(branch: Sequence[RequestOp]) -> None:
     """Reject a branch that could put a key and also put or delete it elsewhere. A revision changes a key only once."""
-    puts, deletes = set[bytes](), list[DeleteRequest]()
+    puts = set[bytes]()
+    deletes = list[DeleteRequest]()
     for op in branch:
         if op.request_txn:
             _check_overlaps(op.request_txn.success)

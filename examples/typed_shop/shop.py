@@ -77,7 +77,8 @@ class OutOfStock(replog.Rejected):
 
     def __init__(self, sku: str, in_stock: int) -> None:
         super().__init__(sku, in_stock)
-        self.sku, self.in_stock = sku, in_stock
+        self.sku = sku
+        self.in_stock = in_stock
 
 
 class OrderClosed(replog.Rejected):
@@ -222,7 +223,8 @@ class Shop(replog.Service):
 
     def _count_sale(self, order: Order, sign: int) -> None:
         assert order.sold_on is not None
-        day, units = self.sales.get(order.sold_on, Sales()), sign * sum(order.units.values())
+        day = self.sales.get(order.sold_on, Sales())
+        units = sign * sum(order.units.values())
         self.sales[order.sold_on] = Sales(day.orders + sign, day.units + units, day.cents + sign * order.total_cents)
 
     # --- reports ---

@@ -46,7 +46,8 @@ def test_an_order_that_cannot_be_shipped_is_refunded(shop: Sandbox) -> None:
 
 
 def test_a_payment_outlasts_an_outage_of_the_bank(shop: Sandbox) -> None:
-    order_id, bank = shop.call(Shop.place_order, "ann", {"mug": 1}), Bank(is_down=True)
+    order_id = shop.call(Shop.place_order, "ann", {"mug": 1})
+    bank = Bank(is_down=True)
     shop.call(Shop.pay, order_id)
     run_workers(shop, bank, timedelta(minutes=5))
     assert shop.call(Shop.order, order_id).state == "paying"
@@ -63,7 +64,8 @@ def test_an_order_that_cannot_be_filled_reserves_nothing(shop: Sandbox) -> None:
 
 
 def test_only_an_unpaid_order_expires(shop: Sandbox) -> None:
-    unpaid, paid = shop.call(Shop.place_order, "ann", {"tea": 5}), shop.call(Shop.place_order, "bob", {"tea": 1})
+    unpaid = shop.call(Shop.place_order, "ann", {"tea": 5})
+    paid = shop.call(Shop.place_order, "bob", {"tea": 1})
     shop.advance(PAYMENT_PERIOD - timedelta(seconds=1))
     shop.call(Shop.pay, paid)
     shop.advance(timedelta(seconds=1))

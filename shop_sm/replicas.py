@@ -85,7 +85,8 @@ async def survey_replicas(log: Client, timeout_s: float) -> Survey:
             found["older"].append(name)
         except ReplogError as error:
             found["silent"].append(name)
-            found["hanging"] += [name] * (HANGS in str(error))
+            if HANGS in str(error):
+                found["hanging"].append(name)
 
     async with anyio.create_task_group() as tasks:
         for name, address in members.addresses.items():

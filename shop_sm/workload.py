@@ -169,7 +169,8 @@ def of_version_2(random: random_module.Random, client: int, number: int, older: 
 
     Until version 2 is activated, the shop refuses the whole batch.
     """
-    name, customer = f"#{client}-{number}", customer_of(client)
+    name = f"#{client}-{number}"
+    customer = customer_of(client)
     lines = [ImportedLine("tea", 2, 199), ImportedLine("OLD 1/2", 1, 50)]
     imported = ImportOrder(
         name, random.choice([customer, "", "old"]), lines, "USD", 10**12, status=Status(number // 2 % 8)
@@ -195,7 +196,8 @@ def of_version_2(random: random_module.Random, client: int, number: int, older: 
 
 def of_version_3(random: random_module.Random, client: int, number: int) -> list[SingleCommand]:
     """Return commands that replace one of a few imported orders, with another day, status or customer, and use it."""
-    name, lines = f"#replaced-{random.randrange(6)}", [ImportedLine("tea", 1 + client, number)]
+    name = f"#replaced-{random.randrange(6)}"
+    lines = [ImportedLine("tea", 1 + client, number)]
     placed_ms = 10**12 + random.randrange(2) * 86_400_000
     status = random.choice(list(Status))
     order = ImportOrder(name, random.choice(["", "old"]), lines, "USD", placed_ms, status=status)
@@ -232,7 +234,8 @@ def customer_of(client: int) -> str:
 def order_of(client: int, number: int) -> PlaceOrder:
     """Build an order of one to three lines from ``client`` and ``number`` alone, so any client can reconstruct it."""
     first = client + number
-    skus = [SKUS[(first + offset) % len(SKUS)] for offset in range(1 + number % 3)]
+    line_count = 1 + number % 3
+    skus = [SKUS[(first + offset) % len(SKUS)] for offset in range(line_count)]
     lines = [Wanted(sku, 1 + (number + offset) % 4) for offset, sku in enumerate(skus)]
     return PlaceOrder(f"o-{client}-{number}", customer_of(client), lines, 0, PAY_WITHIN_MS)
 

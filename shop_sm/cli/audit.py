@@ -173,5 +173,13 @@ async def audit_all(endpoints: Sequence[str], timeout_s: float) -> Outcome:
 async def _wait_for_one_slot(replicas: Sequence[LogReplica]) -> None:
     """Give the followers a moment to apply the latest write, so that the replicas of an idle shop can be compared."""
     with anyio.move_on_after(CATCH_UP_S), suppress(ReplogError):  # the audit itself reports a replica that fails
-        while len({(await replica.read(encode_query(CommandsQuery())))[1] for replica in replicas}) > 1:  # noqa: ASYNC110
+        while len(await _applied_slots(replicas)) > 1:  # noqa: ASYNC110
             await anyio.sleep(_PAUSE_S)
+
+
+async def _applied_slots(replicas: Sequence[LogReplica]) -> set[int]:
+    slots: set[int] = set()
+    for replica in replicas:
+        _, slot = await replica.read(encode_query(CommandsQuery()))
+        slots.add(slot)
+    return slots

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 RESTART_AFTER_S = 2.0
 POLL_INTERVAL_S = 0.5
 STARTUP_POLL_INTERVAL_S = 0.05
-MERCHANT, PASSWORD = "merchant", "tea-and-clay"
+MERCHANT = "merchant"
+PASSWORD = "tea-and-clay"
 
 
 def dev(

@@ -69,7 +69,8 @@ class ProgressBar:
             self._name = name
             self._done = 0
             self._bar.reset(self._task, description=name, total=self.total)
-        before, self._done = self._done, self._done + count
+        before = self._done
+        self._done += count
         if before // REDRAWN_EVERY != self._done // REDRAWN_EVERY:
             self._bar.update(self._task, completed=self._done)
         if self._bar.disable and before // REPORTED_EVERY != self._done // REPORTED_EVERY:
@@ -88,16 +89,20 @@ def product_sums(stocked: Iterable[tuple[ProductAnswer | PutProduct, int]]) -> S
     count = units = 0
     values: Counter[str] = Counter()
     for product, stock in stocked:
-        count, units = count + 1, units + stock
+        count += 1
+        units += stock
         values[product.currency] += stock * product.price_minor
     worth = " and ".join(format_money(minor, currency) for currency, minor in sorted(values.items()))
     currencies = [{"currency": currency, "value_minor": minor} for currency, minor in sorted(values.items())]
-    sentence = f"{counted(count, 'product')}, {counted(units, 'unit')} in stock" + (worth and f" worth {worth}")
+    sentence = f"{counted(count, 'product')}, {counted(units, 'unit')} in stock"
+    if worth:
+        sentence += f" worth {worth}"
     return Summary([sentence], {"products": count, "units": units, "currencies": currencies})
 
 
 def order_sums(tally: Tally) -> Summary:
-    count, statuses = tally.statuses.total(), sorted(tally.statuses.items())
+    count = tally.statuses.total()
+    statuses = sorted(tally.statuses.items())
     first_day, last_day = (day_text(pick(tally.days)) if count else None for pick in (min, max))
     sentences = [f"{counted(count, 'order')} of {counted(len(tally.customers), 'customer')}"]
     if count:

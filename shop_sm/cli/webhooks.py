@@ -84,10 +84,17 @@ def webhooks(
 
 def parse_replay(text: str) -> tuple[int, int | None] | None:
     """Parse ``--replay`` into its first and last event, where None is the newest. Return None for ``failed``."""
+    invalid = f"--replay must be `failed` or event numbers such as 17, 17-20 or 17-, not {text!r}"
     found = REPLAY.fullmatch(text)
-    if found is None or (found[3] and int(found[3]) < int(found[1])):
-        raise ConfigError(f"--replay must be `failed` or event numbers such as 17, 17-20 or 17-, not {text!r}")
-    if found[1] is None:
+    if found is None:
+        raise ConfigError(invalid)
+    first, range_suffix, last = found.groups()
+    if first is None:
         return None
-    last = found[3] if found[2] else found[1]
-    return int(found[1]), int(last) if last else None
+    if not range_suffix:
+        return int(first), int(first)
+    if not last:
+        return int(first), None
+    if int(last) < int(first):
+        raise ConfigError(invalid)
+    return int(first), int(last)

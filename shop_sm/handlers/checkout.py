@@ -123,13 +123,21 @@ def check_out(state: State, command: CheckOut, context: CommandContext) -> Singl
     order = orders.new_order(plain, basket, context)
     is_large = command.keeps_terms and shipping_minor < terms.shipping_minor
     if terms.tax_ppm or shipping_minor or command.ship_to or is_large or command.keeps_names:
-        kind = NamedOrder if command.keeps_names else LargeOrder if is_large else ChargedOrder
+        kind: type[ChargedOrder]
+        if command.keeps_names:
+            kind = NamedOrder
+        elif is_large:
+            kind = LargeOrder
+        else:
+            kind = ChargedOrder
         order = records.as_record(kind, order)
         order.tax_ppm = terms.tax_ppm
         order.shipping_minor = shipping_minor
-        order.total_minor, order.ship_to = total_minor, command.ship_to
+        order.total_minor = total_minor
+        order.ship_to = command.ship_to
         if isinstance(order, LargeOrder) and is_large:
-            order.free_from_minor, order.full_shipping_minor = terms.free_from_minor, terms.shipping_minor
+            order.free_from_minor = terms.free_from_minor
+            order.full_shipping_minor = terms.shipping_minor
         if isinstance(order, NamedOrder):
             order.names = [product.name for product in basket.products.values()]
     result = orders.enter_order(state, command.order, order, basket, context)

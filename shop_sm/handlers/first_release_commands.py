@@ -121,7 +121,8 @@ def _pay_order(state: State, command: PayOrder, context: CommandContext) -> None
     if context.now_ms >= order.placed_ms + order.pay_within_ms:
         orders.move(state, command.order, order, Status.EXPIRED, context)
     elif orders.money_of_day(state, order) + order.total_minor <= DAY_MINOR_MAX:
-        order.payment, order.paid_ms = command.reference, context.now_ms
+        order.payment = command.reference
+        order.paid_ms = context.now_ms
         orders.move(state, command.order, order, Status.PAID, context)
 
 
@@ -140,8 +141,10 @@ def _put_product(state: State, command: PutProduct) -> None:
         product = Product("", "", 0, "", revision=0)
     elif catalogue.is_same_product(product, command):
         return
-    product.name, product.picture_url = command.name, command.picture_url
-    product.price_minor, product.currency = command.price_minor, command.currency
+    product.name = command.name
+    product.picture_url = command.picture_url
+    product.price_minor = command.price_minor
+    product.currency = command.currency
     product.is_withdrawn = False
     product.revision += 1
     state.put(keys.PRODUCT + command.sku.encode(), records.encode(product))

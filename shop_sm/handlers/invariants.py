@@ -149,7 +149,8 @@ def check_customer(view: StateView, key: bytes, value: bytes, books: Books) -> I
     customer = records.decode_customer(value)
     books.book("customer count", b"", 1)  # S9
     if value == records.FORGOTTEN_CUSTOMER:
-        if view.get(keys.LOGIN + key[1:]) or view.get(keys.CART + key[1:]):  # S16
+        login = view.get(keys.LOGIN + key[1:])
+        if login or view.get(keys.CART + key[1:]):  # S16
             yield f"customer {key[1:].decode()} was forgotten, but has a login or a cart"
     elif view.get(keys.NAME + customer.name.encode()) != key[1:]:  # S8
         yield f"customer {key[1:].decode()}: the name index entry for {customer.name!r} does not point to this customer"

@@ -80,7 +80,11 @@ class OrderRun:
                 return None
             if sku in products:
                 key, product = products[sku]
-            elif may_be_stored(sku) and (stored := self._store.get(key := keys.PRODUCT + sku.encode())):
+            elif may_be_stored(sku):
+                key = keys.PRODUCT + sku.encode()
+                stored = self._store.get(key)
+                if not stored:
+                    return None
                 product = decode_product(stored)
                 products[sku] = key, product
             else:

@@ -121,7 +121,9 @@ def find_customer(view: StateView, query: CustomerQuery | LoginQuery) -> Custome
     """Find a customer by ID or, if the ID is empty, by name."""
     customer = query.customer
     if not customer and check_name(query.name) is None:
-        customer = (view.get(keys.NAME + query.name.encode()) or view.get(login_name_key(query.name), b"")).decode()
+        by_exact_name = view.get(keys.NAME + query.name.encode())
+        customer_id = by_exact_name or view.get(login_name_key(query.name), b"")
+        customer = customer_id.decode()
     stored = view.get(keys.CUSTOMER + customer.encode()) if may_be_stored(customer) else None
     if stored is None:
         return NotFound("customer", short(query.customer or query.name))

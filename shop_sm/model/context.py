@@ -76,7 +76,12 @@ class CommandContext(msgspec.Struct, gc=False):
 def load_context(state: StateView, time_ms: int, version: int = 1) -> CommandContext:
     """Load the values that all command handlers share, clamping the command's timestamp to what keys can encode."""
     stored = state.get(keys.MOMENT) or keys.NEVER_DUE
-    now_ms = 0 if time_ms < 0 else LOG_TIME_MS_MAX if time_ms > LOG_TIME_MS_MAX else time_ms  # faster than min and max
+    if time_ms < 0:  # faster than min and max
+        now_ms = 0
+    elif time_ms > LOG_TIME_MS_MAX:
+        now_ms = LOG_TIME_MS_MAX
+    else:
+        now_ms = time_ms
     size = keys.DUE_BYTES
     if len(stored) < 2 * size:
         return CommandContext(now_ms, stored[:size], 0, b"", stored, version, stored[size:])

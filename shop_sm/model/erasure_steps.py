@@ -14,7 +14,9 @@ async def forget_in_steps(run: Callable[[ForgetCustomer], Awaitable[SingleResult
     kept = 0
     cursor = b""
     while isinstance(step := await run(ForgetCustomer(customer, cursor)), CustomerForgotten):
-        removed, kept, cursor = removed + step.addresses_removed, kept + step.addresses_kept, step.next_cursor
+        removed += step.addresses_removed
+        kept += step.addresses_kept
+        cursor = step.next_cursor
         if not cursor:
             return CustomerForgotten(customer, removed, kept)
     return step

@@ -19,7 +19,11 @@ PPM = TAX_PPM_MAX
 def tax_minor(amount_minor: int, tax_ppm: int) -> int:
     """Return the tax on an amount in minor units, rounded half to even."""
     whole, rest = divmod(amount_minor * tax_ppm, PPM)
-    return whole + (2 * rest > PPM or (2 * rest == PPM and whole % 2))
+    if 2 * rest > PPM:
+        return whole + 1
+    if 2 * rest == PPM and whole % 2:  # a tie goes to the even neighbour
+        return whole + 1
+    return whole
 
 
 def with_tax(amount_minor: int, tax_ppm: int) -> int:

@@ -68,5 +68,6 @@ def refund_command(order: OrderAnswer) -> str:
     words = ["shop", "order", "refund", order.order]
     if order.status not in CANCELLED_WHOLE:
         for part in order.cancellations:
-            words += ["--for", part.reference] * (part.is_owed and not part.refunded_ms)
+            if part.is_owed and not part.refunded_ms:
+                words += ["--for", part.reference]
     return shlex.join([*words, "--amount", format_amount(order.owed_minor, order.currency)])

@@ -225,7 +225,9 @@ class Import:
         """
         units = sum(line.quantity for line in order.lines)
         stored = (order.customer, order.booked_day, units, sum(line.total_minor for line in order.lines))
-        read = purchase and (customer_id(purchase.customer), purchase.day, purchase.units, purchase.cents)
+        read = None
+        if purchase is not None:
+            read = (customer_id(purchase.customer), purchase.day, purchase.units, purchase.cents)
         if read == stored:
             return ""
         return f"the file has {described(*read) if read else 'no order'}, but {order.order} has {described(*stored)}"

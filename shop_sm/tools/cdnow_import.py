@@ -88,7 +88,8 @@ class Loader:
         missing = await self._compare()
         progress.resumed_at = progress.done = progress.total - len(missing)
         if missing and not progress.differences.count:
-            self._as_history = self._as_history and await self._sender.retried(self._sender.shop.has_version_2)
+            if self._as_history:
+                self._as_history = await self._sender.retried(self._sender.shop.has_version_2)
             if not self._as_history:
                 await self._load_catalogue()
             await self._run_all("customers", self._import.customers())
@@ -105,7 +106,8 @@ class Loader:
         def collect(_line: int, order: OrderAnswer) -> None:
             if order.imported_status is None:
                 skus.update(dict.fromkeys(line.sku for line in order.lines))
-                steps.extend([ShipOrder(order.order), DeliverOrder(order.order)] * (order.status is Status.PAID))
+                if order.status is Status.PAID:
+                    steps.extend([ShipOrder(order.order), DeliverOrder(order.order)])
 
         await self._visit(collect)
         for batch in batches([*steps, *map(WithdrawProduct, skus)]):

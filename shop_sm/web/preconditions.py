@@ -48,7 +48,9 @@ def check_preconditions(
 
 
 def _matches(condition: bytes, etag: bytes | None) -> bool:
-    return etag is not None and (condition.strip() == b"*" or etag in ETAG.findall(condition))
+    if etag is None:
+        return False
+    return condition.strip() == b"*" or etag in ETAG.findall(condition)
 
 
 def required_revision(headers: Headers, etag: bytes | None, code: str) -> int:

@@ -15,7 +15,8 @@ def segment(name: str) -> str:
 
 def path_of(scope: Scope) -> str:
     """Return a request's path with every segment escaped in the same way as by ``segment``."""
-    return "/".join(segment(unquote(part)) for part in scope["raw_path"].decode("latin-1").split("/"))
+    parts = scope["raw_path"].decode("latin-1").split("/")
+    return "/".join(segment(unquote(part)) for part in parts)
 
 
 class SegmentRoute(Route):

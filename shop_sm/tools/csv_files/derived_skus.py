@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 
 import attrs
@@ -51,6 +51,10 @@ class Variant:
     sku: str = ""
 
 
+Choices = list[tuple[Variant, list[ProductAnswer]]]
+"""Each variant of a file, with the shop's products that it may be."""
+
+
 def is_named(product: ProductAnswer, row: Row) -> bool:
     return product.name == shortened(read_text(row["name"]), NAME_BYTES_MAX)
 
@@ -69,7 +73,7 @@ def option_values(row: Row, reader: Reader, catalogue: Catalogue) -> list[str]:
         return written
     stated = catalogue.get(reader.quiet_sku(row.get("sku", "")))
     for values in (written, whole):
-        is_stated = stated and stated.name.endswith(f" - {' / '.join(values)}")
+        is_stated = stated is not None and stated.name.endswith(f" - {' / '.join(values)}")
         if is_stated or derived_id(" ".join([row["handle"], *values])) in catalogue:
             return values
     return whole if row.get("stock", "").endswith(".0") else written
@@ -77,15 +81,8 @@ def option_values(row: Row, reader: Reader, catalogue: Catalogue) -> list[str]:
 
 def with_variant_skus(variants: list[Variant], reader: Reader, catalogue: Catalogue) -> Iterator[tuple[int, Row]]:
     """Give each variant the SKU that it has in the shop. Of new variants that share a SKU, the first gets it."""
-    in_file = {sku for one in variants for sku in (one.stated, one.slug)}
-    others = {known.name: known for known in catalogue.values() if known.sku not in in_file}
-    uses = Counter(one.stated for one in variants if one.stated)
-    choices = [(one, earlier_products(one, catalogue, others, uses)) for one in variants]
-    taken: set[str] = set()
-    match(choices, taken, lambda one, known: known.name.endswith(one.options))
-    match(choices, taken, lambda one, known: is_named(known, one.row))
-    match(choices, taken, lambda one, known: True)
-    match(choices, taken, lambda one, known: not known.is_withdrawn and (known.on_hand > 0 or known.sku == one.stated))
+    choices = with_earlier_products(variants, catalogue)
+    taken = match_certain_variants(choices)
     sources = Counter(one.source for one in variants)  # only their order distinguishes rows with one source
     unmatched = {sku for sku, known in catalogue.items() if not (sku in taken or known.is_withdrawn)}
     titles = Counter(title_of(catalogue[sku]) for sku in unmatched)
@@ -93,18 +90,46 @@ def with_variant_skus(variants: list[Variant], reader: Reader, catalogue: Catalo
         with reader.reading(one.line):
             if not one.sku:
                 unclear = [known.sku for known in products if known.sku in unmatched and sources[one.source] == 1]
-                free = (sku for sku in (*unclear, one.stated, one.slug) if sku and sku not in taken)
-                one.sku = next(free, "") or with_digest(one.slug, one.source)
+                one.sku = first_free_sku(one, unclear, taken)
                 taken.add(one.sku)
                 doubt = f"this variant may be the shop's {' or '.join(unclear)}"
-                if one.sku not in catalogue and any(titles[title_of(catalogue[sku])] > 1 for sku in unclear):
+                unclear_titles = (title_of(catalogue[sku]) for sku in unclear)
+                if one.sku not in catalogue and any(titles[title] > 1 for title in unclear_titles):
                     raise ValueError(f"{doubt}; {ASK_FOR_SKUS}")  # a new product would double an unmatched variant
                 if unclear:
                     reader.note(f"{doubt}, and is imported as {one.sku}; if it is on sale twice, withdraw the other")
-            if one.sku != one.stated:
+            if one.sku == one.stated:
+                yield one.line, one.row
+            else:
                 why = "this variant has shared or lacked its SKU" if one.stated else "no SKU"
                 reader.note(f"{why}, so one is derived from the handle and the options")
-            yield one.line, one.row if one.sku == one.stated else one.row | {"sku": one.sku}
+                yield one.line, one.row | {"sku": one.sku}
+
+
+def with_earlier_products(variants: list[Variant], catalogue: Catalogue) -> Choices:
+    """Pair each variant with the shop's products that it may be."""
+    in_file = {sku for one in variants for sku in (one.stated, one.slug)}
+    others = {known.name: known for known in catalogue.values() if known.sku not in in_file}
+    uses = Counter(one.stated for one in variants if one.stated)
+    return [(one, earlier_products(one, catalogue, others, uses)) for one in variants]
+
+
+def match_certain_variants(choices: Choices) -> set[str]:
+    """Set the SKU of each variant that only one product fits, by four tests in turn. Return the SKUs that are taken."""
+    taken: set[str] = set()
+    match(choices, taken, lambda one, known: known.name.endswith(one.options))
+    match(choices, taken, lambda one, known: is_named(known, one.row))
+    match(choices, taken, lambda one, known: True)
+    match(choices, taken, lambda one, known: not known.is_withdrawn and (known.on_hand > 0 or known.sku == one.stated))
+    return taken
+
+
+def first_free_sku(one: Variant, unclear: list[str], taken: Set[str]) -> str:
+    """Choose a SKU for an unmatched variant: that of a product which it may be, the file's, or a derived one."""
+    for sku in (*unclear, one.stated, one.slug):
+        if sku and sku not in taken:
+            return sku
+    return with_digest(one.slug, one.source)
 
 
 def earlier_products(one: Variant, catalogue: Catalogue, others: Catalogue, uses: Counter[str]) -> list[ProductAnswer]:
@@ -122,9 +147,7 @@ def earlier_products(one: Variant, catalogue: Catalogue, others: Catalogue, uses
     return [known for known in dict.fromkeys((stated, derived)) if known]
 
 
-def match(
-    choices: list[tuple[Variant, list[ProductAnswer]]], taken: set[str], fits: Callable[[Variant, ProductAnswer], bool]
-) -> None:
+def match(choices: Choices, taken: set[str], fits: Callable[[Variant, ProductAnswer], bool]) -> None:
     """Match by elimination: a variant gets the only free product that fits it, unless another variant needs it too."""
     while True:
         claims: dict[str, list[Variant]] = {}
@@ -145,42 +168,84 @@ def with_listing_skus(rows: Rows, reader: Reader, catalogue: Catalogue) -> Itera
         yield from rows
         return
     stated = {reader.quiet_sku(row["sku"]) for _, row in rows}
-    others = {known.name: known.sku for known in catalogue.values() if known.sku not in stated}
-    names = Counter(read_text(row["name"]) for _, row in rows if not row["sku"])
-    new_names = Counter(read_text(row["name"]) for _, row in rows if reader.quiet_sku(row["sku"]) not in catalogue)
+    others = unstated_skus_by_name(catalogue, stated)
+    names = count_names(row for _, row in rows if not row["sku"])
+    new_names = count_names(row for _, row in rows if reader.quiet_sku(row["sku"]) not in catalogue)
     slugs = Counter(map(derived_id, names))
     for line, row in rows:
         with reader.reading(line):
             name = read_text(row["name"])
             slug = derived_id(name)
-            forms = (with_digest(slug, name), slug)
-            known = [catalogue[sku] for sku in forms if sku in catalogue and sku not in stated]
-            own = next((one.sku for one in known if is_named(one, row) or one.sku != slug), "")
+            slug_with_digest = with_digest(slug, name)
+            known = unstated_products([slug_with_digest, slug], catalogue, stated)
+            own = own_sku(row, slug, known)
             if row["sku"] or not name:
                 yield line, row
                 continue
             if is_total(row, rows, reader, are_skus_usual=len(stated) - 1 > len(names)):
                 raise ValueError("sku is empty, and the row looks like a total; delete it, or fill in a SKU")
-            if (new_names if own else names)[name] > 1:
+            rival_names = new_names if own else names
+            if rival_names[name] > 1:
                 raise ValueError(f"this row has no SKU, and another row has the name {name!r}; {ASK_FOR_SKUS}")
-            similar = others.get(name) or next((one.sku for one in known if one.name not in names), "")
+            similar = similar_sku(name, others, known, names)
             if similar and not own:
                 raise ValueError(f"this row has no SKU, and may be the shop's {similar}; {ASK_FOR_SKUS}")
             reader.note("no SKU, so one is derived from the name; put it in the file before you rename the product")
-            yield line, row | {"sku": own or (forms[0] if slugs[slug] > 1 or slug in stated else slug)}
+            is_slug_shared = slugs[slug] > 1 or slug in stated
+            new_sku = slug_with_digest if is_slug_shared else slug
+            yield line, row | {"sku": own or new_sku}
+
+
+def count_names(rows: Iterable[Row]) -> Counter[str]:
+    return Counter(read_text(row["name"]) for row in rows)
+
+
+def unstated_skus_by_name(catalogue: Catalogue, stated: Set[str]) -> dict[str, str]:
+    """Return the SKUs of the shop's products that no row of the file states, by the product's name."""
+    return {known.name: known.sku for known in catalogue.values() if known.sku not in stated}
+
+
+def unstated_products(skus: list[str], catalogue: Catalogue, stated: Set[str]) -> list[ProductAnswer]:
+    """Return the shop's products with one of ``skus``, unless a row of the file states that SKU."""
+    return [catalogue[sku] for sku in skus if sku in catalogue and sku not in stated]
+
+
+def own_sku(row: Row, slug: str, known: list[ProductAnswer]) -> str:
+    """Return the SKU that an earlier import derived for a row, or an empty string.
+
+    A SKU with a digest identifies the name. Several names can have one ``slug``, so there the name must match too.
+    """
+    for product in known:
+        if is_named(product, row) or product.sku != slug:
+            return product.sku
+    return ""
+
+
+def similar_sku(name: str, others: Mapping[str, str], known: list[ProductAnswer], names: Counter[str]) -> str:
+    """Return the SKU of a product that a row may be, or an empty string.
+
+    That is a product of ``others`` with the row's name, or else one of ``known`` whose name is not among ``names``.
+    """
+    return others.get(name) or next((one.sku for one in known if one.name not in names), "")
 
 
 def is_total(row: Row, rows: Rows, reader: Reader, *, are_skus_usual: bool) -> bool:
     """Return whether a row is labelled as a total, or has several signs of one, such as adding up the others."""
     name = keyword(row["name"])
     is_sum = []
-    for field in ("price", "stock") if row is rows[-1][1] and len(rows) > 2 else ():
+    is_last_of_several = row is rows[-1][1] and len(rows) > 2
+    for field in ("price", "stock") if is_last_of_several else ():
         with suppress(ValueError):  # a missing or invalid number
             parts = [reader.notation.number(field, one[field]) for _, one in rows[:-1] if one.get(field)]
             is_sum.append(0 < reader.notation.number(field, row.get(field, "")) == sum(parts))
     has_word = re.search(TOTAL, name) is not None
-    is_sparse = are_skus_usual or (not row.get("currency") and bool(rows[0][1].get("currency")))
-    return bool(TOTAL_LABEL.fullmatch(name)) or sum(is_sum) + has_word + is_sparse > 1 + bool(row.get("currency"))
+    has_currency = bool(row.get("currency"))
+    _, first_row = rows[0]
+    lacks_currency = not has_currency and bool(first_row.get("currency"))
+    is_sparse = are_skus_usual or lacks_currency
+    signs = sum(is_sum) + has_word + is_sparse
+    signs_needed = 3 if has_currency else 2
+    return bool(TOTAL_LABEL.fullmatch(name)) or signs >= signs_needed
 
 
 def with_post_skus(rows: Rows, reader: Reader, catalogue: Catalogue, stated: Set[str]) -> Iterator[tuple[int, Row]]:
@@ -197,7 +262,8 @@ def with_post_skus(rows: Rows, reader: Reader, catalogue: Catalogue, stated: Set
         for line, row in rows
         if not row["sku"] and skus[line] not in catalogue and row["id"] in by_ending
     }
-    is_same_site = all(renamed.values()) or any(sku in catalogue for sku in skus.values())
+    has_known_sku = any(sku in catalogue for sku in skus.values())
+    is_same_site = all(renamed.values()) or has_known_sku
     for line, row in rows:
         if is_same_site and renamed.get(line):
             skus[line] = renamed[line]
@@ -213,9 +279,12 @@ def with_post_skus(rows: Rows, reader: Reader, catalogue: Catalogue, stated: Set
 
 def is_renamed(known: ProductAnswer, row: Row, reader: Reader) -> bool:
     """Return whether a product whose SKU ends with the row's ID is the row's. A word or the price must match too."""
-    is_alike = any(word in known.name.casefold() for word in re.findall(r"\w{3,}", row["name"].casefold()))
+    words = re.findall(r"\w{3,}", row["name"].casefold())
+    is_alike = any(word in known.name.casefold() for word in words)
     with suppress(ValueError, FileError):  # an invalid or ambiguous price, or one in another currency
         is_alike |= (
             reader.notation.money("price", row["sale_price"] or row["price"], known.currency) == known.price_minor
         )
-    return known.name == row["name"] or (is_alike and known.sku == derived_id(f"{known.name} {row['id']}"))
+    if known.name == row["name"]:
+        return True
+    return is_alike and known.sku == derived_id(f"{known.name} {row['id']}")

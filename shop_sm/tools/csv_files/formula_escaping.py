@@ -34,7 +34,9 @@ NO_VALUE = ("", "null", "nan", "n/a", "#n/a", "none")
 
 def clean(text: str) -> str:
     """Return text as one line in composed form, with single spaces and without control characters."""
-    return " ".join((text if text.isascii() and text.isprintable() else CONTROL.sub(" ", normalize_text(text))).split())
+    if not (text.isascii() and text.isprintable()):
+        text = CONTROL.sub(" ", normalize_text(text))
+    return " ".join(text.split())
 
 
 @functools.lru_cache(CACHED_TEXTS_MAX)
@@ -101,7 +103,8 @@ def derived_id(text: str) -> str:
 
 
 def with_digest(slug: str, text: str) -> str:
-    return f"{slug[: IDENTIFIER_CHARS_MAX - 13]}-{hashlib.sha256(text.encode()).hexdigest()[:12]}".lstrip("-")
+    digest = hashlib.sha256(text.encode()).hexdigest()[:12]
+    return f"{slug[: IDENTIFIER_CHARS_MAX - 13]}-{digest}".lstrip("-")
 
 
 def customer_id(text: str) -> str:

@@ -32,7 +32,10 @@ class LineMessages:
 
     def texts(self) -> list[str]:
         more = self.count - len(self._kept)
-        return [f"line {line}: {text}" for line, text in self._kept] + [f"and {more:,} more"] * bool(more)
+        texts = [f"line {line}: {text}" for line, text in self._kept]
+        if more:
+            texts.append(f"and {more:,} more")
+        return texts
 
 
 class Findings:

@@ -174,7 +174,10 @@ class Endpoint:
         try:
             sent = headers_of(scope)
             reply = await self._reply(scope, receive, sent)
-            status, headers, body, kind = self._operation.status, list(reply.headers), encode(reply.value), JSON
+            status = self._operation.status
+            headers = list(reply.headers)
+            body = encode(reply.value)
+            kind = JSON
             if self._operation.method == "GET":
                 etag = reply.etag or etag_for(body)
                 headers.append((b"etag", etag))
@@ -184,7 +187,9 @@ class Endpoint:
                 headers.append((b"etag", reply.etag))
         except HANDLED_ERRORS as error:
             problem = problem_of(error)
-            status, headers, body = problem.status, problem.headers(), encode(problem.document())
+            status = problem.status
+            headers = problem.headers()
+            body = encode(problem.document())
             kind = PROBLEM_JSON
         if status == 304:
             body = b""  # no Content-Length: clients would take it for the resource's length

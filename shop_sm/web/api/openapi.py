@@ -68,8 +68,15 @@ def describe(operations: Iterable[Operation], version: str) -> dict[str, Any]:
 def _operation(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
     is_read = operation.method == "GET"
     has_etag = is_read or operation.is_conditional
-    accepted = ["Prefer"] + ["Idempotency-Key"] * operation.is_once + ["If-Match", "If-None-Match"] * has_etag
-    returned = ["Location"] * operation.is_once + ["ETag"] * (has_etag and operation.method != "DELETE")
+    accepted = ["Prefer"]
+    returned = []
+    if operation.is_once:
+        accepted.append("Idempotency-Key")
+        returned.append("Location")
+    if has_etag:
+        accepted += ["If-Match", "If-None-Match"]
+    if has_etag and operation.method != "DELETE":
+        returned.append("ETag")
     done = _response("Success", returned) | {"content": _content("application/json", operation.answer)}
     found: dict[str, Any] = {
         "operationId": operation.act.__name__,

@@ -86,7 +86,8 @@ async def main_currency(view: View, totals: answers.Totals, shown: list[answers.
     on_sale = on_sale or (await search_products(view, "", "", ROWS_A_PAGE, is_public=True))[0]
     drafts = [] if on_sale else (await view.ask(queries.ProductsQuery(), answers.ProductsPage)).products
     used = [one.currency for one in on_sale or drafts]
-    orders, terms = {one.currency: one.orders for one in totals.currencies}, [one.currency for one in totals.terms]
+    orders = {one.currency: one.orders for one in totals.currencies}
+    terms = [one.currency for one in totals.terms]
     if len(shown or used) >= ROWS_A_PAGE:  # the currency that sells most may be on a later page
         used += [currency for currency in terms if orders.get(currency)]
     candidates = used or terms or orders or [DEFAULT_CURRENCY]
@@ -177,7 +178,8 @@ async def put_product(view: View) -> Response:
     sku = form.get("sku", "").strip() or view.request.path_params.get("sku", "")
     currency = currency_in(form)
     try:
-        name, price_minor = parse_product_name(form.get("name", "")), parse_price(form.get("price", ""), currency)
+        name = parse_product_name(form.get("name", ""))
+        price_minor = parse_price(form.get("price", ""), currency)
     except Problem as problem:
         return await show_typed_product(view, problem)
     put = PutProduct(sku, name, price_minor, currency, form.get("picture_url", ""), keeps_withdrawn="sell" not in form)

@@ -55,7 +55,9 @@ async def list_orders(view: View) -> Response:
     of the customer with exactly that name or ID, and then the other matches.
     """
     status = next((one for one, name in STATUS_NAMES.items() if name == view.query("status")), None)
-    text, customer, cursor = view.query("q").strip(), view.query("customer"), view.cursor("cursor")
+    text = view.query("q").strip()
+    customer = view.query("customer")
+    cursor = view.cursor("cursor")
     exact = await view.service.shop.ask(queries.OrderQuery(text), within_s=WITHIN_S) if text else None
     first = [exact] if isinstance(exact, answers.OrderAnswer) and status in (None, exact.status) else []
     named = (
@@ -198,5 +200,7 @@ async def record_manual_refund(view: View) -> Response:
         for part in order.cancellations
         if part.is_owed and not part.refunded_ms
     ]
-    await view.run_batch(steps + [RefundOrder(order.order)] * (order.status is Status.REFUND_DUE))
+    if order.status is Status.REFUND_DUE:
+        steps.append(RefundOrder(order.order))
+    await view.run_batch(steps)
     return view.go(order_path(view), "Refund recorded.")

@@ -7,9 +7,8 @@ from pathlib import Path
 from string import Template
 
 PICTURE_NAME = re.compile(r"([a-z]+)-([0-9a-f]{6})\.svg")
-DRAWINGS = {
-    path.stem: Template(path.read_text("utf-8")) for path in (Path(__file__).parents[1] / "drawings").glob("*.svg")
-}
+_FOLDER = Path(__file__).parents[1] / "drawings"
+DRAWINGS = {path.stem: Template(path.read_text("utf-8")) for path in _FOLDER.glob("*.svg")}
 
 
 def picture(name: str) -> str | None:
@@ -30,4 +29,5 @@ def picture(name: str) -> str | None:
 def mixed(colour: str, other: int, share: float) -> str:
     """Blend a hex colour with the grey level ``other`` (0 to 255), which gets the weight ``share``."""
     parts = (int(colour[index : index + 2], 16) for index in (0, 2, 4))
-    return "#" + "".join(f"{round(part * (1 - share) + other * share):02x}" for part in parts)
+    blended = (round(part * (1 - share) + other * share) for part in parts)
+    return "#" + "".join(f"{part:02x}" for part in blended)

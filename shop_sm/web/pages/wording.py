@@ -44,7 +44,8 @@ def money(minor: int, currency: str) -> str:
     """Format an amount with a currency symbol for EUR, USD and GBP, or with the currency code otherwise."""
     amount, _, code = format_money(abs(minor), currency).partition(" ")
     symbol = {"EUR": "€", "USD": "$", "GBP": "£"}.get(code)
-    return "-" * (minor < 0) + (f"{symbol}{amount}" if symbol else f"{amount} {code}")
+    sign = "-" if minor < 0 else ""
+    return f"{sign}{symbol}{amount}" if symbol else f"{sign}{amount} {code}"
 
 
 def counted(count: int, noun: str) -> str:

@@ -60,6 +60,22 @@ class _Gap(NamedTuple):
     """The time of the oldest event that the feed still had."""
 
 
+def _is_for_provider(order: OrderAnswer) -> bool:
+    """Return whether the order has a payment that needs no merchant: one through the provider, or one of nothing."""
+    if not order.payment:
+        return False
+    return not order.paid_minor or is_of_provider(order)
+
+
+def _needs_capture(order: OrderAnswer, *, owes_parts: bool, is_released_whole: bool) -> bool:
+    """Return whether the order's payment must be captured, because the shop keeps it or refunds it in parts."""
+    if not order.paid_minor:
+        return False
+    if owes_parts:
+        return True
+    return not is_released_whole and order.status is not Status.REFUNDED
+
+
 class Feed:
     """Follows the shop's change feed in one web process, settles payments and streams events to listeners."""
 
@@ -95,7 +111,8 @@ class Feed:
         """Retry failed captures, releases and refunds in a separate task, so that they do not delay new orders."""
         while True:
             await anyio.sleep(RETRY_INTERVAL_S)
-            self._retrying, self._unsettled = self._unsettled | self._retrying, {}
+            self._retrying = self._unsettled | self._retrying
+            self._unsettled = {}
             await self._settle_some(self._retrying, RETRY_WITHIN_S)
             self._retrying = {}
 
@@ -231,19 +248,19 @@ class Feed:
         if order.imported_status in (None, Status.PLACED):  # other imported orders were never payable here
             for reference in unused_references(order):
                 await self._provider.release(reference)
-        if not order.payment or (order.paid_minor and not is_of_provider(order)):
+        if not _is_for_provider(order):
             return
         parts = [part for part in order.cancellations if part.is_owed]
         owed = [part for part in parts if not part.refunded_ms]
-        is_whole = order.status is Status.REFUND_DUE and not parts
-        if order.paid_minor and (owed or not (is_whole or order.status is Status.REFUNDED)):
+        is_released_whole = order.status is Status.REFUND_DUE and not parts
+        if _needs_capture(order, owes_parts=bool(owed), is_released_whole=is_released_whole):
             await self._provider.capture(order.payment)
         for part in owed:  # refund parts first; releasing the whole payment first would refund them twice
             if part.value_minor:
                 await self._provider.refund(order.payment, part.reference, part.value_minor)
             await self._shop.run(RefundLines(name, part.reference), within_s=WITHIN_S)
         if order.status is Status.REFUND_DUE:
-            if order.total_minor and is_whole:
+            if order.total_minor and is_released_whole:
                 await self._provider.release(order.payment)
             elif order.total_minor:  # give the exact amount: the provider does not know about manual refunds
                 await self._provider.refund(order.payment, THE_REST, order.total_minor)

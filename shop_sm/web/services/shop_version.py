@@ -45,7 +45,8 @@ class ShopVersion:
 async def expire_overdue(shop: RetryingShop) -> None:
     """Expire the overdue orders. Version 1 acts only on commands, so an idle shop would reserve their stock forever."""
     soonest = await shop.ask(StatusOrdersQuery(Status.PLACED, b"", 1), within_s=WITHIN_S, consistency="stale")
-    is_more = isinstance(soonest, OrdersPage) and any(one.due_ms <= time.time() * 1000 for one in soonest.orders)
+    unpaid = soonest.orders if isinstance(soonest, OrdersPage) else []
+    is_more = any(one.due_ms <= time.time() * 1000 for one in unpaid)
     while is_more:
         expired = await shop.run(ExpireOrders(), within_s=WITHIN_S)
         is_more = isinstance(expired, OrdersExpired) and expired.is_more

@@ -192,9 +192,9 @@ class WebhookSender:
             is_last = failures == self.tries
             # Retry-After also applies to the next event.
             delay_s = retry_delay_s(failures, failure) if failure.retry_after_s or not is_last else 0.0
+            waiting = f"; waiting {delay_s:.1f} s" if delay_s else ""
             LOGGER.warning(
-                "event %d: attempt %d of %d failed (%s)%s",
-                *(event.number, failures, self.tries, failure.problem, f"; waiting {delay_s:.1f} s" * bool(delay_s)),
+                "event %d: attempt %d of %d failed (%s)%s", event.number, failures, self.tries, failure.problem, waiting
             )
             await anyio.sleep(delay_s)
             if is_last:

@@ -32,7 +32,8 @@ class BackgroundCalls:
     def percentile_ms(self, percentile: int) -> float:
         """Return a percentile of the latencies, including those of failed calls."""
         times_s = sorted(self.times_s) or [0.0]
-        return round(1000 * times_s[min(len(times_s) * percentile // 100, len(times_s) - 1)], 1)
+        index = min(len(times_s) * percentile // 100, len(times_s) - 1)
+        return round(1000 * times_s[index], 1)
 
     async def _timed(self, number: int, due_s: float) -> None:
         try:

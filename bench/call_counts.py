@@ -67,7 +67,8 @@ async def counting(pids: Iterable[int], folder: Path, *, has_perf: bool) -> Asyn
         folder: The directory that was passed to ``install_probe``.
         has_perf: Whether to count system calls too.
     """
-    pids, counts = list(pids), Counts()
+    pids = list(pids)
+    counts = Counts()
     before = await _read_probes(pids, folder)
     began_s = trio.current_time()
     if has_perf:
@@ -77,7 +78,8 @@ async def counting(pids: Iterable[int], folder: Path, *, has_perf: bool) -> Asyn
         yield counts
     counts.seconds = trio.current_time() - began_s
     after = await _read_probes(pids, folder)
-    counts.calls, counts.task_steps = after.calls - before.calls, after.task_steps - before.task_steps
+    counts.calls = after.calls - before.calls
+    counts.task_steps = after.task_steps - before.task_steps
 
 
 async def _read_probes(pids: Iterable[int], folder: Path) -> Counts:

@@ -48,13 +48,17 @@ class Ratio:
         if self.interval is None:
             return "no interval"
         low, high = self.interval
-        return "higher" if low > 1 else "lower" if high < 1 else "inconclusive"
+        if low > 1:
+            return "higher"
+        if high < 1:
+            return "lower"
+        return "inconclusive"
 
     def as_json(self, key: str) -> dict[str, Any]:
         """Return JSON fields: the ratio under ``key``, and its interval and significance under related keys."""
         return {
             key: round(self.value, 4) if self.instances else None,
-            f"{key}_interval": self.interval and [round(bound, 4) for bound in self.interval],
+            f"{key}_interval": None if self.interval is None else [round(bound, 4) for bound in self.interval],
             f"{key}_verdict": self.verdict,
         }
 
@@ -90,8 +94,10 @@ def ratio_of_samples(samples: Iterable[float]) -> Ratio:
     if len(logs) < 2:
         return Ratio(math.exp(logs[0]) if logs else math.nan, None, len(logs))
     mean = statistics.fmean(logs)
-    margin = t_critical(len(logs) - 1) * statistics.stdev(logs) / math.sqrt(len(logs))
-    return Ratio(math.exp(mean), (math.exp(mean - margin), math.exp(mean + margin)), len(logs))
+    count = len(logs)
+    margin = t_critical(count - 1) * statistics.stdev(logs) / math.sqrt(count)
+    interval = (math.exp(mean - margin), math.exp(mean + margin))
+    return Ratio(math.exp(mean), interval, count)
 
 
 def t_critical(degrees: int) -> float:

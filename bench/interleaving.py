@@ -64,7 +64,12 @@ class Interleaved(Outcome):
 def split_rounds(rounds: int, instances: int) -> list[range]:
     """Divide the rounds evenly among ``instances`` successive sets of new clusters. Each set gets at least one."""
     count = min(rounds, instances)
-    return [range(rounds * number // count, rounds * (number + 1) // count) for number in range(count)]
+    ranges = []
+    for number in range(count):
+        start = rounds * number // count
+        stop = rounds * (number + 1) // count
+        ranges.append(range(start, stop))
+    return ranges
 
 
 def round_orders(items: Sequence[_T], rounds: int, rng: random.Random) -> list[list[_T]]:
@@ -75,7 +80,10 @@ def round_orders(items: Sequence[_T], rounds: int, rng: random.Random) -> list[l
     """
     orders: list[list[_T]] = []
     for number in range(rounds):
-        orders.append(orders[-1][::-1] if number % 2 else rng.sample(items, len(items)))
+        if number % 2:
+            orders.append(orders[-1][::-1])
+        else:
+            orders.append(rng.sample(items, len(items)))
     return orders
 
 
@@ -278,7 +286,8 @@ class _Run:
         before = cpu_s()
         began = trio.current_time()
         yield
-        self._background_cpu_s.update({name: max(0.0, used - before[name]) for name, used in cpu_s().items()})
+        used_s = {name: max(0.0, total - before[name]) for name, total in cpu_s().items()}
+        self._background_cpu_s.update(used_s)
         self._background_s.update(dict.fromkeys(others, trio.current_time() - began))
 
     @contextmanager

@@ -22,7 +22,9 @@ _Cluster = TypeVar("_Cluster", bound=Cluster)
 async def checked_cluster(**options: Any) -> AsyncIterator[replog.LocalCluster]:
     """Run ``replog.local_cluster``, and check a node's last process when it restarts and when the block ends."""
     async with replog.local_cluster(**options) as cluster:
-        kill, start, stopped = cluster.kill, cluster.start, set[str]()
+        kill = cluster.kill
+        start = cluster.start
+        stopped = set[str]()
 
         def check(name: str) -> None:
             if name not in stopped and (code := cluster.exit_code(name)) is not None:
@@ -53,7 +55,8 @@ async def checked(running: AbstractAsyncContextManager[_Cluster]) -> AsyncIterat
 
         def check(name: str) -> None:
             with suppress(psutil.NoSuchProcess):
-                if pids[name] in stopped_pids or psutil.Process(pids[name]).status() != psutil.STATUS_ZOMBIE:
+                pid = pids[name]
+                if pid in stopped_pids or psutil.Process(pid).status() != psutil.STATUS_ZOMBIE:
                     return
             raise ChildFailed(f"the node {name} ended during the benchmark, so the figures are invalid")
 

@@ -76,4 +76,6 @@ def check_total(order: str, basket: Basket, total_minor: int) -> None:
 
 def _basket(rng: random.Random) -> Basket:
     products = sorted(rng.sample(range(PRODUCTS), ORDER_LINES))
-    return Basket(customer_id(rng.randrange(CUSTOMERS)), list(map(sku, products)), sum(map(price_minor, products)))
+    customer = customer_id(rng.randrange(CUSTOMERS))
+    skus = list(map(sku, products))
+    return Basket(customer, skus, sum(map(price_minor, products)))

@@ -51,7 +51,9 @@ class _Submits(Workload[_Host]):
 
     async def verify(self) -> None:
         replica, _, after = self._backends[0]
-        if sorted(self._positions) != list(range(after + 1, await replica.call(Events.events.last_position) + 1)):
+        returned = sorted(self._positions)
+        last_position = await replica.call(Events.events.last_position)
+        if returned != list(range(after + 1, last_position + 1)):
             raise WrongResult("the submits did not return each new position of the log once")
 
 

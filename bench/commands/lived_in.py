@@ -173,7 +173,8 @@ class _OpenShop:
             for _ in range(rounds):
                 began_s = trio.current_time()
                 status, _body = await trio.to_thread.run_sync(_request, port, path, token)
-                longest_s, failed = max(longest_s, trio.current_time() - began_s), failed + (status != 200)
+                longest_s = max(longest_s, trio.current_time() - began_s)
+                failed += status != 200
             return {"time_s": longest_s, "failed": failed}
 
         async with _web_process(self._cluster.endpoints) as (port, token):
@@ -188,7 +189,9 @@ class _OpenShop:
         note(f"placing {overdue:,} orders that become overdue")
         began_s = time.time()
         await self._place(overdue // 20, began_s + 86_400)
-        due_s = time.time() + 2 * 20 * (time.time() - began_s) + 3  # twice the time that this sample suggests
+        sampled_s = time.time()
+        expected_s = 20 * (time.time() - began_s)
+        due_s = sampled_s + 2 * expected_s + 3
         expired = await self._expired_count()
         await self._place(overdue, due_s)
         if time.time() > due_s - 1:

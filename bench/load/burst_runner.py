@@ -109,8 +109,10 @@ class SliceRunner:
             self._child.say(f"{ramp_s} {seconds} {rate_per_s}" if rate_per_s else f"{ramp_s} {seconds}")
         events = await self.read_until_ready(ramp_s + seconds + self._plan.deadline_s)
         await wait_until_quiet(lambda: sum(self._server_cpu_s().values()))
-        result, written = events["result"], self._writes.take()
+        result = events["result"]
+        written = self._writes.take()
         share = result["operations"] / events["ready"]["operations"] if result["operations"] else 1.0
+        servers_after = self._server_cpu_s()
         return Measurement(
             system=self._system,
             plan=attrs.evolve(self._plan, rate_per_s=rate_per_s) if rate_per_s else self._plan,
@@ -118,9 +120,7 @@ class SliceRunner:
             errors=result["errors"],
             seconds=result["seconds"],
             latencies=Latencies.of_pairs((us, count) for us, count in result["latencies_us"]),
-            server_cpu_s={
-                name: share * max(0.0, used - servers_before[name]) for name, used in self._server_cpu_s().items()
-            },
+            server_cpu_s={name: share * max(0.0, used - servers_before[name]) for name, used in servers_after.items()},
             client_cpu_s=share * max(0.0, family_cpu_s(self._child.pid) - client_before),
             longest_gap_ms=result["longest_gap_ms"],
             longest_gap_from_s=result["longest_gap_from_s"],

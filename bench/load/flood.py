@@ -50,7 +50,8 @@ class Flood:
             nursery.start_soon(self._receive_forever)
             await self._opened.wait()
             while not self._link.is_closed:
-                first, self._next = self._next, self._next + len(self._payloads)
+                first = self._next
+                self._next += len(self._payloads)
                 self._submit(msgspec.msgpack.encode(Commands(self._session, first, first, self._payloads, self._key)))
                 if self._link.unsent_bytes:
                     await self._link.wait_drained()

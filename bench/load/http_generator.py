@@ -43,14 +43,19 @@ class _Caller(asyncio.Protocol):
         self._send()
 
     def _send(self) -> None:
-        self._received, self._sent_s = b"", time.perf_counter()
+        self._received = b""
+        self._sent_s = time.perf_counter()
         self._transport.write(self._next_request())
 
     def data_received(self, data: bytes) -> None:
         self._received += data
         head, separator, body = self._received.partition(b"\r\n\r\n")
         length = _LENGTH.search(head)
-        if not separator or not (len(body) >= int(length[1]) if length else _LAST_CHUNK.search(body)):
+        if not separator:
+            return
+        if length and len(body) < int(length[1]):
+            return
+        if not length and not _LAST_CHUNK.search(body):
             return
         now_s = time.perf_counter()
         if not head.startswith(b"HTTP/1.1 200"):
@@ -73,7 +78,8 @@ class _Caller(asyncio.Protocol):
 async def run_load(address: str, next_request: Callable[[], bytes], connections: int, seconds: float) -> Window:
     """Keep one request in flight on each connection. Raise ``BenchError`` unless every answer has the status 200."""
     host, _, port = address.rpartition(":")
-    loop, end_s = asyncio.get_running_loop(), time.perf_counter() + seconds
+    loop = asyncio.get_running_loop()
+    end_s = time.perf_counter() + seconds
     latencies_s: list[float] = []
 
     async def call() -> BenchError | None:

@@ -70,7 +70,8 @@ class Pacer:
     async def _sleep_until(self, moment: float) -> None:
         # perf_counter is CLOCK_MONOTONIC on Linux, so its values can be given to the timer as they are.
         seconds = int(moment)
-        timer = _Timer(_Time(0, 0), _Time(seconds, max(1, int((moment - seconds) * 1e9))))
+        nanoseconds = max(1, int((moment - seconds) * 1e9))
+        timer = _Timer(_Time(0, 0), _Time(seconds, nanoseconds))
         _libc.timerfd_settime(self._fd, _TFD_TIMER_ABSTIME, ctypes.byref(timer), None)
         await trio.lowlevel.wait_readable(self._fd)
         os.read(self._fd, 8)

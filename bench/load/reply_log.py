@@ -124,5 +124,6 @@ class ReplyLog:
     def _timeline(self) -> list[int]:
         steps = [0] * (int(self._plan.seconds / TIMELINE_STEP_S) + 1)
         for end in self._ends:
-            steps[min(int((end - self._began) / TIMELINE_STEP_S), len(steps) - 1)] += self._operations_per_answer
+            step = int((end - self._began) / TIMELINE_STEP_S)
+            steps[min(step, len(steps) - 1)] += self._operations_per_answer
         return steps

@@ -24,8 +24,9 @@ PRICE_MINOR = 1_250
 BEST_SELLER = "sku-000000"
 RARE_WORD = "samovar"
 """Only the name of the last product has this word."""
-REGULAR, REGULAR_LOGIN = "c-000000", "customer000000@example.org"
-"""The id and the login of the customer with 1% of the orders."""
+REGULAR = "c-000000"
+"""The id of the customer with 1% of the orders."""
+REGULAR_LOGIN = "customer000000@example.org"
 MERCHANT = "merchant"
 _ORDERS_WITH_EVENTS = 200
 
@@ -93,7 +94,11 @@ def _later_steps(order: str, lines: list[Wanted], draw: float, age: float) -> li
     if draw < 0.04:
         return [payment, commands.CancelOrder(order), commands.RefundOrder(order)]
     steps: list[SingleCommand] = [payment, commands.ShipOrder(order), commands.DeliverOrder(order)]
-    return steps[: 1 if age < 0.015 else 2 if age < 0.03 else 3]
+    if age < 0.015:
+        return steps[:1]
+    if age < 0.03:
+        return steps[:2]
+    return steps
 
 
 def _payment(order: str, lines: list[Wanted], reference: str) -> commands.PayOrder:

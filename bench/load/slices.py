@@ -100,7 +100,9 @@ async def run_open_slice(call: Call, plan: LoadPlan) -> int:
 
     Each call that is due in the measurement window is timed from then, however late it starts or ends.
     """
-    log, clock, calls = ReplyLog(plan), time.perf_counter, 0
+    log = ReplyLog(plan)
+    clock = time.perf_counter
+    calls = 0
     due_s = clock()
     opens_s = due_s + plan.warmup_s
     log.open(opens_s)

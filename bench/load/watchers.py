@@ -50,4 +50,5 @@ async def _main(endpoints: list[str], count: int, connections: int, is_idle: boo
 
 
 if __name__ == "__main__":
-    trio.run(_main, sys.argv[1].split(","), int(sys.argv[2]), int(sys.argv[3]), sys.argv[4] == "idle")
+    endpoints_text, count_text, connections_text, mode = sys.argv[1:5]
+    trio.run(_main, endpoints_text.split(","), int(count_text), int(connections_text), mode == "idle")

@@ -55,7 +55,8 @@ def _measure_flushes(folder: Path, keys: int, count: int) -> dict[str, Any]:
     """Measure flushes of ``count`` random keys. The memory is what they leave allocated, without the page cache."""
     process = psutil.Process()
     with closing(LmdbStateStore.open(folder)) as store:
-        memory, written = process.memory_info(), process.io_counters().write_chars
+        memory = process.memory_info()
+        written = process.io_counters().write_chars
         total = sum(_update(store, keys, count) for _ in range(_FLUSHES))
         after = process.memory_info()
         return {
@@ -74,7 +75,8 @@ def _measure_cold(folder: Path, name: str, work: Callable[[LmdbStateStore], int]
         evict_from_cache(file.fileno(), 0, 0)
     with closing(LmdbStateStore.open(folder)) as store:
         process = psutil.Process()
-        before, began_s = process.io_counters().read_bytes, time.perf_counter()
+        before = process.io_counters().read_bytes
+        began_s = time.perf_counter()
         count = work(store)
         return {
             "cold": name,

@@ -133,7 +133,8 @@ def measure_commits(store: str, folder: Path, records: int, seconds: float) -> d
         spent_s = 0.0
         while spent_s < seconds:
             make_durable = commit(records)
-            cpu_began, began = time.process_time(), time.perf_counter()
+            cpu_began = time.process_time()
+            began = time.perf_counter()
             make_durable()
             durations.append(time.perf_counter() - began)
             spent_s += durations[-1]
@@ -164,7 +165,10 @@ def _written_bytes(folder: Path) -> int:
     """
     device = folder.stat().st_dev
     counters = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
-    return int(counters.read_text().split()[_SECTORS_WRITTEN]) * 512 if counters.exists() else 0
+    if not counters.exists():
+        return 0
+    sectors = int(counters.read_text().split()[_SECTORS_WRITTEN])
+    return sectors * 512
 
 
 # --- the writer's thread beside a busy event loop ---

@@ -92,7 +92,8 @@ class Regions:
             threading.Thread(target=send, daemon=True).start()
             with socket.create_connection(server.getsockname()) as receiver:
                 began_s = time.monotonic()
-                if sum(map(len, iter(lambda: receiver.recv(2**20), b""))) != size_bytes:
+                chunks = iter(lambda: receiver.recv(2**20), b"")
+                if sum(map(len, chunks)) != size_bytes:
                     raise WrongResult("the plain TCP connection ended early")
                 return time.monotonic() - began_s
 

@@ -132,7 +132,8 @@ async def _snapshot(cluster: Deployment, budget: _Budget) -> _Times:
 
 async def _reads(cluster: Deployment, budget: _Budget) -> _Times:
     """Time the linearizable reads of independent callers beside the leader."""
-    times_s, round_trip_s = [], cluster.regions.round_trip_s
+    times_s = []
+    round_trip_s = cluster.regions.round_trip_s
 
     async def read() -> None:
         _check("a read's result", await calls.get(0), value)
@@ -186,7 +187,8 @@ async def _import(cluster: ReplogDeployment, budget: _Budget) -> _Times:
 
 async def _submit(cluster: ReplogDeployment, budget: _Budget) -> _Times:
     """Time a store's ``submit`` and a plain write in the host of the follower n3."""
-    value, positions = random.randbytes(175), itertools.count(1)
+    value = random.randbytes(175)
+    positions = itertools.count(1)
 
     async def submit() -> None:
         _check("a record's position", await replicated.submit(value), next(positions))
@@ -257,7 +259,9 @@ async def _main(row: str, system: str, folder: str, scale: str, limit_s: str) ->
     for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
         del os.environ[name]  # etcd would send its peers' traffic to a proxy, which no region reaches.
     try:
-        emit(await _run(TRIALS[row], system, Path(folder), _Budget(float(scale), float(limit_s))))
+        trial = TRIALS[row]
+        budget = _Budget(float(scale), float(limit_s))
+        emit(await _run(trial, system, Path(folder), budget))
     except* Exception as errors:
         emit({"error": str(errors.exceptions[0]) or repr(errors.exceptions[0])})
     await asyncio.to_thread(sys.stdin.read)  # The parent ends this process and its children.

@@ -174,10 +174,12 @@ class Postgresql(System):
 
     def _command(self, program: str, *words: str) -> list[str]:
         # Changing the user clears the signal that ends a child with its parent, so setpriv sets that last.
-        user = self._user and [f"--reuid={self._user.pw_uid}", f"--regid={self._user.pw_gid}", "--clear-groups"]
+        as_user = []
+        if self._user is not None:
+            as_user = [f"--reuid={self._user.pw_uid}", f"--regid={self._user.pw_gid}", "--clear-groups"]
         # The tools end by themselves. trio starts them in a thread, whose exit after 10 s would send them that signal.
         on_parent_exit = ["--pdeathsig=QUIT"] if program == "postgres" else []
-        return ["setpriv", *(user or []), *on_parent_exit, str(self._bin / program), *words]
+        return ["setpriv", *as_user, *on_parent_exit, str(self._bin / program), *words]
 
 
 @contextmanager
@@ -193,5 +195,6 @@ def open_postgresql(data: Path) -> Iterator[Postgresql]:
         user = None
         if os.geteuid() == 0:
             home.chmod(0o711)
-            tree, user = shutil.copytree(tree, home / "usr", symlinks=True), pwd.getpwnam("nobody")
+            tree = shutil.copytree(tree, home / "usr", symlinks=True)
+            user = pwd.getpwnam("nobody")
         yield Postgresql(home, tree, user)

@@ -20,7 +20,8 @@ _PER_GROUP = 2**32 // SEGMENT_BYTES
 def add_spare_segments(wal: Path) -> None:
     """Make sure that ``SPARE_SEGMENTS`` files of zeros follow the last used segment in the directory ``wal``."""
     last = max(filter(_is_used, wal.glob("[0-9A-F]" * 24)))
-    number, owner = int(last.name[8:16], 16) * _PER_GROUP + int(last.name[16:], 16), last.stat()
+    number = int(last.name[8:16], 16) * _PER_GROUP + int(last.name[16:], 16)
+    owner = last.stat()
     for group, segment in (divmod(number + ahead, _PER_GROUP) for ahead in range(1, SPARE_SEGMENTS + 1)):
         if not (path := wal / f"{last.name[:8]}{group:08X}{segment:08X}").exists():
             with tempfile.NamedTemporaryFile(dir=wal) as spare, suppress(FileExistsError):  # the server was quicker

@@ -16,7 +16,8 @@ Result = Mapping[str, Any]
 Rows = Iterator[Sequence[str]]
 """The headings of a table, and then its rows."""
 
-_ONE_BY_ONE, _BATCHED = "PostgreSQL, one transaction for each order", "PostgreSQL, batched, with lines as arrays"
+_ONE_BY_ONE = "PostgreSQL, one transaction for each order"
+_BATCHED = "PostgreSQL, batched, with lines as arrays"
 _ORDERS = {
     "orders-256": (_ONE_BY_ONE, "256 callers"),
     "orders-64-clients": (_ONE_BY_ONE, "64 clients"),
@@ -58,7 +59,8 @@ def ratio_text(value: float, interval: Sequence[float]) -> str:
     """Format a ratio and its confidence interval. It is "level" if 1 lies strictly inside the interval."""
     low, high = interval
     bounds = (f"{bound:.4f}" if round(bound, 2) == 1 else f"{bound:.2f}" for bound in interval)
-    return "{:.2f}{} ({}\N{EN DASH}{})".format(value, ", level" * (low < 1 < high), *bounds)
+    verdict = ", level" if low < 1 < high else ""
+    return "{:.2f}{} ({}\N{EN DASH}{})".format(value, verdict, *bounds)
 
 
 def _ratio(row: Result, key: str) -> str:
@@ -67,7 +69,8 @@ def _ratio(row: Result, key: str) -> str:
 
 def _find(rows: Iterable[Result], **wanted: object) -> Result:
     """Return the last row with these values. Of several loads on replog, that one has the most connections."""
-    return [row for row in rows if all(row.get(key) == value for key, value in wanted.items())][-1]
+    matching = [row for row in rows if all(row.get(key) == value for key, value in wanted.items())]
+    return matching[-1]
 
 
 def _callers(count: int) -> str:
@@ -78,14 +81,17 @@ def _run(*results: Result) -> Rows:
     first = results[0]
     machine = results[0]["machine"]
     versions = {name: about["version"] for result in results for name, about in result["systems"].items()}
-    peers = (f"{title.split(',')[0].split()[0]} {versions[name]}" for name, title in _PEERS.items() if name in versions)
+    first_words = {name: title.split(",")[0].split()[0] for name, title in _PEERS.items()}
+    peers = (f"{word} {versions[name]}" for name, word in first_words.items() if name in versions)
     yield "", ""
     yield "Version", f"Commit `{first['versions']['git_commit'][:8]}`, in one sitting on {first['taken_at'][:10]}"
     yield (
         "Machine",
         f"{machine['cores']} cores of {machine['cpu']}, {machine['memory_gib']:.0f} GiB, {machine['file_system']}",
     )
-    yield "Python", first["interpreter"]["python"] + " with PGO" * bool(first["interpreter"]["is_profile_guided"])
+    interpreter = first["interpreter"]
+    build = " with PGO" if interpreter["is_profile_guided"] else ""
+    yield "Python", interpreter["python"] + build
     yield "Peers", "; ".join(peers)
 
 
@@ -135,7 +141,8 @@ def _writes(orders: Result, grown: Result, puts: Result, appends: Result) -> Row
 def _grown(result: Result) -> Rows:
     yield f"At {result['facts'][0]['arrivals_per_s']:,.0f} random arrivals a second", "p50 ms", "p99 ms"
     for fact in result["facts"]:
-        yield _PEERS.get(fact["system"], fact["system"]), milliseconds(fact["p50_ms"]), milliseconds(fact["p99_ms"])
+        title = _PEERS.get(fact["system"], fact["system"])
+        yield title, milliseconds(fact["p50_ms"]), milliseconds(fact["p99_ms"])
 
 
 def _failover(result: Result) -> Rows:
@@ -175,7 +182,8 @@ def _log(result: Result) -> Rows:
     for count, readers in ((1, "1 reader"), (100, "100 readers")):
         row = _find(result["ratios"], row=f"delivery-{count}")
         times = (f"{milliseconds(each['p50_ms'])} ms" for each in _log_summaries(result, row["row"]))
-        speed = ratio_text(1 / row["p50_ratio"], sorted(1 / bound for bound in row["p50_ratio_interval"]))
+        speed_interval = sorted(1 / bound for bound in row["p50_ratio_interval"])
+        speed = ratio_text(1 / row["p50_ratio"], speed_interval)
         yield f"Median time from an append to {readers}", *times, speed
 
 

@@ -70,8 +70,12 @@ def _file_system(folder: Path) -> str:
     """Return the type of the file system that holds ``folder``, from the longest matching mount point."""
     path = str(folder.resolve())
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
-    above = [words for words in mounts if path == words[1] or path.startswith(words[1].rstrip("/") + "/")]
+    above = [words for words in mounts if _is_within(path, mount_point=words[1])]
     return max(above, key=lambda words: len(words[1]))[2] if above else "unknown"
+
+
+def _is_within(path: str, mount_point: str) -> bool:
+    return path == mount_point or path.startswith(mount_point.rstrip("/") + "/")
 
 
 def git_commit(root: Path = _ROOT) -> str:

@@ -28,7 +28,11 @@ def milliseconds(value: float) -> str:
     """Format milliseconds to about three significant digits, the precision of the latency histogram."""
     if not math.isfinite(value):
         return "-"
-    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}" if value >= 1 else f"{value:.2f}"
+    if value >= 100:
+        return f"{value:,.0f}"
+    if value >= 1:
+        return f"{value:.3g}"
+    return f"{value:.2f}"
 
 
 def series_table(series: Sequence[Series], columns: Sequence[Column], *, title: str | None = None) -> Table:

@@ -160,7 +160,8 @@ def backup_row(found: Saving, measured: Measurement, folder: Path) -> dict[str, 
         rate(measured, 0.0, found.begun_s) * found.begun_s + rate(measured, found.done_s, found.rested_s) * rest_s
     ) / (found.begun_s + rest_s)
     meanwhile = rate(measured, found.begun_s, found.done_s)
-    archive_mib = sum(path.stat().st_size for path in (folder / "archive").iterdir()) / 2**20
+    archive_bytes = sum(path.stat().st_size for path in (folder / "archive").iterdir())
+    archive_mib = archive_bytes / 2**20
     return {
         "backup_mib": round(found.backup_mib),
         "backup_s": round(found.done_s - found.begun_s, 1),

@@ -300,7 +300,8 @@ async def _digests_match(cluster: replog.LocalCluster) -> bool | None:
             found: dict[str, replog.NodeStatus] = {}
             for name in cluster.nodes:
                 await _collect_status(cluster, name, found)
-            if len(found) == len(cluster.nodes) and len({each.applied_through for each in found.values()}) == 1:
+            slots = {each.applied_through for each in found.values()}
+            if len(found) == len(cluster.nodes) and len(slots) == 1:
                 return len({each.digest for each in found.values()}) == 1
             await trio.sleep(0.1)
     return None

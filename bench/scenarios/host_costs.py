@@ -26,8 +26,10 @@ from bench.systems import LOOPBACK
 
 _SERVICE = f"{Rows.__module__}:Rows"
 _COMMANDS_PER_S = 1000
-_ROWS, _FILL_ROWS = 20_000, 2000
-_VALUE_BYTES, _VALUES_PER_COMMAND = 16_000, 25
+_ROWS = 20_000
+_FILL_ROWS = 2000
+_VALUE_BYTES = 16_000
+_VALUES_PER_COMMAND = 25
 _POLL_S = 0.02
 _WAIT_S_MAX = 60.0
 
@@ -102,7 +104,8 @@ async def measure_memory(folder: Path, size_mb: int) -> Row:
             cluster.client() as client,
         ):
             await client.call(Rows.count)
-            samples_mib, began_s = [memory_mib(cluster.pids["n1"])[1]], trio.current_time()
+            samples_mib = [memory_mib(cluster.pids["n1"])[1]]
+            began_s = trio.current_time()
             async with trio.open_nursery() as sampling:
                 sampling.start_soon(sample)
                 for first in firsts:

@@ -91,14 +91,16 @@ async def _exchange(client: replog.Client, began_s: float) -> Change:
     """
     members = await client.members()
     leader = (await client.status()).leader
-    leaves, comes = members.voters[members.version % len(members.voters)], members.learners[0]
+    leaves = members.voters[members.version % len(members.voters)]
+    comes = members.learners[0]
     at_s = trio.current_time() - began_s
     await client.change_members([*(name for name in members.voters if name != leaves), comes], [leaves])
     return Change(at_s=at_s, done_s=trio.current_time() - began_s, was_leader=leaves == leader)
 
 
 def _pause_ms(change: Change, measured: Measurement, earlier_s: float = 0.0) -> float:
-    first_s, last_s = change.at_s - earlier_s - _SLACK_S, change.done_s - earlier_s + _SLACK_S
+    first_s = change.at_s - earlier_s - _SLACK_S
+    last_s = change.done_s - earlier_s + _SLACK_S
     return 1e3 * max(
         (seconds for seconds, from_s in measured.gaps if from_s < last_s and from_s + seconds > first_s), default=0.0
     )
@@ -164,9 +166,11 @@ async def measure_replacements(plan: LoadPlan, folder: Path, orders: int, load_p
                 await cluster.remove(name)  # left over from an interrupted run
         await wait_until_healthy(cluster)
         await wait_until_settled(measured_by(cluster), 1.0)
-        idle, busy = Replacement(), Replacement()
+        idle = Replacement()
+        busy = Replacement()
         await _replace(cluster, idle, 0.0)
-        under_load, plan = measured_by(cluster), attrs.evolve(plan, work="order", has_timeline=True)
+        under_load = measured_by(cluster)
+        plan = attrs.evolve(plan, work="order", has_timeline=True)
         if load_percent < 100:
             capacity = await under_load.measure(attrs.evolve(plan, seconds=_BEFORE_S))
             plan = attrs.evolve(plan, rate_per_s=capacity.per_s * load_percent / 100)

@@ -68,7 +68,8 @@ async def measure_restart(trial: str, down_s: float, folder: Path) -> dict[str, 
         load = _Load(client)
         async with trio.open_nursery() as nursery:
             await nursery.start(load.run)
-            began_s, leader = trio.current_time(), await cluster.leader()
+            began_s = trio.current_time()
+            leader = await cluster.leader()
             followers = sorted(set(cluster.nodes) - {leader}, reverse=True)  # the highest id wins a tie in an election
             for node in (*followers, leader):
                 await cluster.stop(node)

@@ -31,7 +31,8 @@ _TIMERS_PER_COMMAND = 1000
 _SETTLE_MS = 2000
 """The time between scheduling the measured timers and the first of them, in which the nodes finish flushing."""
 _SPACING_MS = 23
-_SLOTS_PER_SLICE, _COMMANDS_PER_SLOT = 16, 128
+_SLOTS_PER_SLICE = 16
+_COMMANDS_PER_SLOT = 128
 
 
 def _pending(count: int, now_ms: int, rng: random.Random) -> Iterator[bytes]:
@@ -56,7 +57,8 @@ async def measure_lateness_ms(folder: Path, pending: int, samples: int) -> list[
             await client.submit(command)
         await anext(watch)
         first_ms = int(time.time() * 1000) + _SETTLE_MS
-        await client.submit(encode_timers((b"%d" % each, first_ms + each * _SPACING_MS) for each in range(samples)))
+        timers = ((b"%d" % each, first_ms + each * _SPACING_MS) for each in range(samples))
+        await client.submit(encode_timers(timers))
         late_ms: list[float] = []
         with trio.fail_after(60.0 + samples * _SPACING_MS / 1000):
             while len(late_ms) < samples:

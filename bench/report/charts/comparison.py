@@ -20,7 +20,8 @@ from .style import SYSTEM_TITLES, Chart, Theme, label_ends, new_figure, plain_lo
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-_PERCENTS = tuple(100 * (1 - 10 ** (-step / 10)) for step in range(41))
+_SHARES_ABOVE = [10 ** (-step / 10) for step in range(41)]
+_PERCENTS = tuple(100 * (1 - share) for share in _SHARES_ABOVE)
 """The percentiles to plot, from 0 to 99.99, evenly spaced on a logarithmic axis of nines."""
 _TICKS = {50: "50 %", 90: "90 %", 99: "99 %", 99.9: "99.9 %", 99.99: "99.99 %"}
 
@@ -144,8 +145,11 @@ def _label_points(axes: Axes, result: Result, lines: Sequence[Line], key: str, t
 
 def _frame(axes: Axes, result: Result) -> None:
     rows = [row for row in result["summaries"] if row["ops_per_s"] and row["p50_ms"] and row["p99_ms"]]
-    axes.set_xlim(min(row["ops_per_s"] for row in rows) / 1.5, max(row["ops_per_s"] for row in rows) * 1.7)
-    axes.set_ylim(min(row["p50_ms"] for row in rows) / 1.6, max(row["p99_ms"] for row in rows) * 1.9)
+    rates = [row["ops_per_s"] for row in rows]
+    lowest_ms = min(row["p50_ms"] for row in rows)
+    highest_ms = max(row["p99_ms"] for row in rows)
+    axes.set_xlim(min(rates) / 1.5, max(rates) * 1.7)
+    axes.set_ylim(lowest_ms / 1.6, highest_ms * 1.9)
 
 
 def _legend(lines: Sequence[Line], theme: Theme) -> list[Line2D]:
@@ -195,7 +199,8 @@ def _usual_clients(result: Result) -> int:
     """
     counts = Counter(int(row["clients"]) for row in result["summaries"])
     most = max(counts.values())
-    return min((each for each in counts if counts[each] == most or each == 256), key=lambda each: abs(each - 256))
+    candidates = [each for each in counts if counts[each] == most or each == 256]
+    return min(candidates, key=lambda each: abs(each - 256))
 
 
 def _latencies(result: Result, line: Line, clients: int) -> Latencies:

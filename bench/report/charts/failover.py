@@ -107,8 +107,9 @@ def _width_s(facts: Sequence[dict[str, Any]], kind: str) -> float:
 def _panel(axes: Axes, fact: dict[str, Any], theme: Theme) -> None:
     colour = theme.systems[fact["system"]]
     counts = fact["answers_per_10_ms"]
-    bins = [sum(counts[start : start + _BIN_STEPS]) for start in range(0, len(counts) - _BIN_STEPS, _BIN_STEPS)]
-    times = [(number * _BIN_STEPS) * STEP_S - fact["struck_at_s"] for number in range(len(bins))]
+    starts = range(0, len(counts) - _BIN_STEPS, _BIN_STEPS)
+    bins = [sum(counts[start : start + _BIN_STEPS]) for start in starts]
+    times = [start * STEP_S - fact["struck_at_s"] for start in starts]
     rates = [count / (_BIN_STEPS * STEP_S) for count in bins]
     axes.fill_between(times, rates, step="post", color=colour, alpha=0.22, linewidth=0)
     axes.step(times, rates, where="post", color=colour, linewidth=1.4)

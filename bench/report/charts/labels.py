@@ -70,20 +70,27 @@ def place_labels(axes: Axes, labels: Sequence[Label], lines: Sequence[Sequence[P
 
 
 def _between(first: Place, last: Place) -> Iterator[Place]:
+    first_x, first_y = first
+    last_x, last_y = last
     for step in range(1, _LINE_STEPS):
         share = step / _LINE_STEPS
-        yield first[0] + share * (last[0] - first[0]), first[1] + share * (last[1] - first[1])
+        yield first_x + share * (last_x - first_x), first_y + share * (last_y - first_y)
 
 
 def _candidates(own: Place, half: Place) -> Iterator[Place]:
+    own_x, own_y = own
+    half_width, half_height = half
     for distance in _DISTANCES:
         for x, y in _DIRECTIONS:
-            yield own[0] + x * (distance + half[0] - half[1]), own[1] + y * distance
+            yield own_x + x * (distance + half_width - half_height), own_y + y * distance
 
 
 def _is_inside(spot: Place, half: Place, frame: tuple[float, float, float, float]) -> bool:
     left, bottom, right, top = frame
-    return left <= spot[0] - half[0] and spot[0] + half[0] <= right and bottom <= spot[1] - half[1] and spot[1] <= top
+    x, y = spot
+    half_width, half_height = half
+    fits_across = left <= x - half_width and x + half_width <= right
+    return fits_across and bottom <= y - half_height and y <= top
 
 
 def _cost(
@@ -95,11 +102,23 @@ def _cost(
     From largest to smallest, the penalties are for covering another label, covering a data point, covering a line, and
     distance from the labelled point.
     """
-    labels = sum(_is_over(spot, place, (half[0] + other[0], half[1] + other[1])) for place, other in taken)
-    points = sum(_is_over(spot, place, (half[0] + _MARK, half[1] + _MARK)) for place in marks)
+    labels = sum(_is_over(spot, place, _reach(half, other)) for place, other in taken)
+    points = sum(_is_over(spot, place, _reach(half, (_MARK, _MARK))) for place in marks)
     crossed = sum(_is_over(spot, place, half) for place in strokes)
-    return 1e6 * labels + 1e4 * points + 10.0 * crossed + abs(spot[0] - own[0]) + abs(spot[1] - own[1])
+    away_x = abs(spot[0] - own[0])
+    away_y = abs(spot[1] - own[1])
+    covering = 1e6 * labels + 1e4 * points + 10.0 * crossed
+    return covering + away_x + away_y
+
+
+def _reach(half: Place, other_half: Place) -> Place:
+    """Return the distances between the centres of two boxes below which they overlap."""
+    return half[0] + other_half[0], half[1] + other_half[1]
 
 
 def _is_over(spot: Place, place: Place, reach: Place) -> bool:
-    return abs(spot[0] - place[0]) < reach[0] and abs(spot[1] - place[1]) < reach[1]
+    spot_x, spot_y = spot
+    place_x, place_y = place
+    reach_x, reach_y = reach
+    overlaps_across = abs(spot_x - place_x) < reach_x
+    return overlaps_across and abs(spot_y - place_y) < reach_y

@@ -47,7 +47,9 @@ def _draw_rates(axes: Axes, facts: list[dict[str, Any]], theme: Theme) -> None:
         rates = [row["rate_per_s"] for row in rows]
         ranges = None
         if rows[0].get("runs", 1) > 1:
-            ranges = [[abs(row["rate_range_per_s"][end] - row["rate_per_s"]) for row in rows] for end in (0, 1)]
+            below = [abs(row["rate_range_per_s"][0] - row["rate_per_s"]) for row in rows]
+            above = [abs(row["rate_range_per_s"][1] - row["rate_per_s"]) for row in rows]
+            ranges = [below, above]
         bars = axes.bar(places, rates, _BAR_WIDTH, color=colour, label=label, yerr=ranges, ecolor=theme.shades[1])
         axes.bar_label(bars, fmt="{:,.0f}", padding=2, fontsize=9)
         axes.set_xticks(range(len(rows)), [str(row["callers"]) for row in rows])

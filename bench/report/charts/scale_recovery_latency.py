@@ -51,7 +51,8 @@ def _scale(result: Result, theme: Theme) -> Figure:
         axes.set_xticks([])  # each bar is labelled, and ticks would overlap on a narrow axis
         axes.grid(visible=False)
         axes.set_ylim(-0.6, len(rows) - 0.4)
-    grid[0][0].set_yticks(range(len(rows)), [row["label"] for row in rows], color=theme.text)
+    labels = [row["label"] for row in rows]
+    grid[0][0].set_yticks(range(len(rows)), labels, color=theme.text)
     return figure
 
 
@@ -81,7 +82,8 @@ def _recovery(result: Result, theme: Theme) -> Figure:
     sizes = sorted({fact["commands"] for fact in facts})
     axes.set_xscale("log")
     axes.set_yscale("log")
-    axes.set_xlim(sizes[0] / 1.3, sizes[-1] * (sizes[-1] / sizes[0] * 2.2) ** 0.5)
+    room_for_labels = (sizes[-1] / sizes[0] * 2.2) ** 0.5
+    axes.set_xlim(sizes[0] / 1.3, sizes[-1] * room_for_labels)
     axes.set_ylim(min(seen) / 1.7, max(seen) * 1.7)
     plain_log_ticks(axes, which="x")
     axes.set_xticks(sizes)
@@ -93,9 +95,8 @@ def _recovery(result: Result, theme: Theme) -> Figure:
 
 
 def _median_s(facts: Sequence[dict[str, Any]], kind: str, size: int) -> float:
-    return statistics.median(
-        float(fact["complete_after_s"]) for fact in facts if fact["kind"] == kind and fact["commands"] == size
-    )
+    matching = [fact for fact in facts if fact["kind"] == kind and fact["commands"] == size]
+    return statistics.median(float(fact["complete_after_s"]) for fact in matching)
 
 
 def latency_charts(result: Result) -> Iterator[Chart]:
@@ -120,7 +121,9 @@ def _latency(result: Result, theme: Theme) -> Figure:
     axes.xaxis.set_major_formatter(lambda value, _at: f"{value:,.0f}")
     axes.set_xlabel("offered load, puts per second")
     axes.set_xlim(0, max(rates) * 1.16)
-    axes.set_ylim(min(row["p50_ms"] for row in rows) / 1.6, max(row["max_ms"] for row in rows) * 1.6)
+    lowest_ms = min(row["p50_ms"] for row in rows)
+    highest_ms = max(row["max_ms"] for row in rows)
+    axes.set_ylim(lowest_ms / 1.6, highest_ms * 1.6)
     plain_log_ticks(axes, which="y", unit=" ms")
     figure.draw_without_rendering()
     label_ends(axes, ends)

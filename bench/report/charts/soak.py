@@ -71,7 +71,9 @@ def span(seconds: float) -> str:
 
 def _kills_in_words(facts: dict[str, Any]) -> str:
     kills = facts["summary"]["kills"]
-    return f"{kills} {'kill' if kills == 1 else 'kills'}" if kills else "no kills"
+    if not kills:
+        return "no kills"
+    return f"{kills} {'kill' if kills == 1 else 'kills'}"
 
 
 def _caption(result: Result, facts: dict[str, Any]) -> str:

@@ -167,7 +167,9 @@ def new_figure(
     width, height = size
     caption = wrapped(caption, width)
     legend_rows, legend_columns = legend_grid([str(handle.get_label()) for handle in legend], width)
-    height += _CAPTION_LINE * max(0, caption.count("\n") + 1 - _CAPTION_LINES) + _LEGEND_LINE * max(0, legend_rows - 1)
+    extra_caption_lines = max(0, caption.count("\n") + 1 - _CAPTION_LINES)
+    extra_legend_rows = max(0, legend_rows - 1)
+    height += _CAPTION_LINE * extra_caption_lines + _LEGEND_LINE * extra_legend_rows
     figure = Figure(figsize=(width, height))
     above = 0.52 + (0.26 + _LEGEND_LINE * (legend_rows - 1) if legend else 0)
     left = 0.16 / width

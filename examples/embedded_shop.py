@@ -13,7 +13,8 @@ from shop_sm import Shop, ShopClient
 
 async def main(folder: str) -> None:
     members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
-    stop, stopped = {node: trio.Event() for node in members}, trio.Event()
+    stop = {node: trio.Event() for node in members}
+    stopped = trio.Event()
 
     async def serve(node: str, task_status: trio.TaskStatus[replog.EmbeddedReplica]) -> None:
         # This cluster is new on every run. In production, format each directory once, and never at startup:

@@ -63,8 +63,11 @@ app = FastAPI(lifespan=lifespan)
 @app.exception_handler(replog.ReplogError)
 async def on_error(request: Request, error: replog.ReplogError) -> JSONResponse:
     """Answer 409 for a conflict, 504 if the command may have been applied, and 503 if it was not."""
-    is_unknown = isinstance(error, replog.OutcomeUnknown | replog.SessionExpired)
-    status = 409 if isinstance(error, replog.Rejected) else 504 if is_unknown else 503
+    status = 503
+    if isinstance(error, replog.Rejected):
+        status = 409
+    elif isinstance(error, replog.OutcomeUnknown | replog.SessionExpired):
+        status = 504
     return JSONResponse({"detail": str(error)}, status)
 
 

@@ -58,7 +58,8 @@ def parse_arguments() -> argparse.Namespace:
 
 async def serve(config: replog.ReplicaConfig, listener: socket.socket, url: str) -> None:
     async with replog.open_replica(config, Store()) as replica:
-        node, patient = replica.status().node, replica.with_options(timeout=math.inf)
+        node = replica.status().node
+        patient = replica.with_options(timeout=math.inf)
         print(f"{node} is waiting for a quorum", flush=True)
         while (await patient.call(Store.advertised)).get(node) != url:
             with suppress(replog.OutcomeUnknown, replog.SessionExpired):
@@ -71,7 +72,12 @@ def main() -> None:
     arguments = parse_arguments()
     host = arguments.host
     port = arguments.port
-    family, address = (socket.AF_INET6, f"[{host}]:{port}") if host.version == 6 else (socket.AF_INET, f"{host}:{port}")
+    if host.version == 6:
+        family = socket.AF_INET6
+        address = f"[{host}]:{port}"
+    else:
+        family = socket.AF_INET
+        address = f"{host}:{port}"
     try:
         listener = socket.create_server((str(host), port), family=family)
     except OSError as error:

@@ -21,8 +21,9 @@ KEY_BYTES_MAX = 400
 """A table's key has about 480 bytes, in which a zero byte counts twice. The history adds a revision."""
 CHANGES_MAX = 1_000
 """The keys that one revision may change. A long command would delay the leader's heartbeats."""
-PAGE_CHANGES, PAGE_BYTES = 200, 2**20
-"""A page of events ends at the first revision boundary after this many changes or bytes of values."""
+PAGE_CHANGES = 200
+PAGE_BYTES = 2**20
+"""A page of events ends at the first revision boundary after ``PAGE_CHANGES`` changes or this many bytes of values."""
 
 
 class Head(Struct, frozen=True):
@@ -135,7 +136,8 @@ class Keyspace(replog.Part):
 
     @replog.invariant
     def history_ends_in_the_current_keys(self) -> bool:
-        return list(_as_of(self.head().revision, self.versions.values())) == list(self.current.values())
+        replayed = list(_as_of(self.head().revision, self.versions.values()))
+        return replayed == list(self.current.values())
 
     @replog.invariant
     def history_has_every_readable_revision(self) -> bool:

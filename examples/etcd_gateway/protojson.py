@@ -73,7 +73,8 @@ def _decode_scalar(value: Any, kind: type, path: str) -> Any:
                 return member
         raise ValueError(f"{path} must be one of {', '.join(kind.__members__)}")
     if kind is int:
-        if type(value) in (int, str) and _INTEGER.fullmatch(str(value)) and -(2**63) <= int(value) < 2**63:
+        is_integer = type(value) in (int, str) and _INTEGER.fullmatch(str(value)) is not None
+        if is_integer and -(2**63) <= int(value) < 2**63:
             return int(value)
         raise ValueError(f"{path} must be a 64-bit integer")
     if kind is bytes:

@@ -27,7 +27,8 @@ from .validation import Operation, flattened, operation_of, validate
 if TYPE_CHECKING:
     from replog.sim import ServiceWorkload
 
-TTL_MIN_S, TTL_MAX_S = 2, 9_000_000_000
+TTL_MIN_S = 2
+TTL_MAX_S = 9_000_000_000
 OUTAGE = timedelta(seconds=1)
 """A timer that fires later than this has waited for a leader."""
 READS_MAX = 5_000

@@ -41,4 +41,5 @@ async def watch(replica: replog.Client, request: WatchCreateRequest) -> AsyncGen
                     progress_due_s = anyio.current_time() + interval_s
                 if page.canceled:
                     return
-                header, start = page.header, page.header.revision + 1
+                header = page.header
+                start = page.header.revision + 1

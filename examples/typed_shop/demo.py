@@ -43,7 +43,8 @@ async def main() -> None:
     name = f"{Shop.__module__}:Shop"
     async with replog.local_cluster(state_machine=name) as cluster, cluster.client() as client:
         await stock_up(client, purchases)
-        remaining, is_halfway = iter(purchases), asyncio.Event()
+        remaining = iter(purchases)
+        is_halfway = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
             for _ in range(CALLERS):
                 tasks.create_task(buy(client, remaining, len(purchases) // 2, is_halfway))
@@ -52,7 +53,9 @@ async def main() -> None:
             print(f"killed the leader, {leader}, halfway through the orders")
 
         days = (await client.call(Shop.recent_sales)).values()
-        orders, units, cents = sum(d.orders for d in days), sum(d.units for d in days), sum(d.cents for d in days)
+        orders = sum(d.orders for d in days)
+        units = sum(d.units for d in days)
+        cents = sum(d.cents for d in days)
         customers = await client.call(Shop.customer_count)
         charges = (await client.call(Shop.charges.counts))["ready"]
     print(f"{orders:,} orders of {customers:,} customers: {units:,} units for ${cents / 100:,.2f}")

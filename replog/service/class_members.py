@@ -194,7 +194,9 @@ class Layout:
     """
 
     def __init__(self, cls: type, versions: tuple[int, int], previous: Layout | None, drops: Sequence[str]) -> None:
-        self.cls, (self.oldest, self.version), self.previous = cls, versions, previous
+        self.cls = cls
+        (self.oldest, self.version) = versions
+        self.previous = previous
         self.drops: list[str] = []
         for name in drops:  # a part's name stands for all its tables
             self.drops += [one for one in (previous.tables if previous else ()) if one.startswith(f"{name}.")] or [name]
@@ -283,7 +285,8 @@ class Layout:
             declared = vars(value).get("__orig_class__", annotation)
             arguments = typing.get_args(resolver.evaluate(declared, name) if type(declared) is str else declared)
             vars(value).setdefault("_replog_methods", {})
-            is_new, vars(value)["_replog_path"] = not value._replog_path, path
+            is_new = not value._replog_path
+            vars(value)["_replog_path"] = path
             self.parts.append(value)
             variables = type_variables(type(value), arguments)
             self._collect(
@@ -294,7 +297,8 @@ class Layout:
 
     def _check_versions(self) -> None:
         """Raise ``TypeError`` if a method, index, table or migration does not fit the class's declared versions."""
-        name, previous = self.cls.__name__, self.previous
+        name = self.cls.__name__
+        previous = self.previous
         if previous is not None and previous.version >= self.version:
             raise TypeError(f"{name} must have a higher version than its previous class, which has {previous.version}")
         needs = [(method.name, method.since) for method in self.methods.values()]

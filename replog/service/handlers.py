@@ -52,7 +52,8 @@ class Handler(NamedTuple):
 
 
 def _accepts(function: Callable[..., Any], count: int) -> bool:
-    code, defaults = (inner := inspect.unwrap(function)).__code__, inner.__defaults__ or ()
+    code = (inner := inspect.unwrap(function)).__code__
+    defaults = inner.__defaults__ or ()
     is_variadic = bool(code.co_flags & inspect.CO_VARARGS)
     return bool(code.co_argcount - len(defaults) <= count + 1 and (count < code.co_argcount or is_variadic))
 

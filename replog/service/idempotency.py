@@ -70,7 +70,8 @@ def run_once(
     """Return the recorded reply of the request's key, or call ``run`` and record its reply with its writes."""
     if state.versions.cluster < IDEMPOTENCY_KEYS:  # the command must fail, as it does in the previous release
         raise ValueError("idempotency keys are not available until you run `replog upgrade finalize`")
-    key, as_sent = _hash(request.scope, request.key), _hash(request.method, request.arguments)
+    key = _hash(request.scope, request.key)
+    as_sent = _hash(request.method, request.arguments)
     has_zone_names = state.versions.cluster >= ZONES_IN_KEYED_CALLS
     method = _called_method(request, layout, version, state.versions.cluster)
     arguments = _argument_hashes(request, method, has_zone_names)
@@ -105,7 +106,8 @@ def _called_method(request: KeyedRequest, layout: Layout, version: int, cluster_
 
 def _converted_record(layout: Layout, first: KeyRecord, request: KeyedRequest) -> KeyRecord | None:
     """Return a newer client's record with its reply in the types of ``request``, or None if the calls differ."""
-    known, newest = _decode_fingerprint(first.fingerprint), layout.methods[request.method]
+    known = _decode_fingerprint(first.fingerprint)
+    newest = layout.methods[request.method]
     form = value_form(layout, request.method, request.version) if 0 < request.version < layout.version else None
     if form is None or has_migrated_values(newest, known.version, layout.version):
         return None

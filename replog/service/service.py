@@ -362,7 +362,9 @@ def _dispatch(
 ) -> bytes:
     """Run a command or query, and return its result or rejection as a reply. ``time_ms`` is None for a query."""
     state.method = UNKNOWN_METHOD
-    request, layout, upcoming = decode_request(data), service._replog_layout, None
+    request = decode_request(data)
+    layout = service._replog_layout
+    upcoming = None
     if type(request.only_in) is int and request.only_in != version and state.versions.cluster >= VERSION_BOUND_CALLS:
         return OUTDATED_REPLY  # before the idempotency record, which would keep this reply
     if type(request) is KeyedRequest and time_ms is not None:
@@ -422,7 +424,8 @@ def _dispatch(
 
 
 def _repair(layout: Layout, state: StagedState, command: Command) -> bytes:
-    version, state.method = command.version, REPAIR_METHOD
+    version = command.version
+    state.method = REPAIR_METHOD
     upcoming = running_preparation(layout, state.versions)
     with entered(Frame(layout.at(version), state, version, command.time_ms, upcoming)) as frame:
         return apply_repair(ServiceRepairer(frame), state, command)

@@ -89,7 +89,8 @@ class ServiceRepairer:
 
     def import_rows(self, batch: RowImport) -> None:
         """Store rows with their index entries, in the given order. A row that is stored already is no conflict."""
-        frame, table = self._frame, self._table(batch.table, [stored_key for stored_key, _, _ in batch.rows])
+        frame = self._frame
+        table = self._table(batch.table, [stored_key for stored_key, _, _ in batch.rows])
         is_decoded_by_write = table.name not in frame.layout.unindexed
         for at, (stored_key, data, etag) in enumerate(batch.rows):
             if (old := frame.state.get(stored_key)) == data:
@@ -116,7 +117,8 @@ class ServiceRepairer:
 
     def _remove_undecoded(self, table: Table[Any, Any], stored_key: bytes, entries: list[bytes]) -> None:
         """Remove a row that the code cannot decode or index, with the index entries that a scan has found for it."""
-        state, key = self._frame.state, stored_key[len(table._prefix) :]
+        state = self._frame.state
+        key = stored_key[len(table._prefix) :]
         if (migration := state.versions.migration) is not None and not migration.error:
             raise RepairRefused("a migration is moving the index entries of this row; wait until it ends or pauses")
         for entry in entries:

@@ -52,7 +52,8 @@ def prepare_timer(frame: Frame, target: object, args: tuple[Any, ...], kwargs: d
 
     If earlier code has set the same call under another name, this cancels that timer.
     """
-    method, version = method_of(target), frame.version
+    method = method_of(target)
+    version = frame.version
     if not method.is_command or method.name not in frame.layout.methods:
         raise TypeError(f"a timer must run a @replog.command of this service, and {method.name} is not one")
     older: list[Method] = []

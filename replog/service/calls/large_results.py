@@ -25,7 +25,8 @@ def is_sequence_shape(shape: Shape, value: object) -> bool:
 
 def pack_items(shape: Shape, items: deque[Any]) -> msgspec.Raw:
     """Return the same bytes as packing ``shape.unstructure`` of the items. Each is removed, which frees it."""
-    packed, convert = bytearray(_ARRAY_32 + len(items).to_bytes(4, "big")), shape.parts[0].unstructure
+    packed = bytearray(_ARRAY_32 + len(items).to_bytes(4, "big"))
+    convert = shape.parts[0].unstructure
     for position in with_checkpoints(range(len(items))):
         try:
             packed += pack(convert(items.popleft()))

@@ -240,9 +240,13 @@ class Method:
     """
 
     def __init__(self, name: str, function: Any, marker: Marker, resolver: Resolver, part: object = None) -> None:
-        self.name, self.function, self.part = name, function, part
-        self.is_command, self.since = marker.kind == "command", marker.since
-        self.until, self.internal = marker.until, marker.internal
+        self.name = name
+        self.function = function
+        self.part = part
+        self.is_command = marker.kind == "command"
+        self.since = marker.since
+        self.until = marker.until
+        self.internal = marker.internal
         self.is_public = not self.internal and not any(word.startswith("_") for word in name.split("."))
         self.earlier: Method | None = None
         self.declared_in: list[tuple[int, Callable[[], int]]] = []
@@ -266,7 +270,9 @@ class Method:
     @cached_property
     def parameters(self) -> dict[str, Shape]:
         """The codec of each parameter's type, ordered by parameter name."""
-        hints, resolver, found = self._resolver.hints(self.function, self._title), self._resolver.strict(), {}
+        hints = self._resolver.hints(self.function, self._title)
+        resolver = self._resolver.strict()
+        found = {}
         for name, parameter in sorted(self.signature.parameters.items()):
             where = f"{self._title}: the parameter {name}"
             if name not in hints:
@@ -326,10 +332,13 @@ class Method:
         """What lets pydantic validate the arguments. It is None if no parameter uses pydantic."""
         if "pydantic" not in sys.modules:
             return None
-        hints, resolver, found = self._resolver.hints(self.function, self._title), self._resolver.strict(), {}
+        hints = self._resolver.hints(self.function, self._title)
+        resolver = self._resolver.strict()
+        found = {}
         shapes = self.parameters
         for name, one in self.signature.parameters.items():
-            hint, default = resolver.for_pydantic(hints[name]), ABSENT if one.default is one.empty else one.default
+            hint = resolver.for_pydantic(hints[name])
+            default = ABSENT if one.default is one.empty else one.default
             if one.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD):
                 hint = tuple[hint, ...] if one.kind is Parameter.VAR_POSITIONAL else dict[str, hint]  # type: ignore[valid-type]
             found[name] = Declaration.of(hint, default, has_default=name not in self.required)

@@ -30,7 +30,8 @@ class _Detail(Dynamic):
 
     def __init__(self, *scopes: Mapping[str, Any], is_strict: bool = False) -> None:
         super().__init__()
-        self._scopes, self._is_strict = (*scopes, known_classes), is_strict
+        self._scopes = (*scopes, known_classes)
+        self._is_strict = is_strict
 
     def unstructure(self, value: Any) -> Any:
         if _is_named(type(value)):
@@ -77,7 +78,8 @@ _ENCODER = _Detail()
 
 def unstructure(rejection: Rejected, version: int) -> list[Any]:
     """Convert a ``Rejected`` exception to a list for the reply: name, arguments, attributes and active version."""
-    cls, attributes = type(rejection), attributes_of(rejection)
+    cls = type(rejection)
+    attributes = attributes_of(rejection)
     try:
         return [cls.rejection_name, _ENCODER.unstructure(rejection.args), _ENCODER.unstructure(attributes), version]
     except Mismatch as error:

@@ -157,7 +157,8 @@ def names_used_by(function: Callable[..., Any]) -> str:
         return ", ".join(map(str, function.__reduce__()[1]))
     if not inspect.isfunction(function):
         return str(getattr(function, "__name__", type(function).__name__))
-    names, codes = [], [function.__code__]
+    names = []
+    codes = [function.__code__]
     for code in codes:
         names += [*code.co_names, *(one for one in code.co_consts if type(one) is str and one != function.__doc__)]
         codes += [one for one in code.co_consts if isinstance(one, CodeType)]
@@ -211,7 +212,8 @@ def _method_facts(method: Method, version: int) -> Iterator[tuple[str, Fact]]:
         yield INTERNAL, Fact("true")
     yield "arguments", Fact(RECORD)
     for name, parameter in method.signature.parameters.items():
-        shape, default = method.parameters[name], None
+        shape = method.parameters[name]
+        default = None
         with suppress(Exception):  # a default that cannot be encoded is never sent
             default = None if parameter.default is parameter.empty else method.default_of(name)
         field = Field(name, name, shape, name in method.required, default)

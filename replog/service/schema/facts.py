@@ -111,7 +111,8 @@ def field_facts(
 ) -> Iterator[tuple[str, Fact]]:
     """Yield the facts of a field or parameter. ``path`` locates the record that has it."""
     (at, own), *rest = facts_of(field.shape, f"{path}.{field.name}", outer, described)
-    text, code = own.text, own.code
+    text = own.text
+    code = own.code
     if field.default:
         text += f"{_WITH_DEFAULT}{_unpack_default(field.default)!a}"
         with suppress(Exception):  # it runs the user's constructors, and only advice needs the result

@@ -44,7 +44,8 @@ def entry_for(frame: Frame, index: StoredIndex, key: bytes, data: bytes) -> byte
     """Return the entry that a stored row must have, ``b""`` if the index function fails, or None if decoding does."""
     entry = None
     try:
-        row, entry = frame.layout.stored_tables[index.table.name].decode_row(data), b""
+        row = frame.layout.stored_tables[index.table.name].decode_row(data)
+        entry = b""
         return index.entry(key, row)
     except LOCAL_ERRORS:
         raise

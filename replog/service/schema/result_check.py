@@ -30,7 +30,8 @@ def misread_results(
     """
     found = {}
     for part in layout.parts:
-        table, path = getattr(part, part._replog_result_table, None), part._replog_path
+        table = getattr(part, part._replog_result_table, None)
+        path = part._replog_path
         old, new = (_result_facts(methods.get(f"{path}complete", {})) for methods in (before, after))
         if not (isinstance(table, Table) and old and new):
             continue

@@ -58,7 +58,8 @@ def check_steps(layout: Layout) -> None:
     if layout.previous is None:
         return
     version = layout.previous.version
-    before, after = tables_of(layout.previous, version), tables_of(layout, version)
+    before = tables_of(layout.previous, version)
+    after = tables_of(layout, version)
     for name in before.keys() & after.keys():
         for path, problem in differences(before[name], after[name], layout.oldest):
             if path.startswith(("key", "row")):
@@ -88,7 +89,8 @@ def table_problems(frame: Frame, stored: dict[str, Facts], layout: Layout, *, is
 
 
 def _changed_tables(frame: Frame, stored: dict[str, Facts], layout: Layout, is_start: bool) -> Iterator[TableProblem]:
-    wanted, state = tables_of(frame.layout, frame.version), frame.state
+    wanted = tables_of(frame.layout, frame.version)
+    state = frame.state
     for name, before in stored.items():
         if name not in wanted:
             if state is None or any(state.scan(keys.stored_prefix(f"{name}/"))):  # an unused table can go

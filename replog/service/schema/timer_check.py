@@ -89,7 +89,8 @@ def changed_forms(
     """Return the old and the new forms of each method of ``before`` that differs in ``after``, sorted by name."""
     if before == after:
         return {}
-    old, new = _forms_by_name(before), _forms_by_name(after)
+    old = _forms_by_name(before)
+    new = _forms_by_name(after)
     return {name: (forms, new.get(name, {})) for name, forms in sorted(old.items()) if forms != new.get(name)}
 
 
@@ -104,11 +105,9 @@ def _forms_by_name(methods: Mapping[str, Facts]) -> dict[str, dict[str, Facts]]:
 
 def broken_by_activation(view: CheckedState, layout: Layout, old: int, new: int) -> Iterator[BrokenTimers]:
     """Yield each command whose timers would break if a class switched from version ``old`` to ``new``."""
-    before, after, is_strict = (
-        methods_at(layout, old),
-        methods_at(layout, new),
-        view.versions.cluster >= FULL_PREPARATIONS,
-    )
+    before = methods_at(layout, old)
+    after = methods_at(layout, new)
+    is_strict = view.versions.cluster >= FULL_PREPARATIONS
     return broken_timers(view, before, after, ACTIVATION_TIMERS_MAX, is_strict=is_strict)
 
 
@@ -123,7 +122,8 @@ def _change(
     before: Mapping[str, Facts], after: Mapping[str, Facts], name: str, caller: int, is_strict: bool
 ) -> _Change | None:
     """Return the change for the timers that version ``caller`` has set, or None if none of them can break."""
-    old_key, new_key = key_for(before, name, caller), key_for(after, name, caller)
+    old_key = key_for(before, name, caller)
+    new_key = key_for(after, name, caller)
     if old_key not in before or before[old_key]["kind"].text != "command":
         return None
     old = type_at(before[old_key], "arguments")
@@ -173,7 +173,8 @@ class _Meaning(NamedTuple):
 
 def _meanings(root: Type, arguments: Any, is_strict: bool) -> dict[str, _Meaning]:
     """Return how a type reads each value in a timer's arguments, by path. Raise ``ValueError`` if it cannot."""
-    found, values = {}, [("arguments", root, arguments)]
+    found = {}
+    values = [("arguments", root, arguments)]
     for path, own, plain in values:
         kind, parts, cls = own.kind, own.parts, type(plain)
         if own.default is not None and ascii(plain) == own.default:

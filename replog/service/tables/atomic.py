@@ -16,7 +16,8 @@ def savepoint() -> Iterator[None]:
     if frame.time_ms is None:
         yield
         return
-    point, lent_count = frame.staged.savepoint(), len(frame.lent_keys)
+    point = frame.staged.savepoint()
+    lent_count = len(frame.lent_keys)
     try:
         yield
     except Exception:
@@ -33,10 +34,12 @@ class Fallback:
     """
 
     def __init__(self, function: Callable[..., Any]) -> None:
-        self.__wrapped__, self.__doc__ = function, function.__doc__
+        self.__wrapped__ = function
+        self.__doc__ = function.__doc__
 
     def __set_name__(self, owner: type, name: str) -> None:
-        self._owner, self._name = owner, name
+        self._owner = owner
+        self._name = name
 
     def __get__(self, instance: object, cls: type) -> Any:
         own = self.__wrapped__.__get__(instance, cls)

@@ -86,8 +86,12 @@ class Index(Generic[K, V, _I]):
     def __init__(self, table: Any, value_of: Callable[..., _I], *, is_unique: bool, since: int) -> None:
         if type(since) is not int or since < 1:
             raise ValueError(f"since must be a version number of at least 1, not {since!r}")
-        self._table, self._value_of, self._is_unique, self._since = table, value_of, is_unique, since
-        self._takes_key, self._tuple_length = takes_key(value_of), tuple_length(value_of)
+        self._table = table
+        self._value_of = value_of
+        self._is_unique = is_unique
+        self._since = since
+        self._takes_key = takes_key(value_of)
+        self._tuple_length = tuple_length(value_of)
         self.name = ""
         self._prefix = b""
 
@@ -210,7 +214,8 @@ class Index(Generic[K, V, _I]):
             )
 
     def _range(self, start: Any, stop: Any, prefix: Any) -> KeyRange:
-        first, last = None if start is None else self._position(start), None if stop is None else self._position(stop)
+        first = None if start is None else self._position(start)
+        last = None if stop is None else self._position(stop)
         return self._prefix + (b"" if prefix is None else keys.encode_prefix(prefix)[:ORDERED_BYTES_MAX]), first, last
 
     def _entry_of(self, key: K, row: V) -> bytes:
@@ -325,7 +330,8 @@ class Index(Generic[K, V, _I]):
             is_comparable = _COMPARABLE.issuperset(map(type, old_value + value)) if cls is tuple else cls in _COMPARABLE
             if (is_comparable or cls is float) and old_value == value:
                 return []
-        old_position, position = self._position(old_value) if old else b"", self._position(value) if new else b""
+        old_position = self._position(old_value) if old else b""
+        position = self._position(value) if new else b""
         if old_position == position:
             return []
         if self._is_unique and value is not None:

@@ -145,8 +145,11 @@ class PageRequest:
                 stop = min(last, stop or last)
             else:
                 start = max(last + b"\0", start or b"")
-        self._source, self._limit, self._where = source, min(limit, _ROWS_MAX), where
-        self.key_range, self._is_reverse = (prefix, start, stop), bool(is_reverse)
+        self._source = source
+        self._limit = min(limit, _ROWS_MAX)
+        self._where = where
+        self.key_range = (prefix, start, stop)
+        self._is_reverse = bool(is_reverse)
 
     def decoded_page(self, found: Iterator[tuple[K, V]], position_of: Callable[[K, V], bytes]) -> Page[K, V]:
         """Take the page from a scan of ``key_range``."""

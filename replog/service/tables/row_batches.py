@@ -38,8 +38,11 @@ class BatchCodec:
     def __init__(
         self, prefix: bytes, key: Shape, decode_key: Callable[[bytes], Any], row: Shape, row_version: int
     ) -> None:
-        self._key, self._decode_key, self._row = key, decode_key, row
-        self._plain_keys, self._key_plan = keys.plain_decoder(key, prefix), plan_of(key)
+        self._key = key
+        self._decode_key = decode_key
+        self._row = row
+        self._plain_keys = keys.plain_decoder(key, prefix)
+        self._key_plan = plan_of(key)
         self._row_plan = plan_of(row)
         self._unpack = tagged_decoder(row_version, self._row_plan)
         self._without_version = itemgetter(slice(len(pack((row_version, None))) - 1, None))
@@ -63,7 +66,8 @@ class BatchCodec:
             self._is_copyable[pair] = is_same and self._row_plan.is_copyable
         if not self._is_copyable[pair]:
             return None
-        stored_keys, values = list(map(_FIRST, rows)), list(map(_SECOND, rows))
+        stored_keys = list(map(_FIRST, rows))
+        values = list(map(_SECOND, rows))
         try:
             list(map(self._unpack, values))
         except (msgspec.DecodeError, UnicodeDecodeError):

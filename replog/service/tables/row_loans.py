@@ -16,7 +16,8 @@ from .down_check import checks_writes, reads_back
 
 def check_loans(frame: Frame) -> None:
     """Raise ``TypeError`` if the command changed a row in place and did not store it under any key."""
-    changed, stored = {}, set()
+    changed = {}
+    stored = set()
     for stored_key, loans in frame.loans.items():
         for table, row, data in loans:
             if _is_changed(frame, table, row, data):

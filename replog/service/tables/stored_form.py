@@ -30,12 +30,18 @@ class StoredTable:
     """
 
     def __init__(self, table: Table[Any, Any]) -> None:
-        self._table, self.name, self.prefix = table, table.name, table._prefix
-        self.stored_key, self.key_of = table._stored_key, table._key_of
-        self.decode_row, self.encode_row = table._decode_row, table._encode_row
-        self.row_shape, self.row_version_at = table._row_shape, table._row_version_at
+        self._table = table
+        self.name = table.name
+        self.prefix = table._prefix
+        self.stored_key = table._stored_key
+        self.key_of = table._key_of
+        self.decode_row = table._decode_row
+        self.encode_row = table._encode_row
+        self.row_shape = table._row_shape
+        self.row_version_at = table._row_version_at
         self.awaits_activation = table._awaits_activation
-        self.converted_up_to, self.migrated = table._converted_up_to, table._migrated
+        self.converted_up_to = table._converted_up_to
+        self.migrated = table._migrated
 
     @property
     def migrations(self) -> list[RowMigration]:
@@ -65,7 +71,15 @@ class StoredIndex:
     """
 
     def __init__(self, index: Index[Any, Any, Any]) -> None:
-        self.name, self.prefix, self.table = index.name, index._prefix, StoredTable(index._table)
-        self.value_of, self.is_unique, self.since = index._value_of, index._is_unique, index._since
-        self.entry, self.unique_position, self.duplicates = index._entry, index._unique_position, index._duplicates
-        self.is_changed, self.source, self.in_each_copy = index._is_changed, index._source, index._in_each_copy
+        self.name = index.name
+        self.prefix = index._prefix
+        self.table = StoredTable(index._table)
+        self.value_of = index._value_of
+        self.is_unique = index._is_unique
+        self.since = index._since
+        self.entry = index._entry
+        self.unique_position = index._unique_position
+        self.duplicates = index._duplicates
+        self.is_changed = index._is_changed
+        self.source = index._source
+        self.in_each_copy = index._in_each_copy

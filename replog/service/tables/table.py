@@ -87,7 +87,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
     def __init__(self, *, name: str = "", row_version: int = 1) -> None:
         if name and not name.isidentifier():
             raise ValueError(f"a table's name must be a Python identifier, not {name!r}")
-        self.name, self._row_version = name, row_version_checked(row_version)
+        self.name = name
+        self._row_version = row_version_checked(row_version)
         self._oldest_row_version = row_version
         """The oldest row version that this table can read. It is lower if the previous class has older rows."""
         self._prefix = b""
@@ -223,7 +224,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         return bool(self._migrations) and self._migrations[-1].to > version
 
     def _encode_row(self, row: Any, version: int) -> bytes:
-        shape, undone = self._codec.row, 0
+        shape = self._codec.row
+        undone = 0
         try:
             for migration in reversed(self._migrations):
                 if migration.to > version and migration.down is not None:
@@ -327,7 +329,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             key: The row's key.
             default: What to return if there is no such row.
         """
-        stored_key, frame = self._stored_key(key), running.get(None) or current_frame("a table")
+        stored_key = self._stored_key(key)
+        frame = running.get(None) or current_frame("a table")
         data = frame.state.get(stored_key) if len(stored_key) <= KEY_BYTES_MAX else None
         if data is None:
             return default
@@ -346,7 +349,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         return len(stored_key) <= KEY_BYTES_MAX and current_frame("a table").state.get(stored_key) is not None
 
     def __setitem__(self, key: K, row: V) -> None:
-        codec, frame = self._codec, running.get(None) or current_frame("a table")
+        codec = self._codec
+        frame = running.get(None) or current_frame("a table")
         is_plain = type(key) is codec.key.unchecked_class  # this is the hot path, so the simple cases make no calls
         stored_key = self._prefix + keys.encode(key) if is_plain else self._stored_key(key)
         if len(stored_key) > KEY_BYTES_MAX:
@@ -375,7 +379,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             self._write(frame, stored_key, data)
 
     def __delitem__(self, key: K) -> None:
-        stored_key, frame = self._stored_key(key), running.get(None) or current_frame("a table")
+        stored_key = self._stored_key(key)
+        frame = running.get(None) or current_frame("a table")
         if len(stored_key) > KEY_BYTES_MAX or frame.state.get(stored_key) is None:
             raise KeyError(key)
         self._write(frame, stored_key, None)
@@ -512,7 +517,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         return current_frame("a table").state.count(*self._range(start, stop, prefix))
 
     def _range(self, start: Any, stop: Any, prefix: Any) -> KeyRange:
-        first, last = None if start is None else self._bound(start), None if stop is None else self._bound(stop)
+        first = None if start is None else self._bound(start)
+        last = None if stop is None else self._bound(stop)
         return self._prefix if prefix is None else self.under(prefix).watch_prefix, first, last
 
     def _rows(self, shared: bytes, first: bytes | None, last: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
@@ -579,7 +585,8 @@ class Selection(Generic[K, V]):
     """Some rows of a table, to pass to ``watch``."""
 
     def __init__(self, watch_prefix: bytes, decode: Callable[[bytes, bytes | None], tuple[K, V | None]]) -> None:
-        self.watch_prefix, self._decode = watch_prefix, decode
+        self.watch_prefix = watch_prefix
+        self._decode = decode
 
     def decode_change(self, key: bytes, value: bytes | None) -> tuple[K, V | None]:
         """Decode a stored key and its value, which is None for a deletion."""

@@ -94,7 +94,9 @@ class Resolver:
         *,
         is_strict: bool = False,
     ) -> None:
-        self._scope, self._variables, self._is_strict = scope, variables or {}, is_strict
+        self._scope = scope
+        self._variables = variables or {}
+        self._is_strict = is_strict
         self._records: dict[Any, Record] = {}
         self._replacements: Mapping[Any, Replacement] = {}
 
@@ -158,7 +160,8 @@ class Resolver:
         Raises:
             TypeError: The annotation is not supported.
         """
-        origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        origin = typing.get_origin(hint) or hint
+        arguments = typing.get_args(hint)
         if hint is None or hint is typing.NoReturn or hint is typing.Never:
             return NONE
         if hint is Any:
@@ -194,7 +197,8 @@ class Resolver:
 
         Names, aliases and type variables are replaced by their types, and each record class by its ``RecordValidator``.
         """
-        origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        origin = typing.get_origin(hint) or hint
+        arguments = typing.get_args(hint)
         if isinstance(hint, (type, TypeVar)) and hint in self._replacements:
             return self._replacements[hint].annotation()
         if isinstance(hint, (str, typing.ForwardRef)):
@@ -263,7 +267,8 @@ class Resolver:
         return self._record(cls, arguments, where) if is_record(cls) or is_typeddict(cls) else None
 
     def _record(self, cls: type, arguments: tuple[Any, ...], where: str) -> Record:
-        kind, unapplied = kind_of(cls), arguments
+        kind = kind_of(cls)
+        unapplied = arguments
         if is_model(cls):  # for pydantic, ``Page[T]`` with the class's own variable is just ``Page``
             is_bound = any(one in self._variables for one in _parameters_of(cls))
             own = {one: one if one in self._variables else _default_of(one) for one in _parameters_of(cls)}

@@ -132,7 +132,8 @@ class _Planner:
             converters.append((attrgetter(f"field{number}"), convert))
 
         def records(column: Iterable[Any]) -> list[Any]:
-            structs, columns = list(column), []
+            structs = list(column)
+            columns = []
             for read, convert in converters:
                 columns.append(map(read, structs) if convert is None else convert(map(read, structs)))
             return build(structs, columns)
@@ -154,7 +155,8 @@ def _sequence_plan(cls: type, item: Plan) -> Plan:
 
 def _tuple_plan(parts: Sequence[Plan]) -> Plan:
     def tuples(column: Iterable[Any]) -> Iterable[Any]:
-        decoded, columns = list(column), []
+        decoded = list(column)
+        columns = []
         for position, part in enumerate(parts):
             items = map(itemgetter(position), decoded)
             columns.append(items if part.convert is None else part.convert(items))

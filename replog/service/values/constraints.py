@@ -130,7 +130,8 @@ def constrained(shape: Shape, metadata: Iterable[Any], *, is_member: bool = Fals
         return Nullable(constrained(shape.parts[0], metadata))
     if isinstance(shape, Union):
         return Union(constrained(member, metadata, is_member=True) for member in shape.parts)
-    found, applicable = [], []
+    found = []
+    applicable = []
     for one in _flattened(metadata):
         limits = list(_limits(one))
         if is_member and not all(issubclass(cls, _RULES[word][2]) for word, _ in limits for cls in shape.classes):
@@ -185,7 +186,8 @@ def either(first: Shape, second: Shape) -> Shape:
     if first is second or not any(part.constraints for part in (*first.walk(), *second.walk())):
         return first
     merged = first.with_constraints(())
-    merged.constraints, merged.alternatives = (), (first, second)
+    merged.constraints = ()
+    merged.alternatives = (first, second)
     return merged
 
 

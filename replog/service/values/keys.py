@@ -94,7 +94,8 @@ def _number(value: int | float | Decimal) -> bytes:
             raise ValueError("a key or indexed value must not be NaN, which has no order")
         if exact.is_infinite():
             return _LOWEST if exact.is_signed() else _HIGHEST
-        digits, exponent = bytes(48 + digit for digit in exact.as_tuple().digits), exact.adjusted()
+        digits = bytes(48 + digit for digit in exact.as_tuple().digits)
+        exponent = exact.adjusted()
     if not value:
         return _ZERO
     if abs(exponent) >= _EXPONENT_BIAS:
@@ -161,7 +162,8 @@ def decoder(shape: Shape, prefix: bytes, where: str) -> Callable[[bytes], Any]:
         return restore(_decode_at(data, start)[0])
 
     def decode_int(data: bytes) -> Any:
-        count, digits = _DIGIT_COUNTS.get(data[start:digits_start], 0), data[digits_start:].removesuffix(_END)
+        count = _DIGIT_COUNTS.get(data[start:digits_start], 0)
+        digits = data[digits_start:].removesuffix(_END)
         return int(digits.ljust(count, b"0")) if len(digits) <= count and digits.isdigit() else decode_any(data)
 
     def decode_str(data: bytes) -> Any:
@@ -185,7 +187,8 @@ class _UsualKeys:
     """
 
     def __init__(self, shape: Shape, prefix: bytes) -> None:
-        self._is_tuple, self.code = type(shape) is value_codecs.Fixed, SourceCode(f"the key {shape.name}")
+        self._is_tuple = type(shape) is value_codecs.Fixed
+        self.code = SourceCode(f"the key {shape.name}")
         self._parts = shape.parts if self._is_tuple else [shape]
         self.pattern = b""
         if self._parts and all(part in _PATTERNS for part in self._parts):
@@ -194,7 +197,8 @@ class _UsualKeys:
 
     def source(self, *, is_plain: bool) -> str:
         """Return an expression for the key, or its plain data, from the ``groups`` of a match."""
-        items, at = [], 0
+        items = []
+        at = 0
         for part in self._parts:
             item = f"groups[{at}]"
             if part is INT:

@@ -103,7 +103,8 @@ class ModelRecord(Record):
     """
 
     def __init__(self, cls: Any, *, is_frozen: bool) -> None:
-        self._origin, self._declared = origin_of(cls)[0], list(model_fields(cls))
+        self._origin = origin_of(cls)[0]
+        self._declared = list(model_fields(cls))
         super().__init__(cls, self._filled, is_frozen=is_frozen)
         self.name = self._origin.__name__
         self.unused_slots = () if cls.__pydantic_root_model__ else ("__pydantic_extra__", "__pydantic_private__")

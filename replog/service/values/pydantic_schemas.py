@@ -122,7 +122,8 @@ def _with_stand_in(schema: Schema, *, is_copy: bool) -> Schema:
     def build(value: Any, handler: Validate) -> Any:
         if isinstance(value, cls):  # a nested record has its own check
             return value
-        filled, record = handler(value), object.__new__(cls)
+        filled = handler(value)
+        record = object.__new__(cls)
         for name, item in vars(filled).items():
             object.__setattr__(record, name, item)
         if post_init and is_model:
@@ -166,7 +167,8 @@ class _WatchedInfo:
     """Stands for pydantic's ``ValidationInfo``, and records whether the validator has read the context."""
 
     def __init__(self, info: Any) -> None:
-        self._info, self.is_context_read = info, False
+        self._info = info
+        self.is_context_read = False
 
     def __getattr__(self, name: str) -> Any:
         self.is_context_read |= name == "context"
@@ -197,7 +199,8 @@ def _run_or_skip(kind: str, function: Validate, value: Any, *further: Any) -> An
 
     def handle(parsed: Any, *location: Any, **options: Any) -> Any:
         nonlocal is_parsing, handled
-        is_parsing, handled = False, parsed
+        is_parsing = False
+        handled = parsed
         return further[0](parsed, *location, **options)
 
     given = _WatchedInput(value) if is_parsing and type(value) is dict else value

@@ -98,7 +98,8 @@ class _Nested(ValueError):
 
 def uses_pydantic(hints: Iterable[Any]) -> bool:
     """Return whether any of these annotations, or any record inside them, has something that pydantic defines."""
-    pending, seen = list(hints), set()
+    pending = list(hints)
+    seen = set()
     while pending:
         if not isinstance(hint := pending.pop(), RecordValidator):
             if constraints.is_for_pydantic(hint) and not isinstance(hint, IterableAsList):
@@ -120,13 +121,15 @@ class Validator:
     """
 
     def __init__(self, declarations: Mapping[str, Declaration], shapes: Mapping[str, Shape]) -> None:
-        self._declarations, self._shapes = declarations, shapes
+        self._declarations = declarations
+        self._shapes = shapes
         self.required = {name for name, one in declarations.items() if one.is_required}
 
     @cached_property
     def adapter(self) -> Any:
         """pydantic's ``TypeAdapter`` for a dict of the values."""
-        pydantic, hints = import_module("pydantic"), {}
+        pydantic = import_module("pydantic")
+        hints = {}
         for name, one in self._declarations.items():
             hint = one.hint if one.default is ABSENT else Annotated[one.hint, pydantic.Field(default=one.default)]
             if any(is_field_info(item) and item.validation_alias for item in getattr(hint, "__metadata__", ())):
@@ -219,7 +222,10 @@ class RecordValidator:
         hint: Callable[[], Any],
         declarations: Callable[[], Mapping[str, Declaration]] | None,
     ) -> None:
-        self._record, self.cls, self._hint, self._declarations = record, cls, hint, declarations
+        self._record = record
+        self.cls = cls
+        self._hint = hint
+        self._declarations = declarations
         self.is_self_validating = is_model(cls) or is_pydantic_dataclass(cls)
 
     @cached_property
@@ -293,7 +299,8 @@ class RecordValidator:
             raise _Nested(error) from None
 
     def _validate(self, value: Any, handler: Callable[[Any], Any]) -> Any:
-        record, is_input = self._record, mode.get() is Mode.INPUT
+        record = self._record
+        is_input = mode.get() is Mode.INPUT
         cls = origin_of(self.cls)[0] if is_model(self.cls) else record.classes[0]
         if cls is not dict and isinstance(value, cls):
             if is_input and not isinstance(value, tuple):  # ``_input`` has built and validated it
@@ -353,7 +360,8 @@ class RecordValidator:
         """Return the record that results from validating ``fields``, which are given by name."""
         if self.is_native:
             return _ask(self._validate_natively, self.as_input(fields), self._record)
-        values, record = self._by_field.validate(fields), self._record
+        values = self._by_field.validate(fields)
+        record = self._record
         if isinstance(record, Keyed):
             return values
         return record.construct(**{one.alias: values[one.name] for one in record.fields if one.name in values})
@@ -477,7 +485,8 @@ def _input(shape: Shape, plain: Any, *, needs_instance: bool) -> Any:
             needs_instance |= not all(one is member or _excludes(one, member, plain[1]) for one in shape.parts)
             return _input(member, plain[1], needs_instance=needs_instance)
         case Items() | Fixed():
-            cls, parts = shape.classes[0], shape.parts if isinstance(shape, Fixed) else [*shape.parts] * len(plain)
+            cls = shape.classes[0]
+            parts = shape.parts if isinstance(shape, Fixed) else [*shape.parts] * len(plain)
             needs_instance |= cls in (set, frozenset)
             return cls(_part(f"[{at}]", one, plain[at], needs_instance) for at, one in enumerate(parts))
         case Pairs():
@@ -505,7 +514,8 @@ def _excludes(other: Shape, member: Shape, plain: Any) -> bool:
 
 
 def _record_input(record: Record, plain: Mapping[str, Any], *, needs_instance: bool) -> Any:
-    validator, cls = record.validator, record.classes[0]
+    validator = record.validator
+    cls = record.classes[0]
     is_known = validator.is_native or dataclasses.is_dataclass(cls) or issubclass(cls, (dict, tuple))
     if not (is_known or validator.uses_pydantic):
         return record.structure(plain)

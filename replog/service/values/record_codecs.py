@@ -79,7 +79,10 @@ class Record(Shape):
     is_complete = is_filled = False
 
     def __init__(self, cls: type, construct: Callable[..., Any], *, is_frozen: bool) -> None:
-        self.name, self.classes, self.construct, self.is_frozen = cls.__name__, (cls,), construct, is_frozen
+        self.name = cls.__name__
+        self.classes = (cls,)
+        self.construct = construct
+        self.is_frozen = is_frozen
         self.create = construct
 
     def define(
@@ -122,7 +125,8 @@ class Record(Shape):
         return self._structure(plain)
 
     def _generate(self, fields: Sequence[Field]) -> None:
-        code, leads_to_cycle = SourceCode(self.name), any(part.leads_to_cycle for part in self.parts)
+        code = SourceCode(self.name)
+        leads_to_cycle = any(part.leads_to_cycle for part in self.parts)
         self.is_filled = not leads_to_cycle and self._can_be_filled()
         variables = {
             f"_{one.name}" if is_plain_name(f"_{one.name}") else f"field{i}": one for i, one in enumerate(fields)
@@ -136,8 +140,10 @@ class Record(Shape):
 
     def _unstructure_lines(self, variables: Mapping[str, Field], code: SourceCode) -> list[str]:
         """Return the body of ``unstructure``. ``variables`` has a local variable for each field, in stored order."""
-        record, mismatch = code.name_of(self, "record"), code.name_of(Mismatch, "Mismatch")
-        conversions, omissions = [], []
+        record = code.name_of(self, "record")
+        mismatch = code.name_of(Mismatch, "Mismatch")
+        conversions = []
+        omissions = []
         for variable, field in variables.items():
             read = f"value.{field.name}" if is_plain_name(field.name) else f"getattr(value, {field.name!a})"
             conversions += [
@@ -170,7 +176,8 @@ class Record(Shape):
         advice = "compute the field before you create the object, for example in a classmethod"
         if not (self._checked_fields or has_current_rules()) or mode.get() is Mode.DISPLAY:
             return
-        frame, arguments = running.get(None), {field.alias: getattr(value, field.name) for field in self.fields}
+        frame = running.get(None)
+        arguments = {field.alias: getattr(value, field.name) for field in self.fields}
         stored = (frame.stored_records or {}).get(id(value)) if frame is not None else None
         try:
             again = self.construct(**arguments)
@@ -181,7 +188,8 @@ class Record(Shape):
                 raise TypeError(f"{problem} fails ({error}); {advice}") from None
             raise
         for name in self._checked_fields:
-            before, after = getattr(value, name, None), getattr(again, name, None)
+            before = getattr(value, name, None)
+            after = getattr(again, name, None)
             if before is not after and before != after:
                 raise TypeError(f"{problem} gives the field {name} another value; {advice}")
         if self._has_own_defaults and has_current_rules():
@@ -261,8 +269,10 @@ class Record(Shape):
 
     def _filling_lines(self, attributes: Mapping[str, str], code: SourceCode) -> list[str]:
         """Return statements that make an instance without its constructor. ``attributes`` has their expressions."""
-        cls, assign = self.classes[0], code.name_of(object.__setattr__, "assign")
-        lines, items = [f"record = {code.name_of(object.__new__, 'new')}({code.name_of(cls, 'cls')})"], []
+        cls = self.classes[0]
+        assign = code.name_of(object.__setattr__, "assign")
+        lines = [f"record = {code.name_of(object.__new__, 'new')}({code.name_of(cls, 'cls')})"]
+        items = []
         for name, value in attributes.items():
             if setter := slot_setter(cls, name):
                 lines.append(f"{code.name_of(setter, 'set')}(record, {value})")
@@ -337,7 +347,8 @@ def _remembered(record: Any, *, was_refused: bool = False) -> Any:
 
 def _is_lost(field: DeclaredField, record: Any, again: Any, recreate: Callable[[], Any]) -> bool:
     """Return whether decoding loses the value of a field with ``init=False``. ``again`` is the recreated record."""
-    before, after = getattr(record, field.name, None), getattr(again, field.name, None)
+    before = getattr(record, field.name, None)
+    after = getattr(again, field.name, None)
     if field.is_required and type(before) in SCALARS and before:  # a factory such as ``date.today`` varies only later
         return True
     if before is after or before == after or (before != before and after != after) or _has_no_equality(before):
@@ -387,7 +398,8 @@ def _optional_field_lines(field: Field, variable: str, target: str, code: Source
     would otherwise iterate in the order of hashes.
     """
     assert field.default is not None
-    name, conversion = ascii(field.name), indented(_conversion_lines(field, variable, target, code))
+    name = ascii(field.name)
+    conversion = indented(_conversion_lines(field, variable, target, code))
     lines = [f"if {name} in plain:", f"    {variable} = plain[{name}]", *conversion]
     if field.is_default_mutable:
         lines.append("else:")
@@ -447,7 +459,10 @@ class Keyed(Record):
     once_required: frozenset[str] = frozenset()
 
     def __init__(self, name: str) -> None:
-        self.name, self.classes, self.is_frozen, self.create = name, (dict,), False, dict
+        self.name = name
+        self.classes = (dict,)
+        self.is_frozen = False
+        self.create = dict
 
     def _generate(self, fields: Sequence[Field]) -> None:
         self._shapes = {field.name: field.shape for field in fields}

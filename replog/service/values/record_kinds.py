@@ -98,7 +98,8 @@ def _named_tuple_fields(cls: Any) -> Iterator[DeclaredField]:
 
 
 def _struct_fields(cls: Any) -> Iterator[DeclaredField]:
-    names, defaults = cls.__struct_fields__, cls.__struct_defaults__
+    names = cls.__struct_fields__
+    defaults = cls.__struct_defaults__
     for name, default in zip(names, (msgspec.NODEFAULT,) * (len(names) - len(defaults)) + defaults, strict=True):
         yield _field(name, default, getattr(default, "factory", msgspec.NODEFAULT), msgspec.NODEFAULT)
 
@@ -126,7 +127,8 @@ def has_constant_default(info: Any) -> bool:
 
 def model_aliases(cls: Any) -> dict[str, str] | None:
     """Return the keyword that pydantic takes for each field, or None if some field has none of its own."""
-    aliases, config = {}, cls.model_config if is_model(cls) else cls.__pydantic_config__
+    aliases = {}
+    config = cls.model_config if is_model(cls) else cls.__pydantic_config__
     for name, info in (cls.model_fields if is_model(cls) else cls.__pydantic_fields__).items():
         alias = info.validation_alias if config.get("validate_by_alias", True) else None
         choices = getattr(alias, "choices", [alias or name])
@@ -175,7 +177,8 @@ def declared_fields(cls: type) -> list[DeclaredField]:
 
 def mutable_ids(value: Any) -> Iterator[int]:
     """Yield the identity of each list, set, dict and unfrozen record in a value."""
-    cls, items = type(value), value.values() if isinstance(value, dict) else value
+    cls = type(value)
+    items = value.values() if isinstance(value, dict) else value
     if cls in SCALARS:
         return
     if isinstance(value, (list, set, dict)) or ((kind := kind_of(cls)) and not kind.is_frozen(cls)):
@@ -188,7 +191,8 @@ def mutable_ids(value: Any) -> Iterator[int]:
 
 def nested_values(value: Any) -> list[Any]:
     """Return a value and the values inside its containers and records, once each. A container precedes its items."""
-    found, seen = [value], {id(value)}
+    found = [value]
+    seen = {id(value)}
     for one in found:
         if isinstance(one, (list, tuple, set, frozenset, dict)):
             items = [*one, *(one.values() if isinstance(one, dict) else ())]
@@ -236,9 +240,11 @@ def has_foreign_constructor(cls: Any) -> bool:
     if not inspect.isfunction(constructor := owner["__init__"]):
         return True
     if attrs.has(cls):
-        fields, is_generated = "__attrs_attrs__", constructor.__code__.co_filename.startswith("<attrs generated")
+        fields = "__attrs_attrs__"
+        is_generated = constructor.__code__.co_filename.startswith("<attrs generated")
     else:
-        fields, is_generated = "__dataclass_fields__", constructor.__code__.co_qualname.startswith("__create_fn__.")
+        fields = "__dataclass_fields__"
+        is_generated = constructor.__code__.co_qualname.startswith("__create_fn__.")
     return not is_generated or owner.get(fields) is not getattr(cls, fields)
 
 

@@ -97,7 +97,8 @@ def _day_number(day: str, year: int) -> int:
         later = (weekday - first.isoweekday()) % 7 + 7 * (week - 1)
         later -= 7 if later >= calendar.monthrange(year, month)[1] else 0  # week 5 means the last one
     else:
-        first, later = date(year, 1, 1), int(day.removeprefix("J"))
+        first = date(year, 1, 1)
+        later = int(day.removeprefix("J"))
         if day.startswith("J") and not (calendar.isleap(year) and later >= 60):  # from 1, without February 29
             later -= 1
     return first.toordinal() - EPOCH.toordinal() + later + cycles * _DAYS_IN_400_YEARS
@@ -124,8 +125,10 @@ class TimeZone(tzinfo):
     def __init__(
         self, key: str, transitions_s: Sequence[int], offsets_s: Sequence[int], abbreviations: Sequence[str], rule: str
     ) -> None:
-        self.key, self._bounds_s = key, (-_FOREVER_S, *transitions_s, _FOREVER_S)
-        self._offsets_s, self._abbreviations = tuple(offsets_s), tuple(abbreviations)
+        self.key = key
+        self._bounds_s = (-_FOREVER_S, *transitions_s, _FOREVER_S)
+        self._offsets_s = tuple(offsets_s)
+        self._abbreviations = tuple(abbreviations)
         if not len(offsets_s) == len(abbreviations) == len(transitions_s) + 1:
             raise ValueError("each transition must have one offset and one abbreviation")
         if any(earlier > later for earlier, later in pairwise(self._bounds_s)):

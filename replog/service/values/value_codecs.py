@@ -199,7 +199,8 @@ class Exact(Shape):
     """The codec for ``None``, ``bool``, ``str`` or ``bytes``, which MessagePack stores without conversion."""
 
     def __init__(self, cls: type) -> None:
-        self.name, self.classes = "None" if cls is type(None) else cls.__name__, (cls,)
+        self.name = "None" if cls is type(None) else cls.__name__
+        self.classes = (cls,)
         self.plain_class = self.unchecked_class = cls
 
     def unstructure(self, value: Any) -> Any:
@@ -274,8 +275,11 @@ class Converted(Shape):
     """The codec for a standard class that is stored as a simpler one, such as a ``date`` as text."""
 
     def __init__(self, cls: type, stored: Shape, store: Callable[[Any], Any], load: Callable[[Any], Any]) -> None:
-        self.name, self.classes = cls.__name__, (cls,)
-        self._stored, self._store, self._load = stored, store, load
+        self.name = cls.__name__
+        self.classes = (cls,)
+        self._stored = stored
+        self._store = store
+        self._load = load
 
     def unstructure(self, value: Any) -> Any:
         if not isinstance(value, self.classes) or (isinstance(value, datetime) and self.classes == (date,)):
@@ -354,7 +358,9 @@ class Parsed(Shape):
     name, classes = "str", (str,)
 
     def __init__(self, language: str, parse: Callable[[str], object], examples: Sequence[str]) -> None:
-        self._language, self._parse, self.examples = language, parse, examples
+        self._language = language
+        self._parse = parse
+        self.examples = examples
 
     def unstructure(self, value: Any) -> Any:
         try:
@@ -378,7 +384,8 @@ class Choice(Shape):
     aliases: Sequence[Any] = ()
 
     def __init__(self, name: str, values: Iterable[Any]) -> None:
-        self.name, self.values = name, list(values)
+        self.name = name
+        self.values = list(values)
         self.classes = tuple(dict.fromkeys(map(type, self.values)))
         self.plains = plains = [value.name if isinstance(value, enum.Enum) else value for value in self.values]
         # The keys include the type, because 1 == True. A member of an enum with a mixin may have no hash.
@@ -465,7 +472,9 @@ class Items(Shape):
 
     def __init__(self, cls: type, item: Shape, accepted: type | tuple[type, ...]) -> None:
         self.name = f"{cls.__name__}[{item.name}{', ...' if cls is tuple else ''}]"
-        self.classes, self.parts, self._accepted = (cls,), (item,), accepted
+        self.classes = (cls,)
+        self.parts = (item,)
+        self._accepted = accepted
 
     def unstructure(self, value: Any) -> Any:
         if type(value) not in self.classes:
@@ -473,7 +482,8 @@ class Items(Shape):
             if is_other or not isinstance(value, self._accepted) or isinstance(value, (str, bytes)):
                 raise Mismatch(self.name, value)
         plain: list[Any] = []
-        convert, plain_class = self.parts[0].unstructure, self.parts[0].plain_class
+        convert = self.parts[0].unstructure
+        plain_class = self.parts[0].plain_class
         items: Any = value
         try:
             for item in with_checkpoints(items) if length_hint(items) > ITEMS_PER_CHECKPOINT else items:
@@ -497,7 +507,8 @@ class Fixed(Shape):
     classes = (tuple,)
 
     def __init__(self, parts: Sequence[Shape]) -> None:
-        self.name, self.parts = f"tuple[{', '.join(part.name for part in parts)}]", parts
+        self.name = f"tuple[{', '.join(part.name for part in parts)}]"
+        self.parts = parts
 
     def unstructure(self, value: Any) -> Any:
         if not isinstance(value, tuple) or len(value) != len(self.parts):
@@ -523,7 +534,8 @@ class Pairs(Shape):
     classes = (dict,)
 
     def __init__(self, key: Shape, value: Shape) -> None:
-        self.name, self.parts = f"dict[{key.name}, {value.name}]", (key, value)
+        self.name = f"dict[{key.name}, {value.name}]"
+        self.parts = (key, value)
 
     def unstructure(self, value: Any) -> Any:
         if not isinstance(value, Mapping):
@@ -548,8 +560,11 @@ class Nullable(Shape):
     """The codec for an optional type, such as ``int | None``."""
 
     def __init__(self, inner: Shape) -> None:
-        self.name, self.parts, self._inner = f"{inner.name} | None", (inner,), inner
-        self.plain_class, self.unchecked_class = inner.plain_class, inner.unchecked_class
+        self.name = f"{inner.name} | None"
+        self.parts = (inner,)
+        self._inner = inner
+        self.plain_class = inner.plain_class
+        self.unchecked_class = inner.unchecked_class
 
     def unstructure(self, value: Any) -> Any:
         return None if value is None else self._inner.unstructure(value)

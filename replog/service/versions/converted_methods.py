@@ -62,7 +62,8 @@ class _Migrated(Shape):
     """The codec for values that have the newest type in the code, and an earlier type in a request or reply."""
 
     def __init__(self, conversion: _Conversion, is_strict: bool) -> None:
-        self._new, self._migrations = conversion.shape, conversion.migrations
+        self._new = conversion.shape
+        self._migrations = conversion.migrations
         self._old = old_shape(self._migrations[0], is_strict)
         self.name, self.classes, self.parts = self._old.name, self._new.classes, (self._old,)
 
@@ -156,7 +157,8 @@ class ConvertedMethod(Method):
             return Replacement(partial(old, one), partial(_Migrated, one), partial(_old_annotation, one.migrations[0]))
 
         super().__init__(*arguments(replacement))
-        self.declared_in, self.newest = [(until - 1, lambda: 0)], newest
+        self.declared_in = [(until - 1, lambda: 0)]
+        self.newest = newest
         _ = self.parameters
         self.argument_tables = list({table.name: table for one in used for table in one.tables}.values())
         self.compile()
@@ -277,7 +279,8 @@ def _forms(method: Method, conversions: Mapping[int, Sequence[_Conversion]]) -> 
 
 def _conversions(layout: Layout, until: int) -> list[_Conversion]:
     """Return the row and value types that a migration to version ``until``, or to a later version, replaces."""
-    found, classes = [], []
+    found = []
+    classes = []
     for one in _migrated_types(layout):
         if later := [migration for migration in one.migrations if migration.to >= until]:
             found += [one._replace(migrations=later)] if one.part is not None else []

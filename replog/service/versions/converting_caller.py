@@ -47,7 +47,8 @@ class ConvertingCaller:
     """Calls one method in the form of whichever version is active."""
 
     def __init__(self, layout: Layout, method: Method) -> None:
-        self._layout, self._method = layout, method
+        self._layout = layout
+        self._method = method
 
     def call(
         self, last_seen: dict[int, int], args: tuple[Any, ...], kwargs: Mapping[str, Any]
@@ -57,8 +58,10 @@ class ConvertingCaller:
         Args:
             last_seen: For each version of the client's classes, the version under which their last call has run.
         """
-        newest, (own, _) = self._method.encode_call(args, kwargs), self._method._versions
-        likely, problems = dict.fromkeys((last_seen.get(own, own), own, own - 1)), dict[int, str]()
+        newest = self._method.encode_call(args, kwargs)
+        (own, _) = self._method._versions
+        likely = dict.fromkeys((last_seen.get(own, own), own, own - 1))
+        problems = dict[int, str]()
         # The active version only rises, so an ascending search cannot skip it.
         versions = (*likely, *range(max(self._layout.oldest, own - _SEARCHED_VERSIONS_MAX), own + 1), _UNBOUND)
         for version in versions:
@@ -117,7 +120,9 @@ class ConvertingCaller:
         Raises:
             ValueError: ``version`` cannot express the call.
         """
-        layout, method, arguments = self._layout, self._method, decode_request(newest).arguments
+        layout = self._layout
+        method = self._method
+        arguments = decode_request(newest).arguments
         if not has_migrated_values(method, version, layout.version):
             return method, (method.name, arguments, *method._versions, method.optional_fields)
         if (form := value_form(layout, method.name, version)) is None:

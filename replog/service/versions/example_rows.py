@@ -79,7 +79,8 @@ def _scalar(shape: Shape, style: _Style, number: int) -> object:
     if isinstance(shape, (Choice, Parsed)):
         values = shape.values if isinstance(shape, Choice) else shape.examples
         return values[(style.member + number - 1) % len(values)]
-    text, days = style.text.format(number), timedelta(number)
+    text = style.text.format(number)
+    days = timedelta(number)
     scalars: dict[type, object] = {
         type(None): None,
         bool: not style.is_sparse,

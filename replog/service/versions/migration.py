@@ -174,7 +174,9 @@ def _step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes | None:
 
 def _process(frame: Frame, keys: KeyRange, start: bytes) -> tuple[int, bytes | None]:
     """Process one step's keys of a range. Return their number, and the next key or None at the end of the range."""
-    count, size, is_12 = 0, 0, frame.state.versions.cluster >= CHECKED_STEPS
+    count = 0
+    size = 0
+    is_12 = frame.state.versions.cluster >= CHECKED_STEPS
     if keys.process is not None:
         keys_max = min(STEP_KEYS_MAX, STEP_ROWS_MAX) if is_12 and not keys.is_deletion else STEP_KEYS_MAX
         for key, value in islice(keys.scan(frame, start), keys_max + 1):
@@ -243,7 +245,8 @@ def _prepared_ranges(frame: Frame, old: int) -> list[KeyRange]:
     affected = list(map(StoredIndex, layout.rebuilt_indexes(old, new)))
     changed = [index for index in affected if index.is_changed(frame)]
     dropped = _dropped_tables(layout, old) | (layout.index_prefixes(old) - layout.index_prefixes(new))
-    ranges, last = list[KeyRange](), deletions(frame, sorted(dropped))
+    ranges = list[KeyRange]()
+    last = deletions(frame, sorted(dropped))
     if frame.state.versions.cluster < EXACT_MIGRATIONS:
         ranges, last = last, []
     for index in affected:
@@ -252,7 +255,8 @@ def _prepared_ranges(frame: Frame, old: int) -> list[KeyRange]:
         is_converted = layout.is_converted(table, old, new)
         if is_converted or any(index.table.name == name for index in affected):
             built = [index for index in changed if index.table.name == name]
-            stored, maintained = StoredTable(table), list(map(StoredIndex, layout.indexes_of(table, new)))
+            stored = StoredTable(table)
+            maintained = list(map(StoredIndex, layout.indexes_of(table, new)))
             rewrite = partial(_rewrite, frame, stored, built, is_converted, maintained)
             ranges.append(KeyRange(stored.prefix, rewrite if built or is_converted else None))
     return ranges + last + cleanups(frame, [CHANGED, COPY])  # lookups leave the second copies before their deletion
@@ -286,7 +290,8 @@ def _rewrite(
     A converted row can read back with another indexed value than ``up`` returned, such as a float for an int. Its
     entries then move in the indexes ``maintained``, as after any write.
     """
-    key, row = stored_key[len(table.prefix) :], table.decode_row(data)
+    key = stored_key[len(table.prefix) :]
+    row = table.decode_row(data)
     entries = {}
     if is_converted and (converted := table.migrated(data, row, frame.version)) != data:
         frame.state.put(stored_key, converted)

@@ -24,7 +24,9 @@ class ObservedState:
     is_local = False
 
     def __init__(self, state: Reader, change: Change | None = None) -> None:
-        self._state, self._change, self.versions = state, change, state.versions
+        self._state = state
+        self._change = change
+        self.versions = state.versions
         self.read: set[str] = set()
         self.values: set[tuple[bytes, bytes]] = set()
 

@@ -89,7 +89,10 @@ class Preparation:
     """
 
     def __init__(self, layout: Layout, old: int, new: int) -> None:
-        self._before, self._after, self._old, self._new = layout.at(old), layout.at(new), old, new
+        self._before = layout.at(old)
+        self._after = layout.at(new)
+        self._old = old
+        self._new = new
         self._indexes = UpcomingIndexes(layout, old, new)
         self._commands = ChangedCommands(layout, old, new)
         self.timer_prefixes = self._commands.timer_prefixes
@@ -177,7 +180,8 @@ class Preparation:
         if not entries:
             return None
         self._indexes.update(frame, name, stored_key, None, entries)
-        prefix, problem = self._after.stored_tables[name].prefix, None
+        prefix = self._after.stored_tables[name].prefix
+        problem = None
         for index, entry in zip(self._indexes.by_table[name], entries, strict=True):
             copy = self._indexes.copy_of(frame, index) if index.is_unique else b""
             for _, other in islice(index.duplicates(frame, copy, entry, stored_key[len(prefix) :]), 1):
@@ -200,12 +204,14 @@ class Preparation:
 
     def check_converted(self, name: str, stored_key: bytes, converted: ConvertedRow) -> None:
         """Raise if the migration could not store a converted row, read it back, or keep its index entries right."""
-        table, data = self._after.stored_tables[name], converted.data
+        table = self._after.stored_tables[name]
+        data = converted.data
         if data is None:
             return
         if len(data) > VALUE_BYTES_MAX:
             raise ValueError(f"the converted row has {len(data):,} bytes, and the limit is {VALUE_BYTES_MAX:,}")
-        key, row = stored_key[len(table.prefix) :], table.decode_row(data)
+        key = stored_key[len(table.prefix) :]
+        row = table.decode_row(data)
         for index, entry in zip(self.indexes_of(name), converted.entries, strict=True):
             # The migration moves such an entry when it stores the row, which is too late to refuse a duplicate.
             if index.entry(key, row) != entry and index.is_unique:
@@ -223,7 +229,8 @@ class Preparation:
 
     def misread_results(self, state: CheckedState) -> dict[str, str]:
         """Return a message for each queue that keeps a job's result which the new version would misread."""
-        before, after = methods_at(self._before, self._old), methods_at(self._after, self._new)
+        before = methods_at(self._before, self._old)
+        after = methods_at(self._after, self._new)
         tables = (self._after.stored_tables[name] for name in self._converted)
         migrated = (classes_in(one.newest_row_shape) - classes_in(one.row_shape(self._old)) for one in tables)
         return misread_results(state, self._after, before, after, set().union(*migrated))
@@ -364,7 +371,8 @@ _upcoming_indexes = lru_cache(maxsize=16)(UpcomingIndexes)
 def visited_prefixes(layout: Layout, versions: Versions) -> tuple[bytes, ...]:
     """Return the prefixes of the rows and timer names that the steps of the running phase go through."""
     assert versions.migration is not None
-    old, new = versions.migration.from_version, versions.newest_machine
+    old = versions.migration.from_version
+    new = versions.newest_machine
     after, timers = layout.at(new), tuple[bytes, ...]()
     if isinstance(running := running_preparation(layout, versions), Preparation):
         names, timers = running.tables, tuple(running.timer_prefixes)

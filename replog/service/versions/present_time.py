@@ -44,7 +44,8 @@ def with_earlier_dates(data: bytes) -> bytes:
 @lru_cache(maxsize=1)
 def _patterns(now_s: int) -> list[re.Pattern[str]]:
     """Return patterns for the clear, the ambiguous and the partial forms of a Unix time."""
-    now, offset_s = datetime.fromtimestamp(now_s, UTC), time.localtime(now_s).tm_gmtoff
+    now = datetime.fromtimestamp(now_s, UTC)
+    offset_s = time.localtime(now_s).tm_gmtoff
     recent = [now_s - ago + shift for ago in range(-1, _RECENT_S) for shift in (-offset_s, 0, offset_s)]
     rounded = {one - one % unit for one in recent for unit in (1, 60, 3600, 86_400)}
     rounded.add(now_s - (now_s + offset_s) % 86_400)
@@ -53,7 +54,8 @@ def _patterns(now_s: int) -> list[re.Pattern[str]]:
     ambiguous += {time.strftime("'%H:%M(?!:00')", time.gmtime(one)) for one in recent}
     partial = [rf"{now_s // 10**5 + near}\d{{5}}(\d{{3}}){{0,3}}" for near in (-1, 0, 1)]
     for one in {(now + timedelta(hours=hours)).date() for hours in _ZONE_OFFSETS_H}:
-        month, day = f"(0?{one.month}|{one:%b}[a-z]*)", f"0?{one.day}(st|nd|rd|th)?"
+        month = f"(0?{one.month}|{one:%b}[a-z]*)"
+        day = f"0?{one.day}(st|nd|rd|th)?"
         both = rf"({day}\W+{month}|{month}\W+{day})"
         clear += [rf"{one.year}\W+{month}\W+{day}", rf"{both}\W+([\d:]{{8}} )?{one.year}", rf"{one:%Y%m%d}(\d{{6}})?"]
         ambiguous += [str(one.toordinal()), rf"{both}\W{one:%y}"]

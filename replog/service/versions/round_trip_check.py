@@ -70,7 +70,8 @@ def lossy_argument(method: Method, request: bytes, version: int) -> str:
         arguments = decode_request(request).arguments
         arguments.pop(NEEDS_VERSION_12, None)
         for name, plain in arguments.items():
-            old, converting = method.parameters[name], method.converting.parameters[name]
+            old = method.parameters[name]
+            converting = method.converting.parameters[name]
             if pack(converting.unstructure(converting.structure(plain))) != pack(old.unstructure(old.structure(plain))):
                 return f"its argument {name}"
     return ""

@@ -45,7 +45,9 @@ class TableReads:
     """
 
     def __init__(self, layout: Layout, preparation: Preparation, old: int, new: int) -> None:
-        self._layout, self._preparation, self._new = layout.at(new), preparation, new
+        self._layout = layout.at(new)
+        self._preparation = preparation
+        self._new = new
         self._dropped = layout.at(old).tables.keys() - self._layout.tables.keys()
         self._converted = {name for name, one in self._layout.tables.items() if layout.is_converted(one, old, new)}
         before, after = (

@@ -53,10 +53,12 @@ class UpcomingIndexes:
     """
 
     def __init__(self, layout: Layout, old: int, new: int) -> None:
-        self._layout, indexes = layout.at(new), list(map(StoredIndex, layout.at(new).rebuilt_indexes(old, new)))
+        self._layout = layout.at(new)
+        indexes = list(map(StoredIndex, layout.at(new).rebuilt_indexes(old, new)))
         self.added = {index.prefix for index in indexes} - layout.index_prefixes(old)
         self.checksum = zlib.crc32(b"".join(sorted(index.prefix for index in indexes))).to_bytes(4)
-        self._old, self._new = old, new
+        self._old = old
+        self._new = new
         self.by_table: dict[str, list[StoredIndex]] = {}
         for index in indexes:
             self.by_table.setdefault(index.table.name, []).append(index)
@@ -69,7 +71,8 @@ class UpcomingIndexes:
         """Update or check the entries after a command has replaced the row ``old`` with ``new``. None is no row."""
         if table not in self.by_table:
             return
-        before, after = self._entries_or_none(table, stored_key, old), self._entries_or_none(table, stored_key, new)
+        before = self._entries_or_none(table, stored_key, old)
+        after = self._entries_or_none(table, stored_key, new)
         self.update(frame, table, stored_key, before, after)
         if new is not None and after is None:
             frame.state.put(REFUSED + shortened(stored_key), stored_key)
@@ -94,7 +97,8 @@ class UpcomingIndexes:
 
     def _entries(self, name: str, stored_key: bytes, data: bytes) -> list[bytes]:
         table = self._layout.stored_tables[name]
-        key, row = stored_key[len(table.prefix) :], table.decode_row(data)
+        key = stored_key[len(table.prefix) :]
+        row = table.decode_row(data)
         if self._layout.is_converted(self._layout.tables[name], self._old, self._new):
             # A wrong conversion must fail now. Its correction changes the entries, and only a preparation starts again.
             table.encode_row(row, self._new)
@@ -126,7 +130,8 @@ class UpcomingIndexes:
         self, frame: Frame, table: str, stored_key: bytes, before: list[bytes] | None, after: list[bytes] | None
     ) -> None:
         """Replace a row's entries ``before`` with ``after``. Each has one entry for each index in ``by_table``."""
-        state, key = frame.state, stored_key[len(self._layout.stored_tables[table].prefix) :]
+        state = frame.state
+        key = stored_key[len(self._layout.stored_tables[table].prefix) :]
         for number, index in enumerate(self.by_table[table]):
             if not self.is_kept(frame, index):
                 place = b"" if index.prefix in self.added else COPY

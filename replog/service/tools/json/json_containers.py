@@ -59,7 +59,8 @@ def _new_form(shape: Shape) -> Form:
     if isinstance(shape, value_codecs.Parsed):
         return json_scalars.Native(str, "a string", examples=list(shape.examples))
     if isinstance(shape, value_codecs.Pairs):
-        key, is_int = form_of(shape.parts[0]), shape.parts[0].classes == (int,)
+        key = form_of(shape.parts[0])
+        is_int = shape.parts[0].classes == (int,)
         is_text = key.usual_types | key.rare_types == {"string"}
         return Object(shape) if is_text or (is_int and key.rare_types) else PairList(shape)
     for cls, form in _CONTAINERS:
@@ -115,7 +116,8 @@ class Array(Form):
     usual_types = _ARRAY
 
     def __init__(self, shape: Shape) -> None:
-        self._item, self._is_set = shape.parts[0], shape.classes[0] in (set, frozenset)
+        self._item = shape.parts[0]
+        self._is_set = shape.classes[0] in (set, frozenset)
 
     def write(self, plain: Any) -> Any:
         return list(map(form_of(self._item).write, plain))
@@ -185,7 +187,8 @@ class Object(PairList):
     usual_types = _OBJECT
 
     def write(self, plain: Any) -> Any:
-        write_key, write_value = form_of(self._key).write, form_of(self._value).write
+        write_key = form_of(self._key).write
+        write_value = form_of(self._value).write
         return {str(write_key(key)): write_value(item) for key, item in plain}
 
     def read(self, data: Any, read_part: ReadPart) -> Any:
@@ -247,7 +250,8 @@ class Optional(Form):
     def __init__(self, shape: Shape) -> None:
         self._inner = shape.parts[0]
         inner = form_of(self._inner)
-        self.usual_types, self.rare_types = inner.usual_types | {"null"}, inner.rare_types
+        self.usual_types = inner.usual_types | {"null"}
+        self.rare_types = inner.rare_types
 
     def write(self, plain: Any) -> Any:
         return None if plain is None else form_of(self._inner).write(plain)
@@ -265,7 +269,9 @@ class Tagged(Shape):
     """A record as a member of a union, where its object also has ``$type``. It exists to have a schema of its own."""
 
     def __init__(self, record: Record) -> None:
-        self.name, self.parts, self.record = record.name, (record,), record
+        self.name = record.name
+        self.parts = (record,)
+        self.record = record
 
     def unstructure(self, value: Any) -> Any:
         return self.record.unstructure(value)
@@ -281,7 +287,8 @@ class Alternatives(Form):
     """
 
     def __init__(self, shape: Shape) -> None:
-        self._name, self._members = shape.name, {part.name: part for part in shape.parts}
+        self._name = shape.name
+        self._members = {part.name: part for part in shape.parts}
         self._records = {
             part.name: Tagged(part)
             for part in shape.parts

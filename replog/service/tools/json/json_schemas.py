@@ -127,7 +127,8 @@ def _with_limits(shape: Shape, schema: Schema) -> Schema:
 
 def _limited(shape: Shape, branch: Schema, keyword: str, limit: Any) -> Schema | None:
     """Return one branch of a schema with a constraint, or None if no value of the branch meets it."""
-    kind, cls = branch.get("type", ""), shape.classes[0] if shape.classes else object
+    kind = branch.get("type", "")
+    cls = shape.classes[0] if shape.classes else object
     branch = {key: value for key, value in branch.items() if key != "examples"}  # they may violate the constraint
     if "enum" in branch:
         kept = [data for data in branch["enum"] if _is_accepted(shape, data)]
@@ -157,7 +158,8 @@ def _tightened(branch: Schema, name: str, number: float) -> Schema:
 
 def _signed(cls: type, branch: Schema, keyword: str, bound: float) -> Schema | None:
     """Apply a bound to a number that is written as a string. A pattern can express only the sign, as for ``gt=0``."""
-    is_lower, pattern = keyword in ("gt", "ge"), branch.get("pattern", "")
+    is_lower = keyword in ("gt", "ge")
+    pattern = branch.get("pattern", "")
     if cls is Decimal and is_lower and bound >= 0:
         return branch | text_schema(f"{_POSITIVE}|{_ZERO}" if (keyword, bound) == ("ge", 0) else _POSITIVE)
     if cls not in (int, timedelta) or (-bound if is_lower else bound) > (SAFE_INTEGER_MAX if cls is int else 10**9):

@@ -32,7 +32,8 @@ def list_methods(context: QueryContext, given: dict[str, Any]) -> bytes:
 
 def decode_logged_calls(context: QueryContext, given: dict[str, Any]) -> bytes:
     """Return the arguments of the logged ``requests`` in the exact JSON form, with null for those that do not fit."""
-    layout, version = context.layout, context.frame.version
+    layout = context.layout
+    version = context.frame.version
     return json_form.dumps([_logged_arguments(layout, version, one) for one in given["requests"]]).encode()
 
 

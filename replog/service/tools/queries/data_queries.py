@@ -286,10 +286,12 @@ def _stored_key(table: Table[Any, Any], text: str) -> bytes:
 
 
 def _info(frame: Frame, table: Table[Any, Any], count_max: int) -> TableInfo:
-    key, row = table._codec.key, table._codec.row
+    key = table._codec.key
+    row = table._codec.row
     count = sum(1 for _ in islice(frame.state.scan(table._prefix), count_max + 1))
     fields = [one.name for one in row.fields if not is_private(row, one.name)] if isinstance(row, Record) else None
-    indexes, internal = list(_indexes(frame, table)), table_refusal(frame, table)
+    indexes = list(_indexes(frame, table))
+    internal = table_refusal(frame, table)
     counted = min(count, count_max), count > count_max
     cells = spellings(key, row)
     return TableInfo(table.name, key.name, row.name, fields, indexes, internal, frame.version, *counted, cells)
@@ -314,7 +316,8 @@ def _page(frame: Frame, table: Table[Any, Any], question: AskPage) -> RowPage:
         raise ConfigError("the cursor is from a scan of another table or index")
     selected = key_range(frame, table, index, wanted).after(question.after, is_reverse=wanted.is_reverse)
     rows: list[Row] = []
-    cursor, size = None, 0
+    cursor = None
+    size = 0
     for stored_key, data in _stored_rows(frame, table, index, selected, is_reverse=wanted.is_reverse):
         if cursor is not None and (len(rows) >= question.limit or size >= _PAGE_BYTES):
             return RowPage(rows, cursor.hex())
@@ -343,8 +346,11 @@ def _stored_rows(
 def _decoded(frame: Frame, question: AskDecoded) -> list[tuple[Any, Any]]:
     if question.version != frame.version:
         raise RepairRefused(f"version {frame.version} of the service was activated meanwhile; try again")
-    table, pairs = _table(frame, question.table), []
-    key_shape, row_shape, to_json = table._codec.key, table._codec.row, json_form.to_json
+    table = _table(frame, question.table)
+    pairs = []
+    key_shape = table._codec.key
+    row_shape = table._codec.row
+    to_json = json_form.to_json
     for stored_key, given in question.rows:
         # A node can normally pause a query only at a read. This loop reads nothing, and decoding may be slow.
         frame.state.checkpoint()
@@ -381,7 +387,8 @@ def _plan(frame: Frame, table: Table[Any, Any], question: AskPlan) -> RowPlan:
     if frame.state.versions.cluster < LOGGED_REPAIRS:
         raise RepairRefused(NOT_FINALIZED)
     stored_key = _stored_key(table, question.key)
-    key, old = stored_key[len(table._prefix) :], frame.state.get(stored_key)
+    key = stored_key[len(table._prefix) :]
+    old = frame.state.get(stored_key)
     new = None if question.row is None else _checked_row(frame, table, key, question.row)
     if old is None and new is None:
         raise RepairRefused(f"the table {table.name} has no row {question.key:.100}")

@@ -160,12 +160,17 @@ def check_rows(frame: Frame, table: Table[Any, Any], question: AskImport) -> Che
         raise RepairRefused(refusal)
     if question.version != frame.version:
         raise RepairRefused(f"version {frame.version} of the service was activated meanwhile; try again")
-    marks, fractions = DecimalMarks(), dict[int, str]()
+    marks = DecimalMarks()
+    fractions = dict[int, str]()
     if question.defers_marks and (columns := question.columns) and columns.style.may_group_digits:
-        fractions, style = _fraction_columns(table, columns), replace(columns.style, may_group_digits=False)
+        fractions = _fraction_columns(table, columns)
+        style = replace(columns.style, may_group_digits=False)
         question = replace(question, columns=replace(columns, style=style))
-    checker, rows, problems = _Checker(frame, table, question), list[CheckedRow](), list[Problem]()
-    size, ends_s = 0, perf_counter() + _ANSWER_S
+    checker = _Checker(frame, table, question)
+    rows = list[CheckedRow]()
+    problems = list[Problem]()
+    size = 0
+    ends_s = perf_counter() + _ANSWER_S
     for at, content in enumerate(question.records):
         if at and (size >= _ANSWER_BYTES or perf_counter() >= ends_s):
             return CheckedRecords(at, rows, problems, finds_doubts=True, marks=marks)
@@ -187,7 +192,8 @@ def check_rows(frame: Frame, table: Table[Any, Any], question: AskImport) -> Che
 
 def _fraction_columns(table: Table[Any, Any], columns: Columns) -> dict[int, str]:
     """Return the columns that read ``1.5`` as a number, each with its name in messages."""
-    key, row = table._codec.key, table._codec.row
+    key = table._codec.key
+    row = table._codec.row
     key_parts = [key] if len(columns.key) == 1 else _key_parts(key, len(columns.key))
     found = [(column, "key", part) for column, part in zip(columns.key, key_parts, strict=True)]
     if isinstance(row, Record):
@@ -225,7 +231,8 @@ class _JsonLines:
     """Reads a line as plain data. ``row`` takes the second result of ``key``."""
 
     def __init__(self, table: Table[Any, Any], *, is_verbatim: bool) -> None:
-        self._codec, self._is_verbatim = table._codec, is_verbatim
+        self._codec = table._codec
+        self._is_verbatim = is_verbatim
 
     def key(self, line: Any) -> tuple[Any, Any]:
         try:
@@ -247,9 +254,13 @@ class _Cells:
     """Reads the cells of a CSV row or a flat object as plain data, with the methods of ``_JsonLines``."""
 
     def __init__(self, table: Table[Any, Any], columns: Columns) -> None:
-        key, row, style = table._codec.key, table._codec.row, columns.style
+        key = table._codec.key
+        row = table._codec.row
+        style = columns.style
         key_spelling, *row_spellings = spellings(key, row)
-        self._key_shape, self._key_columns, self._is_record = key, columns.key, isinstance(row, Record)
+        self._key_shape = key
+        self._key_columns = columns.key
+        self._is_record = isinstance(row, Record)
         # A spreadsheet has no key in a row of totals, or below a merged cell. That must not become the key "".
         key_style = replace(style, is_null_explicit=style.is_null_explicit or style.is_suspect)
         if len(columns.key) == 1:
@@ -273,7 +284,8 @@ class _Cells:
                 )
 
     def key(self, cells: Any) -> tuple[Any, Any]:
-        items, errors = list[Any](), list[JsonError]()
+        items = list[Any]()
+        errors = list[JsonError]()
         if isinstance(cells, dict):
             cells = defaultdict(lambda: None, cells)
         for at, (column, read) in enumerate(zip(self._key_columns, self._key_readers, strict=True)):
@@ -295,7 +307,8 @@ class _Cells:
         return plain if self._is_record else plain["row"]
 
     def _read_fields(self, cells: Any) -> tuple[dict[str, Any], list[JsonError]]:
-        plain, errors = {}, []
+        plain = {}
+        errors = []
         for name, column, read, may_be_missing in self._fields:
             try:
                 if not (may_be_missing and cells[column] is None):
@@ -318,13 +331,16 @@ class _Checker:
     """Checks the records of one question against the table's types, rows and indexes."""
 
     def __init__(self, frame: Frame, table: Table[Any, Any], question: AskImport) -> None:
-        self._frame, self._table, columns = frame, table, question.columns
+        self._frame = frame
+        self._table = table
+        columns = question.columns
         self._reader = (
             _JsonLines(table, is_verbatim=question.is_verbatim) if columns is None else _Cells(table, columns)
         )
         self._prefix = key_range(frame, table, None, RowFilter(prefix=question.prefix)).prefix
         self._indexes = list(frame.layout.indexes_of(table, frame.version))
-        key, row = table._codec.key, table._codec.row
+        key = table._codec.key
+        row = table._codec.row
         self._build_key: Callable[[Any], Any] = key.structure
         self._build_row: Callable[[Any], Any] = row.structure
         if question.checks_constraints:
@@ -339,7 +355,9 @@ class _Checker:
 
     def check(self, at: int, content: Content) -> CheckedRow | None:
         """Return None for a key without the prefix. Raise ``JsonError`` for an invalid record."""
-        table, subject, began_s = self._table, "key", perf_counter()
+        table = self._table
+        subject = "key"
+        began_s = perf_counter()
         try:
             plain, rest = self._reader.key(content)
             stored_key = table._stored_key(key := table._codec.key.structure(plain))
@@ -362,7 +380,8 @@ class _Checker:
             raise JsonError(f"cannot be stored yet: {refusal}", "row")
         if is_stored:
             return CheckedRow(at, stored_key, None, "", [], 0.0)
-        etag, padded = etag_of(old), self._padded(key) if old is None else None
+        etag = etag_of(old)
+        padded = self._padded(key) if old is None else None
         claims = [self._claim(index, position, stored_key) for index, position in positions]
         return CheckedRow(at, stored_key, data, etag, claims, perf_counter() - began_s, padded)
 
@@ -374,7 +393,9 @@ class _Checker:
 
     def _unique_positions(self, stored_key: bytes, data: bytes) -> list[tuple[Any, bytes]]:
         """Compute a row's value in every index, and return the unique indexes with its position in each."""
-        key, row, found = stored_key[len(self._table._prefix) :], self._table._decode_row(data), []
+        key = stored_key[len(self._table._prefix) :]
+        row = self._table._decode_row(data)
+        found = []
         for index in self._indexes:
             position = index._position(value := index._function_for(key)(row))
             if index._is_unique and value is not None:
@@ -411,7 +432,8 @@ class _Checker:
 def _constrained_shapes(table: Table[Any, Any]) -> list[Shape]:
     """Return the shapes that a table's key and row would have as arguments. Only those have constraints."""
     if "_constrained_shapes" not in vars(table):
-        declared, resolver = table._annotation, table._resolver.strict()
+        declared = table._annotation
+        resolver = table._resolver.strict()
         hints = typing.get_args(resolver.evaluate(declared, table.name) if type(declared) is str else declared)
         try:
             vars(table)["_constrained_shapes"] = [resolver.shape(hint, table.name) for hint in hints]
@@ -451,7 +473,8 @@ def _check_conversions(shape: Shape, plain: Any) -> None:
     if isinstance(shape, Record) and shape._checked_fields:
         value = shape.structure(plain)
         for field in (one for one in shape.fields if one.name in shape._checked_fields and one.name in plain):
-            given, kept = field.shape.structure(plain[field.name]), getattr(value, field.name)
+            given = field.shape.structure(plain[field.name])
+            kept = getattr(value, field.name)
             if pack(field.shape.unstructure(given)) != pack(field.shape.unstructure(kept)):
                 changed = _Violation(f"is {given!r:.60}, which the constructor of {shape.name} changes to {kept!r:.60}")
                 changed.path.append(field.name)

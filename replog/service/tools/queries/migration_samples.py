@@ -21,7 +21,8 @@ _SAMPLED_ROW_BYTES_MAX: Final = 65_536
 
 def sample_rows(context: QueryContext, given: dict[str, Any]) -> bytes:
     """Return the first rows of each table that ``version`` converts, as JSON. Nothing is written."""
-    old, new = context.frame.version, given["version"]
+    old = context.frame.version
+    new = given["version"]
     layout = context.layout.at(new)
     with entered(Frame(layout, context.frame.state, new, None)) as frame:
         converted = [table for _, table in sorted(layout.tables.items()) if layout.is_converted(table, old, new)]

@@ -77,7 +77,8 @@ class StoredValues:
     """
 
     def __init__(self, machine: StateMachine, *, is_exact: bool = False) -> None:
-        self._layouts, self._is_exact = list(layouts_of(machine)), is_exact
+        self._layouts = list(layouts_of(machine))
+        self._is_exact = is_exact
         self._tables = {name: table for one in reversed(self._layouts) for name, table in one.tables.items()}
         self._names = {table._prefix[:-1]: name for name, table in self._tables.items()}
         self.is_service = bool(self._layouts)

@@ -57,7 +57,8 @@ def pair_by_type(old: Mapping[str, Type], new: Mapping[str, Type]) -> dict[str, 
     A field counts as renamed if it is the only one that was removed while one was added, or the only one of its type.
     """
     pairs = {step: step for step in new if step in old}
-    removed, added = [step for step in old if step not in new], [step for step in new if step not in old]
+    removed = [step for step in old if step not in new]
+    added = [step for step in new if step not in old]
     if len(removed) == len(added) == 1:
         return pairs | {added[0]: removed[0]}
     for step in added:
@@ -177,7 +178,9 @@ class _Conversion:
     """Writes the expressions that convert values in one direction: from the old types to the new ones, or back."""
 
     def __init__(self, writer: CodeWriter, *, is_downgrade: bool, is_stored: bool = False) -> None:
-        self._writer, self._is_downgrade, self._is_stored = writer, is_downgrade, is_stored
+        self._writer = writer
+        self._is_downgrade = is_downgrade
+        self._is_stored = is_stored
         self._open: list[int] = []
         """The types that are being converted, to detect recursion."""
 
@@ -279,7 +282,8 @@ class _Conversion:
         aliases = self._aliases(target)
         for step, part in target.parts.items():
             if step in given or part.is_required:
-                name, code = aliases.get(step[1:], step[1:]), self.of(*given[step], part) if step in given else TODO
+                name = aliases.get(step[1:], step[1:])
+                code = self.of(*given[step], part) if step in given else TODO
                 if step in pairs:
                     code = mark_if_replaced(code, (pairs[step], given[step][1]), (step, part))
                 if step in pairs and source.is_keyed and not source.parts[pairs[step]].is_required:

@@ -65,8 +65,13 @@ class Comparison:
     """
 
     def __init__(self, layout: Layout, old: Schema, active: int, state: CheckedState | None) -> None:
-        self.layout, self.old, self.active, self.target, self.state = layout, old, active, active + 1, state
-        self.now, self.new = schema_at(layout, active), schema_at(layout, layout.version)
+        self.layout = layout
+        self.old = old
+        self.active = active
+        self.target = active + 1
+        self.state = state
+        self.now = schema_at(layout, active)
+        self.new = schema_at(layout, layout.version)
         self.changes: list[SchemaChange] = []
         self.keywords: dict[str, str] = {}
         self.reported_parts: tuple[str, ...] = ()

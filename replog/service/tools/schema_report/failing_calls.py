@@ -28,7 +28,8 @@ from .unfinished_code import commands_using
 
 def report_refused_clients(comparison: Comparison) -> None:
     """Warn of the methods of a ``KV``, ``Queue`` or ``Log`` that refuse the deployed clients after the activation."""
-    layout, active = comparison.layout, comparison.active
+    layout = comparison.layout
+    active = comparison.active
     for part in layout.parts:
         refused = [
             name
@@ -79,12 +80,15 @@ def report_unstorable_rows(comparison: Comparison) -> None:
     """Warn of the tables whose new rows may not read back through ``down`` and ``up``, which fails their command."""
     layout, active = comparison.layout.at(comparison.active), comparison.active
     for name in sorted(layout.tables.keys() & comparison.old.tables.keys() & comparison.new.tables.keys()):
-        table, part, member = layout.tables[name], comparison.part_of(name), name
+        table = layout.tables[name]
+        part = comparison.part_of(name)
+        member = name
         if not table._awaits_activation(active):
             continue
         if part is not None and part._replog_migrations and comparison.attribute_of(name) in part._replog_value_tables:
             # A client's values survive, or are not sent. Only the service's own code can store others.
-            member, is_first = part._replog_path[:-1], comparison.attribute_of(name) == part._replog_value_tables[0]
+            member = part._replog_path[:-1]
+            is_first = comparison.attribute_of(name) == part._replog_value_tables[0]
             if not is_first or all(is_library(one.function) for one in layout.methods.values() if one.is_command):
                 continue
         is_wider = has_gained_facts(comparison.old.tables[name], comparison.new.tables[name])

@@ -15,7 +15,8 @@ _WORKERS_FIRST = " From then on, a worker that cannot send the result gets no jo
 def report_handlers(comparison: Comparison) -> None:
     """Report each handler that differs from the deployed one. A new queue may have any."""
     for table, old in comparison.old.tables.items():
-        now, new = comparison.now.tables.get(table), comparison.new.tables.get(table)
+        now = comparison.now.tables.get(table)
+        new = comparison.new.tables.get(table)
         if now is None or new is None or table.startswith(comparison.reported_parts):
             continue
         for path in sorted({path for path in (*old, *now, *new) if path.startswith(HANDLER)}):
@@ -26,8 +27,11 @@ def _report_handler(
     comparison: Comparison, table: str, event: str, old: Fact | None, now: Fact | None, new: Fact | None
 ) -> None:
     """Report one handler, from its facts as deployed, in the new code at the deployed version, and at the newest."""
-    layout, target, part = comparison.layout, comparison.target, table.rpartition(".")[0]
-    subject, running = f"handler {part}.{event}", layout.at(comparison.active)
+    layout = comparison.layout
+    target = comparison.target
+    part = table.rpartition(".")[0]
+    subject = f"handler {part}.{event}"
+    running = layout.at(comparison.active)
     workers = _WORKERS_FIRST * (new is not None and "result" in new.text)
     if not (difference := _difference(comparison, part, old, now, is_newest=False)):
         if difference := _difference(comparison, part, old, new, is_newest=True):

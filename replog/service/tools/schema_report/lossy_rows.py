@@ -34,7 +34,8 @@ def has_lost_facts(old: Facts, new: Facts) -> bool:
 
     It does if it has fewer fields or members, or if a type has become a narrower one, such as a ``float`` an ``int``.
     """
-    before, after = _row_kinds(old), _row_kinds(new)
+    before = _row_kinds(old)
+    after = _row_kinds(new)
     lost, gained = before - after, after - before
     return after.total() < before.total() or any(gained.keys() & _NARROWER.get(kind, ()) for kind in lost)
 

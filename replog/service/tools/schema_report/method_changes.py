@@ -42,7 +42,9 @@ def report_methods(comparison: Comparison, broken: Mapping[str, str]) -> None:
 
 def report_http_callers(comparison: Comparison) -> None:
     """Warn of the changed methods that an HTTP caller would reach with the new types, unless it names its version."""
-    old, new, active = comparison.old.methods or {}, comparison.new.methods or {}, comparison.active
+    old = comparison.old.methods or {}
+    new = comparison.new.methods or {}
+    active = comparison.active
     changed = [
         name
         for name in sorted(old.keys() & new.keys())
@@ -102,7 +104,8 @@ def _report_added(comparison: Comparison, name: str, *, is_gated: bool) -> None:
 
 def _why_version_is_needed(comparison: Comparison, name: str) -> str:
     """Return why a new method needs ``since=``, or "" if it does not."""
-    method, state = comparison.layout.methods[name], comparison.state
+    method = comparison.layout.methods[name]
+    state = comparison.state
     classes = {fact.code.partition(" = ")[0] for fact in (comparison.new.methods or {})[name].values()}
     if any(one.annotation in classes for one in comparison.introduced):
         return "It uses a type of the new version. since= refuses it until that version is active."
@@ -130,7 +133,8 @@ def _is_already_listed(comparison: Comparison, name: str) -> bool:
 def _report_older_form(comparison: Comparison, key: str, broken: Mapping[str, str]) -> None:
     """Report a deployed ``until=`` method, which serves older clients, if the code has changed or removed it."""
     name, _, until = key.partition(UNTIL)
-    old, now = (comparison.old.methods or {})[key], (comparison.now.methods or {}).get(key)
+    old = (comparison.old.methods or {})[key]
+    now = (comparison.now.methods or {}).get(key)
     subject = f"{old['kind'].text} {name} for versions below {until}"
     difference = REMOVED if now is None else summary(old, now)
     if name in broken:
@@ -147,8 +151,11 @@ def _report_older_form(comparison: Comparison, key: str, broken: Mapping[str, st
 
 
 def _report_method(comparison: Comparison, name: str, successor: str, timer_problem: str) -> None:
-    layout, active, target = comparison.layout, comparison.active, comparison.target
-    old, new = (comparison.old.methods or {})[name], (comparison.new.methods or {}).get(successor)
+    layout = comparison.layout
+    active = comparison.active
+    target = comparison.target
+    old = (comparison.old.methods or {})[name]
+    new = (comparison.new.methods or {}).get(successor)
     now = form_for(comparison.now.methods or {}, name, active)
     later = form_for(comparison.new.methods or {}, name, active)
     subject = f"{old['kind'].text} {name}"
@@ -255,10 +262,15 @@ def _is_converted(comparison: Comparison, old: Facts, new: Facts) -> bool:
 
 def _propose_older_form(comparison: Comparison, name: str, successor: str) -> str:
     """Propose a method with the old types that calls the new one. Return its name."""
-    old, new = (comparison.old.methods or {})[name], (comparison.new.methods or {})[successor]
-    method, writer, own_name = comparison.layout.methods[successor], comparison.writer(name), name.rpartition(".")[2]
-    before, after = type_at(old, "arguments").parts, type_at(new, "arguments").parts
-    pairs, arguments = pair_by_type(before, after), []
+    old = (comparison.old.methods or {})[name]
+    new = (comparison.new.methods or {})[successor]
+    method = comparison.layout.methods[successor]
+    writer = comparison.writer(name)
+    own_name = name.rpartition(".")[2]
+    before = type_at(old, "arguments").parts
+    after = type_at(new, "arguments").parts
+    pairs = pair_by_type(before, after)
+    arguments = []
     for step, part in after.items():
         if step in pairs or part.is_required:
             value = TODO
@@ -279,7 +291,9 @@ def _propose_older_form(comparison: Comparison, name: str, successor: str) -> st
 
 def _propose_form(comparison: Comparison, name: str, function: str, body: str) -> None:
     """Propose a method with the deployed types of ``name``, for the callers of the deployed version."""
-    old, writer, own_name = (comparison.old.methods or {})[name], comparison.writer(name), name.rpartition(".")[2]
+    old = (comparison.old.methods or {})[name]
+    writer = comparison.writer(name)
+    own_name = name.rpartition(".")[2]
     parameters = ["self"]
     for step, part in type_at(old, "arguments").parts.items():
         if part.is_required and "*" not in parameters and any(" = " in one for one in parameters):
@@ -328,7 +342,8 @@ def _timer_advice(comparison: Comparison, name: str, short_name: str, old: Facts
 
 def report_rejections(comparison: Comparison) -> None:
     """Report the ``Rejected`` classes. A client finds each by its name, and reads its attributes."""
-    old, new = comparison.old.rejections, comparison.new.rejections
+    old = comparison.old.rejections
+    new = comparison.new.rejections
     is_versioned = comparison.layout.at(comparison.active) is not comparison.layout
     verdict: Verdict = "warning" if is_versioned else "missing"
     classes = rejection_classes(comparison.layout)

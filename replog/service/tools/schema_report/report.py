@@ -76,7 +76,8 @@ def _version_problem(layout: Layout, active: int, state: CheckedState | None) ->
     oldest, newest = (
         (active, active) if state is None else (state.versions.oldest_machine, state.versions.newest_machine)
     )
-    subject, has = f"service {layout.cls.__name__}", f"has {describe_range(layout.oldest, layout.version)}"
+    subject = f"service {layout.cls.__name__}"
+    has = f"has {describe_range(layout.oldest, layout.version)}"
     if layout.version < newest:
         advice = f"A version cannot be taken back. Start from the code that has version {newest}."
         return SchemaChange("missing", subject, f"{has}, and version {newest} is deployed", advice)

@@ -40,7 +40,8 @@ def report_parts(comparison: Comparison, broken: Mapping[str, str]) -> None:
 
 
 def _report_renamed_part(comparison: Comparison, verdict: Verdict, name: str, other: str) -> None:
-    stored, cls = name.rpartition(".")[2], type(comparison.part_of(f"{other}."))
+    stored = name.rpartition(".")[2]
+    cls = type(comparison.part_of(f"{other}."))
     comparison.reported_parts += (f"{other}.",)
     comparison.drops -= {table for table in comparison.drops if table.startswith(f"{name}.")}
     advice = f'Its rows, timers and clients have the old name. Keep that name with name="{stored}".'
@@ -154,8 +155,11 @@ def _report_renamed(comparison: Comparison, name: str, other: str) -> None:
 
 def _report_accepted(comparison: Comparison, name: str) -> None:
     """Report the changes to a table with which a node starts."""
-    subject, old, new = f"table {name}", comparison.old.tables[name], comparison.new.tables.get(name)
-    version, oldest = comparison.layout.version, comparison.layout.oldest
+    subject = f"table {name}"
+    old = comparison.old.tables[name]
+    new = comparison.new.tables.get(name)
+    version = comparison.layout.version
+    oldest = comparison.layout.oldest
     if new is None and name in comparison.now.tables:
         comparison.report("warning", subject, "is dropped", f"Activating version {version} deletes its rows.")
         return
@@ -177,7 +181,8 @@ def _report_accepted(comparison: Comparison, name: str) -> None:
 
 
 def _report_problems(comparison: Comparison, name: str, problems: list[TableProblem]) -> None:
-    subject, target = f"table {name}", comparison.target
+    subject = f"table {name}"
+    target = comparison.target
     if (running := comparison.layout.at(comparison.active).cls) is not comparison.layout.cls:
         difference = "; ".join(f"{one.path} {one.problem}".strip() for one in problems)
         comparison.report("missing", subject, difference, previous_differs(running))
@@ -186,7 +191,8 @@ def _report_problems(comparison: Comparison, name: str, problems: list[TableProb
         advice = f'Version {target} must drop it, which deletes its rows. If you renamed it, add name="{name}" instead.'
         comparison.report("missing", subject, REMOVED, advice)
         return
-    old, now = comparison.old.tables[name], comparison.now.tables[name]
+    old = comparison.old.tables[name]
+    now = comparison.now.tables[name]
     if any(one.path.startswith("key") for one in problems):
         advice = (
             f"A key cannot be migrated. Give this table its key type {old['key'].code or old['key'].text} back. Then "
@@ -219,7 +225,8 @@ def _value_part_of(comparison: Comparison, table: str) -> str:
 
 def extended_parts(comparison: Comparison) -> list[str]:
     """Return the names of the parts whose values gain a field or member, which older readers lack."""
-    old, new = comparison.old.tables, comparison.new.tables
+    old = comparison.old.tables
+    new = comparison.new.tables
     return sorted(
         {
             _value_part_of(comparison, name)
@@ -239,7 +246,8 @@ def previous_differs(running: type) -> str:
 
 
 def _report_index(comparison: Comparison, problem: TableProblem) -> None:
-    name, target = problem.path.removeprefix(INDEX), comparison.target
+    name = problem.path.removeprefix(INDEX)
+    target = comparison.target
     advice = f"Activating version {target} builds it."
     if _is_changed_index(problem):
         advice = f"The old class must maintain it until version {target} is active."
@@ -252,10 +260,12 @@ def _report_index(comparison: Comparison, problem: TableProblem) -> None:
 
 def _propose_migration(comparison: Comparison, name: str) -> None:
     table: Any = comparison.layout.tables[name]
-    old, new = type_at(comparison.old.tables[name], "row"), type_at(comparison.new.tables[name], "row")
+    old = type_at(comparison.old.tables[name], "row")
+    new = type_at(comparison.new.tables[name], "row")
     if part := _value_part_of(comparison, name):
         name, old, new = part, old.parts[".value"], new.parts[".value"]
-    receiver, writer = comparison.attribute_of(name), comparison.writer(name)
+    receiver = comparison.attribute_of(name)
+    writer = comparison.writer(name)
     arguments = [f"to={comparison.target}", f"old={writer.annotation(old)}"]
     arguments.append(f"up=lambda old: {writer.upgrade('old', old, new, is_stored=True)}")
     if part or "previous" not in comparison.keywords:

@@ -51,7 +51,8 @@ def _undefined_names(function: FunctionType) -> list[str]:
 
 def report_early_timers(comparison: Comparison) -> None:
     """Report code that runs in the deployed version, and sets or cancels a timer in the form of a later version."""
-    layout, active = comparison.layout, comparison.active
+    layout = comparison.layout
+    active = comparison.active
     if layout.at(active) is not layout:
         return
     for name, method in layout.methods.items():
@@ -105,7 +106,8 @@ def _running(comparison: Comparison, method: Method, roots: Container[str]) -> I
     The search starts at the methods named ``roots``, and follows their calls. It skips a function that reads
     ``self.version``, because that function probably handles both versions.
     """
-    layout, owner = comparison.layout, comparison.layout.cls if method.part is None else type(method.part)
+    layout = comparison.layout
+    owner = comparison.layout.cls if method.part is None else type(method.part)
     members: dict[str, Any] = {
         name: value.fget if isinstance(value, property) else value for name, value in inspect.getmembers_static(owner)
     }

@@ -16,7 +16,8 @@ from .comparison import Comparison
 
 def report_unusable_rows(comparison: Comparison) -> None:
     """Try the new version on every row, and on the rows in the arguments of timers."""
-    layout, version = comparison.layout, comparison.layout.version
+    layout = comparison.layout
+    version = comparison.layout.version
     if comparison.state is None or version == comparison.active:
         return
     if any(one.verdict == "missing" for one in comparison.changes):
@@ -26,7 +27,8 @@ def report_unusable_rows(comparison: Comparison) -> None:
     trial = Trial(layout, comparison.active, version, is_remote=True)
     trial.step(state, never)
     for subject, first in trial.problems.items():
-        count, what = trial.counts[subject], "of them" if subject == TIMERS else "of its rows"
+        count = trial.counts[subject]
+        what = "of them" if subject == TIMERS else "of its rows"
         shown = [one.reason if subject == TIMERS else f"{one.subject}: {one.reason:.140}" for one in first]
         difference = (
             f"version {version} cannot use {count:,} {what}: {'; '.join(shown + ['...'] * (count > len(first)))}"

@@ -295,28 +295,36 @@ class Alternatives(Form):
             if isinstance(part, Record) and all(field.name != TAG for field in part.fields)
         }
         others = {name: form_of(part) for name, part in self._members.items() if name not in self._records}
-        self._bare: dict[str, str] = {}
+        self._bare = self._bare_members(others)
         """For each JSON type, the member that an untagged value belongs to. In ``int | str``, a string is a ``str``."""
-        for kind in ("boolean", "integer", "number", "string", "array", "object"):
-            names = [name for name, form in others.items() if kind in form.usual_types]
-            names = [name for name in _PREFERRED if name in names][:1] or names
-            if len(names) == 1 and not isinstance(self._members[names[0]], (Record, value_codecs.Dynamic)):
-                self._bare[kind] = names[0]
-        if "number" in self._bare:
-            self._bare.setdefault("integer", self._bare["number"])
-        self._wrapped = [
-            name
-            for name, form in others.items()
-            if any(self._bare.get(kind) != name or kind == "object" for kind in form.usual_types | form.rare_types)
-        ]
+        self._wrapped = [name for name, form in others.items() if self._may_be_wrapped(name, form)]
         self.usual_types = frozenset(self._bare) | (_OBJECT if self._records or self._wrapped else frozenset())
+
+    def _bare_members(self, forms: dict[str, Form]) -> dict[str, str]:
+        """Map each JSON type to the member that it stands for without a tag. An ambiguous type is left out."""
+        bare = {}
+        for kind in ("boolean", "integer", "number", "string", "array", "object"):
+            candidates = [name for name, form in forms.items() if kind in form.usual_types]
+            preferred = [name for name in _PREFERRED if name in candidates]
+            names = preferred[:1] or candidates
+            if len(names) == 1 and not isinstance(self._members[names[0]], (Record, value_codecs.Dynamic)):
+                bare[kind] = names[0]
+        if "number" in bare:
+            bare.setdefault("integer", bare["number"])
+        return bare
+
+    def _may_be_wrapped(self, name: str, form: Form) -> bool:
+        """Return whether some value of a member needs the tag. An object does if it has the key ``$type`` itself."""
+        kinds = form.usual_types | form.rare_types
+        return any(self._bare.get(kind) != name or kind == "object" for kind in kinds)
 
     def write(self, plain: Any) -> Any:
         name, inner = plain
         data = form_of(self._members[name]).write(inner)
         if name in self._records:
             return {TAG: name, **data}
-        is_bare = self._bare.get(json_type(data)) == name and not (type(data) is dict and TAG in data)
+        bare_member = self._bare.get(json_type(data))
+        is_bare = bare_member == name and not (type(data) is dict and TAG in data)
         return data if is_bare else {TAG: name, "value": data}
 
     def read(self, data: Any, read_part: ReadPart) -> Any:
@@ -389,11 +397,16 @@ class Untyped(Form):
         if plain is None:
             return None
         name, inner = plain
-        if name == "dict" and all(key is not None and key[0] == "str" and key[1] != TAG for key, _ in inner):
+        if name == "dict" and all(self._is_object_key(key) for key, _ in inner):
             return {key[1]: self.write(item) for key, item in inner}
         data = form_of(self._shapes[name]).write(inner)
         is_whole_float = type(data) is float and data.is_integer()  # JavaScript would turn it into an integer
         return data if self._BARE.get(json_type(data)) == name and not is_whole_float else {TAG: name, "value": data}
+
+    @staticmethod
+    def _is_object_key(plain: Any) -> bool:
+        """Return whether a dict's key, as plain data, can be the key of a JSON object."""
+        return plain is not None and plain[0] == "str" and plain[1] != TAG
 
     def read(self, data: Any, read_part: ReadPart) -> Any:
         if data is None:

@@ -140,11 +140,16 @@ def _limited(shape: Shape, branch: Schema, keyword: str, limit: Any) -> Schema |
         return branch | ({"allOf": [*branch.get("allOf", ()), pattern]} if "pattern" in branch else pattern)
     if keyword == "tz" and cls in (datetime, time):
         return branch | {"pattern": branch["pattern"].replace(f"{TIME_OFFSET}?", TIME_OFFSET if limit else "")}
+    return _with_numeric_limit(cls, branch, keyword, limit)
+
+
+def _with_numeric_limit(cls: type, branch: Schema, keyword: str, limit: Any) -> Schema | None:
+    """Apply a bound or ``multiple_of``. A limit that is neither a finite number nor a duration changes nothing."""
     number = limit.total_seconds() if isinstance(limit, timedelta) else limit
     if not isinstance(number, (int, float, Decimal)) or not math.isfinite(float(Decimal(number))):
         return branch
     number = int(number) if number == int(number) else float(number)
-    if kind in ("integer", "number"):
+    if branch.get("type") in ("integer", "number"):
         name = _BOUNDS.get(keyword, "multipleOf" if keyword == "multiple_of" else "")
         return _tightened(branch, name, number) if name else branch
     return _signed(cls, branch, keyword, number) if keyword in _BOUNDS else branch
@@ -162,7 +167,11 @@ def _signed(cls: type, branch: Schema, keyword: str, bound: float) -> Schema | N
     pattern = branch.get("pattern", "")
     if cls is Decimal and is_lower and bound >= 0:
         return branch | text_schema(f"{_POSITIVE}|{_ZERO}" if (keyword, bound) == ("ge", 0) else _POSITIVE)
-    if cls not in (int, timedelta) or (-bound if is_lower else bound) > (SAFE_INTEGER_MAX if cls is int else 10**9):
+    if cls not in (int, timedelta):
+        return branch
+    json_number_max = SAFE_INTEGER_MAX if cls is int else 10**9  # only larger magnitudes need a string
+    allowed_magnitude = -bound if is_lower else bound
+    if allowed_magnitude > json_number_max:
         return branch
     if pattern.startswith("^(-?"):
         return branch | {"pattern": pattern.replace("-?", "" if is_lower else "-", 1)}

@@ -253,7 +253,11 @@ def _table(frame: Frame, name: str) -> Table[Any, Any]:
     if not name:
         raise ConfigError("give the name of a table; `replog table list` shows them")
     if name not in tables:
-        in_parts = [known for known in sorted(tables) if name in (known.rpartition(".")[0], known.rpartition(".")[2])]
+        in_parts = []
+        for known in sorted(tables):
+            part, _, own_name = known.rpartition(".")
+            if name in (part, own_name):
+                in_parts.append(known)
         advice = f"; did you mean {' or '.join(in_parts)}?" if in_parts else closest(name, tables)
         raise ConfigError(f"the service has no table {name!r:.100}{advice or '; `replog table list` shows them'}")
     return tables[name]
@@ -303,7 +307,10 @@ def _row(table: Table[Any, Any], stored_key: bytes, data: bytes | None) -> Row |
     key = key_text = f"0x{stored_key[len(table._prefix) :].hex()}"
     try:
         value = table._key_of(stored_key)
-        key, key_text = json_form.to_json(table._codec.key, value), json_form.to_text(table._codec.key, value)
+        as_json = json_form.to_json(table._codec.key, value)
+        as_text = json_form.to_text(table._codec.key, value)
+        key = as_json  # only now, so that a failed conversion leaves both in hexadecimal
+        key_text = as_text
         return Row(key, json_form.to_json(table._codec.row, table._decode_row(data)), key_text, etag_of(data))
     except Exception as error:  # a constructor or a migration may raise anything
         return Row(key, f"0x{data.hex()}", key_text, etag_of(data), error_text(error).decode())
@@ -361,8 +368,9 @@ def _decoded(frame: Frame, question: AskDecoded) -> list[tuple[Any, Any]]:
             pairs.append((to_json(key_shape, table._key_of(stored_key)), to_json(row_shape, table._decode_row(data))))
         except Exception as error:
             row = _row(table, stored_key, data)
+            key_text = None if row is None else row.key_text
             raise RepairRefused(
-                f"the service's code cannot decode the row {row and row.key_text:.200} of {table.name} "
+                f"the service's code cannot decode the row {key_text:.200} of {table.name} "
                 f"({error_text(error).decode()}); set or delete that row, or deploy code that accepts it"
             ) from None
     return pairs

@@ -223,7 +223,8 @@ def _column_of(error: JsonError, columns: Columns | None) -> int | None:
     if columns is None or error.subject not in ("key", "row"):
         return None
     if error.subject == "key":
-        return columns.key[step if type(step) is int and step < len(columns.key) else 0]
+        position = step if type(step) is int and step < len(columns.key) else 0
+        return columns.key[position]
     return columns.fields.get(str(step), columns.fields["row"] if columns.fields.keys() == {"row"} else None)
 
 
@@ -292,7 +293,9 @@ class _Cells:
             try:
                 items.append(read(cells[column]))
             except JsonError as error:
-                error.subject, error.path[:0] = "key", [at] if len(self._key_columns) > 1 else []
+                error.subject = "key"
+                if len(self._key_columns) > 1:
+                    error.path.insert(0, at)
                 errors.append(error)
         if errors:
             raise _InvalidCells([*errors, *self._read_fields(cells)[1]])
@@ -314,7 +317,9 @@ class _Cells:
                 if not (may_be_missing and cells[column] is None):
                     plain[name] = read(cells[column])
             except JsonError as error:
-                error.subject, error.path[:0] = "row", [name] if self._is_record else []
+                error.subject = "row"
+                if self._is_record:
+                    error.path.insert(0, name)
                 errors.append(error)
         return plain, errors
 
@@ -503,5 +508,6 @@ def _located(shape: Shape, plain: Any, error: Exception) -> _Violation:
     try:
         json_form.from_json(shape, form_of(shape).write(plain))
     except JsonError as found:
-        violation.problem, violation.path = found.problem, found.path
+        violation.problem = found.problem
+        violation.path = found.path
     return violation

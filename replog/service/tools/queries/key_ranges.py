@@ -130,15 +130,20 @@ def _indexed_shape(frame: Frame, table: Table[Any, Any], index: Index[Any, Any, 
     return _common_shape(values)
 
 
+def _parsed_class(value: Any) -> type:
+    """Return the class to parse text as, in order to find an indexed value like this one."""
+    if type(value) in (int, float):
+        return Decimal
+    return tuple if isinstance(value, tuple) else type(value)
+
+
 def _common_shape(values: Sequence[Any]) -> Shape:
     """Return a codec that parses text to values of the same type as these.
 
     Any number is parsed as a ``Decimal``. An index stores equal numbers alike, so that also finds ints and floats.
     """
     present = [value for value in values if value is not None]
-    kinds = {
-        Decimal if type(one) in (int, float) else tuple if isinstance(one, tuple) else type(one) for one in present
-    }
+    kinds = {_parsed_class(one) for one in present}
     if len(kinds) != 1:
         return ANY
     cls: Any = kinds.pop()
@@ -148,4 +153,5 @@ def _common_shape(values: Sequence[Any]) -> Shape:
         shape = Fixed([_common_shape(column) for column in zip(*present, strict=True)])
     else:
         shape = Items(tuple, _common_shape([item for value in present for item in value]), tuple)
-    return shape if len(present) == len(values) or shape is ANY else Nullable(shape)
+    has_none = len(present) < len(values)
+    return Nullable(shape) if has_none and shape is not ANY else shape

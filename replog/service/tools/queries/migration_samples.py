@@ -40,7 +40,8 @@ def _samples(frame: Frame, table: Table[Any, Any]) -> Iterator[dict[str, Any]]:
             continue
         try:
             key = to_json(table._codec.key, table._key_of(stored_key))
-            before, after = stored(data), stored(table._migrated(data, table._decode_row(data), frame.version))
+            before = stored(data)
+            after = stored(table._migrated(data, table._decode_row(data), frame.version))
         except LOCAL_ERRORS:
             raise
         except Exception:  # the trial reports this row

@@ -152,7 +152,8 @@ class StoredValues:
                 method = self._method(request, version, is_timer)
         if request is None:
             return "apply", {"payload": _first_of(payload)}
-        shapes, given = {} if method is None else method.parameters, request.arguments
+        shapes = {} if method is None else method.parameters
+        given = request.arguments
         given.pop(NEEDS_VERSION_12, None)
 
         def argument(name: str) -> Any:

@@ -63,7 +63,8 @@ def pair_by_type(old: Mapping[str, Type], new: Mapping[str, Type]) -> dict[str, 
         return pairs | {added[0]: removed[0]}
     for step in added:
         alike = [one for one in removed if old[one].annotation == new[step].annotation]
-        if len(alike) == 1 == sum(new[one].annotation == new[step].annotation for one in added):
+        added_alike = [one for one in added if new[one].annotation == new[step].annotation]
+        if len(alike) == len(added_alike) == 1:
             pairs[step] = alike[0]
     return pairs
 
@@ -73,7 +74,9 @@ def mark_if_replaced(code: str, old: tuple[str, Type], new: tuple[str, Type]) ->
 
     Its unit has then often changed too, as from ``cents: int`` to ``amount: Decimal``.
     """
-    is_replaced = old[0] != new[0] and not is_same(old[1], new[1])
+    old_name, old_type = old
+    new_name, new_type = new
+    is_replaced = old_name != new_name and not is_same(old_type, new_type)
     return f"{TODO}({code})" if is_replaced and not code.startswith(TODO) else code
 
 
@@ -109,10 +112,15 @@ class CodeWriter:
                 naming = f'{name}.__name__ = "{part.annotation}"  # a union stores the name of the class'
                 if is_class(part) and name != part.annotation and naming not in self.definitions:
                     self.definitions.append(naming)
-        if old.kind in (UNION, OPTIONAL):
-            return " | ".join(parts + ["None"] * (old.kind == OPTIONAL))
+            return " | ".join(parts)
+        if old.kind == OPTIONAL:
+            return " | ".join([*parts, "None"])
+        if not parts:
+            return old.annotation
+        if old.kind == "tuple":  # of any length
+            parts.append("...")
         name = "tuple" if old.kind.startswith(TUPLE) else old.kind
-        return f"{name}[{', '.join(parts + ['...'] * (old.kind == 'tuple'))}]" if parts else old.annotation
+        return f"{name}[{', '.join(parts)}]"
 
     def declaration(self, step: str, old: Type, *, is_key: bool = False) -> str:
         """Return the declaration of an old field or parameter, such as ``size: int = 1``."""
@@ -122,7 +130,8 @@ class CodeWriter:
         default = re.sub(r"\b\w+(?=[.(])", lambda name: self._copies.get(name[0], name[0]), old.default_code)
         if not (default or old.is_required or is_key):  # such as ``*args``, or a default of another type
             default = {"tuple": "()", "dict": "{}"}.get(old.kind, "None")
-        return f"{step[1:]}: {annotation}{default and ' = '}{default}"
+        declared = f"{step[1:]}: {annotation}"
+        return f"{declared} = {default}" if default else declared
 
     def _class_name(self, old: Type) -> str:
         if any(own.annotation == old.annotation and is_same(own, old) for own in self._current):
@@ -185,7 +194,9 @@ class _Conversion:
         """The types that are being converted, to detect recursion."""
 
     def of(self, value: str, source: Type, target: Type) -> str:
-        if is_same(source, target) or (target.kind == "Any" and not any(map(is_class, walk(source)))):
+        if is_same(source, target):
+            return value
+        if target.kind == "Any" and not any(map(is_class, walk(source))):
             return value
         if id(source.parts) in self._open[:-1] and source.kind == RECORD:
             return TODO
@@ -203,7 +214,8 @@ class _Conversion:
         if self._is_downgrade and (target.kind, source.kind) in _ROUNDING_CASTS:
             return True  # the user replaces the upgrade's guess, perhaps with another unit, and this must undo it
         if source.kind == target.kind == FLAGS:  # the guess keeps the number, which may now mean other flags
-            old, new = _members(source), _members(target)
+            old = _members(source)
+            new = _members(target)
             return any(new.get(name, number) != number for name, number in old.items())
         if self._is_downgrade or {OPTIONAL, UNION} & {source.kind, target.kind}:
             return False  # the other guesses of a downgrade only undo those of the upgrade
@@ -249,24 +261,37 @@ class _Conversion:
     def _named(self, value: str, source: Type, target: Type) -> str:
         """Convert a record, an enum or a scalar. Return "" if the types have nothing in common."""
         if target.kind == RECORD:
-            cls = known_classes.get(name := self._name(target))
-            is_stored_model = self._is_stored and cls is not None and is_model(cls)
-            method = ".model_construct" if is_stored_model or name in self._writer.models else ""
-            return f"{name}{method}({', '.join(self._arguments(value, source, target))})"
+            constructor = self._constructor(target)
+            arguments = ", ".join(self._arguments(value, source, target))
+            return f"{constructor}({arguments})"
         if source.kind == RECORD:
             step = next((step for step, part in source.parts.items() if part.kind == target.kind), "")
-            return step and self.of(_field(value, source, step), source.parts[step], target)
+            if not step:
+                return ""
+            return self.of(_field(value, source, step), source.parts[step], target)
         if source.kind == target.kind == CHOICE and is_class(source) == is_class(target):
-            stored = f"{value}.name" if is_class(source) else value
-            if renamed := ", ".join(f"{old}: {new}" for old, new in _replaced_members(source, target).items()):
-                stored = f"{{{renamed}}}.get({stored}, {stored})"
-            return f"{self._name(target)}[{stored}]" if is_class(target) else stored
+            return self._member(value, source, target)
         if is_class(source) or is_class(target):
             plain = f"{value}.value" if is_class(source) else value
             return f"{self._name(target)}({plain})" if is_class(target) else plain
         if CHOICE in (source.kind, target.kind):
             return value
         return f"{target.kind}({value})" if source.kind in _CASTS and target.kind in _CASTS else ""
+
+    def _constructor(self, record: Type) -> str:
+        """Return the code that is called to build a record. A stored pydantic model is built without validation."""
+        name = self._name(record)
+        cls = known_classes.get(name)
+        is_stored_model = self._is_stored and cls is not None and is_model(cls)
+        return f"{name}.model_construct" if is_stored_model or name in self._writer.models else name
+
+    def _member(self, value: str, source: Type, target: Type) -> str:
+        """Convert between two enums by the member's name, or between two ``Literal`` types by the value."""
+        stored = f"{value}.name" if is_class(source) else value
+        renamed = ", ".join(f"{old}: {new}" for old, new in _replaced_members(source, target).items())
+        if renamed:
+            stored = f"{{{renamed}}}.get({stored}, {stored})"
+        return f"{self._name(target)}[{stored}]" if is_class(target) else stored
 
     def _arguments(self, value: str, source: Type, target: Type) -> Iterator[str]:
         """Yield the arguments for the constructor of the record ``target``.
@@ -296,7 +321,7 @@ class _Conversion:
         if self._is_downgrade and self._name(record) != record.annotation and not record.is_keyed:
             return {step[1:]: step[1:].lstrip("_") for step in record.parts}  # a copy has no aliases
         cls = known_classes.get(self._name(record))
-        kind = cls and kind_of(cls)
+        kind = kind_of(cls) if cls else None
         return {field.name: field.alias for field in kind.fields(cls)} if kind else {}
 
     def _name(self, own: Type, *, is_target: bool = True) -> str:
@@ -337,7 +362,8 @@ def imports_for(statements: Iterable[str], names: Mapping[str, Any]) -> list[str
     used = {node.id for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Name)}
     defined = {node.name for tree in trees for node in ast.walk(tree) if isinstance(node, ast.ClassDef)}
     lines = []
-    for name in sorted(used - defined - names.keys() - vars(builtins).keys()):
+    available = defined | names.keys() | vars(builtins).keys()
+    for name in sorted(used - available):
         if name in _MODULES:
             lines.append(f"import {name}")
         elif module := _STANDARD_NAMES.get(name) or getattr(known_classes.get(name), "__module__", ""):

@@ -119,8 +119,10 @@ class Comparison:
         return next((part for part in self.layout.parts if part._replog_path == member.rpartition(".")[0] + "."), None)
 
     def _place(self, member: str) -> tuple[type, str]:
-        part, layout = self.part_of(member), self.layout
-        cls, own_name = layout.cls if part is None else type(part), member.rpartition(".")[2]
+        part = self.part_of(member)
+        layout = self.layout
+        cls = layout.cls if part is None else type(part)
+        own_name = member.rpartition(".")[2]
         found = layout.tables.get(member, self.part_of(f"{member}."))
         attribute = layout.methods[member].function.__name__ if member in layout.methods else own_name
         if found is not None:
@@ -139,7 +141,8 @@ class Comparison:
 
     def edits(self) -> list[Edit]:
         """Return the proposed edits with the imports and class copies that they need, grouped by class."""
-        edits, service = list(dict.fromkeys(self._edits)), self.layout.cls  # two parts may have one class
+        edits = list(dict.fromkeys(self._edits))  # two parts may have one class
+        service = self.layout.cls
         if "previous" in self.keywords and (self.drops or self.layout.drops):
             self.keywords["drops"] = json.dumps(sorted(self.drops), ensure_ascii=False)
         if self.keywords:

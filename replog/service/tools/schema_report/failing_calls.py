@@ -55,7 +55,8 @@ def report_refused_clients(comparison: Comparison) -> None:
 
 def _guess_down(comparison: Comparison, part: str, table: Table[Any, Any], values: RowMigration) -> str:
     """Return code for a missing ``down``. It has a ``TODO``, unless ``up`` undoes it for the made-up rows."""
-    names, old = getattr(sys.modules.get(comparison.owner_of(part).__module__), "__dict__", {}), old_shape(values)
+    names = getattr(sys.modules.get(comparison.owner_of(part).__module__), "__dict__", {})
+    old = old_shape(values)
     writer = CodeWriter([], comparison.active, {cls.__name__: _name_in(names, cls) for cls in classes_in(old)})
     new = type_at(dict(facts_of(table._row_shape(values.to), "row")), "row").parts[".value"]
     guess = writer.downgrade("new", new, type_at(dict(facts_of(old, "row")), "row"))
@@ -78,7 +79,8 @@ def _name_in(names: dict[str, Any], cls: type) -> str:
 
 def report_unstorable_rows(comparison: Comparison) -> None:
     """Warn of the tables whose new rows may not read back through ``down`` and ``up``, which fails their command."""
-    layout, active = comparison.layout.at(comparison.active), comparison.active
+    layout = comparison.layout.at(comparison.active)
+    active = comparison.active
     for name in sorted(layout.tables.keys() & comparison.old.tables.keys() & comparison.new.tables.keys()):
         table = layout.tables[name]
         part = comparison.part_of(name)
@@ -95,7 +97,8 @@ def report_unstorable_rows(comparison: Comparison) -> None:
         if is_wider or not all(_try_examples(table, layout.version, partial(_reads_back, table, active))):
             commands = ", ".join(commands_using(comparison, comparison.attribute_of(member)))
             advice = "A command that stores such a row fails from the deploy until the activation."
-            advice += f" That can affect {commands}." * bool(commands)
+            if commands:
+                advice += f" That can affect {commands}."
             difference = f"may get rows that version {active} cannot store, because up= does not restore them"
             comparison.report("warning", f"table {name}", difference, f"{advice} {KEEP_OLD_CLASS}")
             if layout is comparison.layout:

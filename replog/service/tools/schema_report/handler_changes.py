@@ -32,7 +32,7 @@ def _report_handler(
     part = table.rpartition(".")[0]
     subject = f"handler {part}.{event}"
     running = layout.at(comparison.active)
-    workers = _WORKERS_FIRST * (new is not None and "result" in new.text)
+    workers = _WORKERS_FIRST if new is not None and "result" in new.text else ""
     if not (difference := _difference(comparison, part, old, now, is_newest=False)):
         if difference := _difference(comparison, part, old, new, is_newest=True):
             advice = f"It takes effect in version {layout.version}, which needs cluster version 12.{workers}"
@@ -56,8 +56,10 @@ def _report_handler(
 
 
 def _difference(comparison: Comparison, part: str, old: Fact | None, new: Fact | None, *, is_newest: bool) -> str:
-    if old is None or new is None:
-        return "" if old is new else REMOVED if new is None else "is new"
+    if old is None:
+        return "" if new is None else "is new"
+    if new is None:
+        return REMOVED
     if old.text != new.text:
         return f"was {old.text} and is now {new.text}"
     schemas = comparison.old, comparison.new if is_newest else comparison.now

@@ -36,8 +36,10 @@ def has_lost_facts(old: Facts, new: Facts) -> bool:
     """
     before = _row_kinds(old)
     after = _row_kinds(new)
-    lost, gained = before - after, after - before
-    return after.total() < before.total() or any(gained.keys() & _NARROWER.get(kind, ()) for kind in lost)
+    lost = before - after
+    gained = after - before
+    has_fewer = after.total() < before.total()
+    return has_fewer or any(gained.keys() & _NARROWER.get(kind, ()) for kind in lost)
 
 
 def has_gained_facts(old: Facts, new: Facts) -> bool:

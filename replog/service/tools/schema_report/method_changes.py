@@ -9,6 +9,8 @@ import textwrap
 from collections.abc import Mapping
 from typing import Any
 
+import attrs
+
 from replog.apply.deploys.versions import COMMAND_LISTS
 from replog.service.calls.parameter_defaults import as_written
 from replog.service.class_members import has_migrated_values
@@ -34,7 +36,8 @@ def report_methods(comparison: Comparison, broken: Mapping[str, str]) -> None:
         if UNTIL in name:
             _report_older_form(comparison, name, broken)
         else:
-            _report_method(comparison, name, successors.get(name, name), broken.get(name, ""))
+            change = _method_change(comparison, name, successors.get(name, name), broken.get(name, ""))
+            _report_method(comparison, change)
     for name in added:
         if name not in successors.values():
             _report_added(comparison, name, is_gated=name not in now)
@@ -150,64 +153,154 @@ def _report_older_form(comparison: Comparison, key: str, broken: Mapping[str, st
         comparison.report("missing", subject, difference, "Its clients cannot change. Restore its types.")
 
 
-def _report_method(comparison: Comparison, name: str, successor: str, timer_problem: str) -> None:
-    layout = comparison.layout
-    active = comparison.active
-    target = comparison.target
+@attrs.frozen(kw_only=True)
+class _MethodChange:
+    """What the new code does to one deployed method. A form of the method is None if the new code lacks it.
+
+    Attributes:
+        successor: The method's name in the new code. It differs from ``name`` after a rename.
+        old: The deployed form.
+        new: The newest form of ``successor``.
+        after_deploy: The form that today's callers reach from the deploy until the activation.
+        after_activation: The form that they reach from then on.
+        timer_note: A sentence that says why pending timers would break, or "" if none would.
+        is_deployable: Whether today's callers keep working until the activation.
+        is_served: Whether they keep working after it too, and no timer breaks.
+    """
+
+    name: str
+    successor: str
+    old: Facts
+    new: Facts | None
+    after_deploy: Facts | None
+    after_activation: Facts | None
+    difference: str
+    timer_note: str
+    is_deployable: bool
+    is_served: bool
+
+    @property
+    def subject(self) -> str:
+        return f"{self.old['kind'].text} {self.name}"
+
+    @property
+    def verdict(self) -> Verdict:
+        """The verdict for a method that is not served."""
+        return "warning" if self.is_deployable and not self.timer_note else "missing"
+
+
+def _method_change(comparison: Comparison, name: str, successor: str, timer_problem: str) -> _MethodChange:
+    """Compare the deployed method ``name`` with the forms that its callers would reach in the new code."""
     old = (comparison.old.methods or {})[name]
     new = (comparison.new.methods or {}).get(successor)
-    now = form_for(comparison.now.methods or {}, name, active)
-    later = form_for(comparison.new.methods or {}, name, active)
-    subject = f"{old['kind'].text} {name}"
+    after_deploy = form_for(comparison.now.methods or {}, name, comparison.active)
+    after_activation = form_for(comparison.new.methods or {}, name, comparison.active)
+
     difference = REMOVED if new is None else summary(old, new)
     if successor != name:
         difference = "; ".join(filter(None, [f"was renamed to {successor}", difference]))
-    timers = f"Pending timers call it, {timer_problem}. " if timer_problem else ""
-    if later is not None and (rows := _misconverted_rows(comparison, old, later)):
-        now, difference = None, difference or f"uses {rows[0]}, which the migration would convert"
-    elif not difference and now is not None:
-        difference = summary(old, now)
-    is_deployable = serves(now, old)
-    verdict: Verdict = "warning" if is_deployable and not timers else "missing"
-    is_served = is_deployable and serves(later, old) and not timers
-    if name in layout.methods and is_library(layout.methods[name].function) and not timers:
-        has_values = has_migrated_values(layout.methods[name], active, layout.version)
-        if is_deployable and not is_served and not has_values:  # otherwise its part's values are reported
-            comparison.report(verdict, subject, difference, f"Version {layout.version} refuses older clients.")
-    elif is_served:
-        _report_compatible(comparison, subject, difference, old, later or old, is_current=later is new)
-    elif not is_deployable and (running := layout.at(active).cls) is not layout.cls:
-        comparison.report("missing", subject, REMOVED if now is None else summary(old, now), previous_differs(running))
+    misconverted = [] if after_activation is None else _misconverted_rows(comparison, old, after_activation)
+    if misconverted:
+        after_deploy = None  # the form exists, but its callers would get wrong values
+        difference = difference or f"uses {misconverted[0]}, which the migration would convert"
+    elif not difference and after_deploy is not None:
+        difference = summary(old, after_deploy)
+
+    is_deployable = serves(after_deploy, old)
+    return _MethodChange(
+        name=name,
+        successor=successor,
+        old=old,
+        new=new,
+        after_deploy=after_deploy,
+        after_activation=after_activation,
+        difference=difference,
+        timer_note=f"Pending timers call it, {timer_problem}. " if timer_problem else "",
+        is_deployable=is_deployable,
+        is_served=is_deployable and serves(after_activation, old) and not timer_problem,
+    )
+
+
+def _report_method(comparison: Comparison, change: _MethodChange) -> None:
+    """Report a deployed method. The first case that fits says how to keep its clients and timers working."""
+    layout = comparison.layout
+    name = change.name
+    old = change.old
+    new = change.new
+    is_renamed = change.successor != name
+    is_from_library = name in layout.methods and is_library(layout.methods[name].function)
+    if is_from_library and not change.timer_note:
+        _report_library_method(comparison, change)
+    elif change.is_served:
+        serving = change.after_activation or old
+        is_current = change.after_activation is new
+        _report_compatible(comparison, change.subject, change.difference, old, serving, is_current=is_current)
+    elif not change.is_deployable and (previous := layout.at(comparison.active).cls) is not layout.cls:
+        difference = REMOVED if change.after_deploy is None else summary(old, change.after_deploy)
+        comparison.report("missing", change.subject, difference, previous_differs(previous))
     elif new is None:
-        advice = (
-            f"{timers}The clients and timers of version {active} may still call it. Keep it with its deployed body, "
-            f"and retire it with until={target}."
-        )
-        comparison.report(verdict, subject, difference, advice)
-        _propose_form(comparison, name, name.rpartition(".")[2], f"return {TODO}  # the deployed body")
-    elif successor != name and serves(new, old):
-        stored = name.rpartition(".")[2]
-        advice = (
-            f'{timers}Keep the name for its callers with name="{stored}". If {successor} does something else, restore '
-            f"{name} instead, and retire it with until={target}."
-        )
-        comparison.report(verdict, subject, difference, advice)
-        _decorator(comparison, successor, f'name="{stored}"')
+        _report_removed(comparison, change)
+    elif is_renamed and serves(new, old):
+        _report_renamed(comparison, change)
     elif new["kind"] != old["kind"]:
-        advice = f"{timers}Keep the {subject} as it is deployed, and give the {new['kind'].text} another name."
-        comparison.report(verdict, subject, difference, advice)
+        advice = f"Keep the {change.subject} as it is deployed, and give the {new['kind'].text} another name."
+        comparison.report(change.verdict, change.subject, change.difference, change.timer_note + advice)
     elif INTERNAL in new and INTERNAL not in old:
-        _report_internal(comparison, name, is_gated=is_deployable)
-    elif successor == name and now is not None and _is_converted(comparison, old, new):
-        comparison.report(verdict, subject, difference, "The migration's up= and down= also convert its calls.")
+        _report_internal(comparison, name, is_gated=change.is_deployable)
+    elif not is_renamed and change.after_deploy is not None and _is_converted(comparison, old, new):
+        advice = "The migration's up= and down= also convert its calls."
+        comparison.report(change.verdict, change.subject, change.difference, advice)
     else:
-        short_name = _propose_older_form(comparison, name, successor)
-        advice = f"{timers}{short_name} keeps serving the clients and timers of version {active}."
-        if verdict == "warning":
-            advice = f"Version {layout.version} refuses the calls of older clients, unless you add {short_name}."
-        if layout.methods[successor]._constrained:
-            advice += " Add the constraints that its parameters had."
-        comparison.report(verdict, subject, difference, advice + _timer_advice(comparison, successor, short_name, old))
+        _report_changed_types(comparison, change)
+
+
+def _report_library_method(comparison: Comparison, change: _MethodChange) -> None:
+    """Warn if the new version refuses the older clients of a method that the user cannot edit, such as a recipe's."""
+    layout = comparison.layout
+    has_values = has_migrated_values(layout.methods[change.name], comparison.active, layout.version)
+    if change.is_deployable and not change.is_served and not has_values:  # otherwise its part's values are reported
+        advice = f"Version {layout.version} refuses older clients."
+        comparison.report(change.verdict, change.subject, change.difference, advice)
+
+
+def _report_removed(comparison: Comparison, change: _MethodChange) -> None:
+    advice = (
+        f"{change.timer_note}The clients and timers of version {comparison.active} may still call it. Keep it with its "
+        f"deployed body, and retire it with until={comparison.target}."
+    )
+    comparison.report(change.verdict, change.subject, change.difference, advice)
+    own_name = change.name.rpartition(".")[2]
+    _propose_form(comparison, change.name, own_name, f"return {TODO}  # the deployed body")
+
+
+def _report_renamed(comparison: Comparison, change: _MethodChange) -> None:
+    stored = change.name.rpartition(".")[2]
+    advice = (
+        f'{change.timer_note}Keep the name for its callers with name="{stored}". If {change.successor} does something '
+        f"else, restore {change.name} instead, and retire it with until={comparison.target}."
+    )
+    comparison.report(change.verdict, change.subject, change.difference, advice)
+    _decorator(comparison, change.successor, f'name="{stored}"')
+
+
+def _report_changed_types(comparison: Comparison, change: _MethodChange) -> None:
+    """Propose a second method with the deployed types, which serves the older clients and timers."""
+    layout = comparison.layout
+    older_form = _propose_older_form(comparison, change.name, change.successor)
+    if change.verdict == "warning":
+        advice = f"Version {layout.version} refuses the calls of older clients, unless you add {older_form}."
+    else:
+        advice = f"{change.timer_note}{older_form} keeps serving the clients and timers of version {comparison.active}."
+    if layout.methods[change.successor]._constrained:
+        advice += " Add the constraints that its parameters had."
+    advice += _timer_advice(comparison, change.successor, older_form, change.old)
+    comparison.report(change.verdict, change.subject, change.difference, advice)
+
+
+def _type_of_member(path: str) -> str:
+    """Return the path of the enum or union that has a member: ``result`` for ``result == 'A'`` or ``result(int)``."""
+    separator = " == " if " == " in path else "("
+    return path.rpartition(separator)[0]
 
 
 def _report_compatible(
@@ -217,7 +310,7 @@ def _report_compatible(
     members = [path for path in serving if path.startswith("result") and path not in old and path[-1] in "')"]
     if not is_current and difference:
         comparison.report("safe", subject, difference, f"The clients of version {comparison.active} keep their form.")
-    elif any(path.rpartition(" == " if " == " in path else "(")[0] in old for path in members):
+    elif any(_type_of_member(path) in old for path in members):
         advice = "An older client cannot decode the new member. Upgrade the clients before a result has it."
         comparison.report("warning", subject, difference, advice)
     elif difference:
@@ -244,11 +337,14 @@ def _misconverted_rows(comparison: Comparison, old: Facts, new: Facts) -> list[s
     A migration's ``up`` and ``down`` also convert arguments and results of the new row class. That is wrong where the
     deployed method had another type than the old row, or where the class is a member of a union.
     """
-    return [
-        cls
-        for path, cls in _converted_rows(comparison, new).items()
-        if path in old and (path.endswith(")") or not is_same(type_at(old, path), comparison.converted_rows[cls]))
-    ]
+    misconverted = []
+    for path, cls in _converted_rows(comparison, new).items():
+        if path not in old:
+            continue
+        is_union_member = path.endswith(")")
+        if is_union_member or not is_same(type_at(old, path), comparison.converted_rows[cls]):
+            misconverted.append(cls)
+    return misconverted
 
 
 def _is_converted(comparison: Comparison, old: Facts, new: Facts) -> bool:
@@ -299,12 +395,17 @@ def _propose_form(comparison: Comparison, name: str, function: str, body: str) -
         if part.is_required and "*" not in parameters and any(" = " in one for one in parameters):
             parameters.append("*")
         parameters.append(writer.declaration(step, part))
-    keywords = f'name="{own_name}", ' * (function != own_name) + f"until={comparison.target}"
+    keywords = []
+    if function != own_name:
+        keywords.append(f'name="{own_name}"')
+    keywords.append(f"until={comparison.target}")
+    if INTERNAL in old:
+        keywords.append("internal=True")
     comparison.require_version()
     comparison.edit(
         name,
         "add",
-        f"@replog.{old['kind'].text}({keywords}{', internal=True' * (INTERNAL in old)})\n"
+        f"@replog.{old['kind'].text}({', '.join(keywords)})\n"
         f"def {function}({', '.join(parameters)}) -> {writer.annotation(type_at(old, 'result'))}:\n"
         + textwrap.indent(body, "    "),
     )
@@ -371,4 +472,5 @@ def report_rejections(comparison: Comparison) -> None:
 def _is_defined_beside(cls: type, rejection_name: str) -> bool:
     """Return whether the module of ``cls`` still has a rejection of this name, which was therefore not renamed."""
     values = getattr(sys.modules.get(cls.__module__), "__dict__", {}).values()
-    return any(isinstance(one, type) and vars(one).get("rejection_name") == rejection_name for one in values)
+    classes = (one for one in values if isinstance(one, type))
+    return any(vars(one).get("rejection_name") == rejection_name for one in classes)

@@ -50,7 +50,8 @@ def compare(layout: Layout, deployed: Deployed, state: CheckedState | None = Non
     if problem := _version_problem(layout, active, state):
         return Report([problem], [], [])
     comparison = Comparison(layout, deployed.schema, active, state)
-    frame, context = Frame(layout.at(active), state, active, None), contextvars.Context()  # type: ignore[arg-type]
+    frame = Frame(layout.at(active), state, active, None)  # type: ignore[arg-type]
+    context = contextvars.Context()
     if state is not None:
         context.run(running.set, frame)  # rows are decoded as in a query
     tables, timers = context.run(deploy_problems, frame, layout, deployed.schema)
@@ -73,9 +74,8 @@ def compare(layout: Layout, deployed: Deployed, state: CheckedState | None = Non
 
 
 def _version_problem(layout: Layout, active: int, state: CheckedState | None) -> SchemaChange | None:
-    oldest, newest = (
-        (active, active) if state is None else (state.versions.oldest_machine, state.versions.newest_machine)
-    )
+    oldest = active if state is None else state.versions.oldest_machine
+    newest = active if state is None else state.versions.newest_machine
     subject = f"service {layout.cls.__name__}"
     has = f"has {describe_range(layout.oldest, layout.version)}"
     if layout.version < newest:
@@ -88,20 +88,17 @@ def _version_problem(layout: Layout, active: int, state: CheckedState | None) ->
 
 
 def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
-    layout, active, state = comparison.layout, comparison.active, comparison.state
+    """Yield what the user must do, in order: edit the code, deploy it, activate it, and upgrade the clients."""
+    layout = comparison.layout
+    active = comparison.active
+    state = comparison.state
     version = int(comparison.keywords.get("version", layout.version))
     if previous := comparison.keywords.get("previous"):
         module = previous.rpartition(".")[0].replace(".", "/")
         own = layout.cls.__module__.replace(".", "/")
         yield f"Save the deployed {own}.py as {module}.py. If it imports classes that you changed, copy those too."
     if edits or any(change.verdict == "missing" for change in comparison.changes):
-        todo = f", replace each {TODO}" * any(TODO in edit.code for edit in edits)
-        guesses = " Review the conversions: replog guesses them from names and types." * any(
-            "lambda" in edit.code or "until=" in edit.code for edit in edits
-        )
-        if any(f"{TODO}(" in edit.code for edit in edits):
-            guesses += f" The guess inside {TODO}(...) can lose or falsify data."
-        yield f"{'Make the changes' if edits else 'Follow the advice'} above{todo}, and run this check again.{guesses}"
+        yield _editing_step(edits)
     if not comparison.changes and version == active:
         return
     target = f"{layout.cls.__module__}:{layout.cls.__name__}"
@@ -118,29 +115,64 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
     if version > active:
         if state is not None and state.versions.cluster < NEWEST_CLUSTER_VERSION:
             yield "Run `replog upgrade finalize`."
-        served = {
-            getattr(part, attribute).name
-            for part in layout.parts
-            if part._replog_migrations and all(one.down for one in part._replog_migrations if one.to > active)
-            for attribute in part._replog_value_tables
-        }
-        tables = [table for name, table in layout.tables.items() if name not in served]
-        migrated = [table for table in tables if layout.is_converted(table, active, version)]
-        has_migration = bool(migrated) or any(".migrate(" in edit.code for edit in edits)
-        watchers = " A client that watches a migrated table needs the new class by then." * has_migration
-        yield (
-            f"Run `replog upgrade activate {version}`. It tries the version on all data first, and cannot be undone "
-            f"once that has passed.{watchers}"
-        )
-    last = "Upgrade the clients."
-    if state is None:
-        last += " Write the schema file again with `replog schema dump`, and commit it."
+        yield _activation_step(comparison, edits, version)
+    yield _client_step(comparison, edits, version)
+    if extended:
+        yield "Once every store, worker and embedded program has the new class, deploy the code that uses the addition."
+
+
+def _proposes(edits: list[Edit], text: str) -> bool:
+    """Return whether the code of some edit contains ``text``."""
+    return any(text in edit.code for edit in edits)
+
+
+def _editing_step(edits: list[Edit]) -> str:
+    step = "Make the changes above" if edits else "Follow the advice above"
+    if _proposes(edits, TODO):
+        step += f", replace each {TODO}"
+    step += ", and run this check again."
+    if _proposes(edits, "lambda") or _proposes(edits, "until="):
+        step += " Review the conversions: replog guesses them from names and types."
+    if _proposes(edits, f"{TODO}("):
+        step += f" The guess inside {TODO}(...) can lose or falsify data."
+    return step
+
+
+def _activation_step(comparison: Comparison, edits: list[Edit], version: int) -> str:
+    step = (
+        f"Run `replog upgrade activate {version}`. It tries the version on all data first, and cannot be undone "
+        "once that has passed."
+    )
+    if _has_rows_for_new_clients_only(comparison, version) or _proposes(edits, ".migrate("):
+        step += " A client that watches a migrated table needs the new class by then."
+    return step
+
+
+def _has_rows_for_new_clients_only(comparison: Comparison, version: int) -> bool:
+    """Return whether ``version`` migrates a table whose rows an older client then cannot watch.
+
+    The values of a part do not count if each pending migration has a ``down``, which converts them for that client.
+    """
+    layout = comparison.layout
+    active = comparison.active
+    converted_back: set[str] = set()
+    for part in layout.parts:
+        migrations = part._replog_migrations
+        if migrations and all(one.down for one in migrations if one.to > active):
+            converted_back.update(getattr(part, attribute).name for attribute in part._replog_value_tables)
+    tables = [table for name, table in layout.tables.items() if name not in converted_back]
+    return any(layout.is_converted(table, active, version) for table in tables)
+
+
+def _client_step(comparison: Comparison, edits: list[Edit], version: int) -> str:
+    active = comparison.active
+    step = "Upgrade the clients."
+    if comparison.state is None:
+        step += " Write the schema file again with `replog schema dump`, and commit it."
     has_older_forms = any(f"{UNTIL}{version}" in name for name in comparison.new.methods or ())
-    if version > active and (has_older_forms or any("until=" in edit.code for edit in edits)):
-        last += (
+    if version > active and (has_older_forms or _proposes(edits, "until=")):
+        step += (
             f" When `replog upgrade status` shows no caller of version {active} and its timers have fired, you can set "
             f"min_version={version} and delete any until={version} methods."
         )
-    yield last
-    if extended:
-        yield "Once every store, worker and embedded program has the new class, deploy the code that uses the addition."
+    return step

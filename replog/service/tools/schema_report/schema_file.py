@@ -68,8 +68,9 @@ def _lines(facts: Facts) -> dict[str, _Line]:
 def _indented(value: Any, depth: int) -> str:
     if depth == 3 or not (isinstance(value, dict) and value):
         return json.dumps(value)
-    lines = (f"{'  ' * (depth + 1)}{json.dumps(key)}: {_indented(item, depth + 1)}" for key, item in value.items())
-    return "{\n" + ",\n".join(lines) + f"\n{'  ' * depth}}}"
+    margin = "  " * depth
+    lines = (f"{margin}  {json.dumps(key)}: {_indented(item, depth + 1)}" for key, item in value.items())
+    return "{\n" + ",\n".join(lines) + f"\n{margin}}}"
 
 
 def _checksum(content: Any) -> str:

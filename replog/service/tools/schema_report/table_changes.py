@@ -16,7 +16,9 @@ from .lossy_rows import has_gained_facts, has_lost_facts
 
 def report_parts(comparison: Comparison, broken: Mapping[str, str]) -> None:
     """Report the parts that were added, renamed or removed. ``broken`` has the commands whose timers would break."""
-    old, now, new = _parts(comparison.old), _parts(comparison.now), _parts(comparison.new)
+    old = _parts(comparison.old)
+    now = _parts(comparison.now)
+    new = _parts(comparison.new)
     added = [name for name in new if name not in old]
     for name in old:
         if name in new or f"{name}.".startswith(comparison.reported_parts):
@@ -29,7 +31,8 @@ def report_parts(comparison: Comparison, broken: Mapping[str, str]) -> None:
             _report_renamed_part(comparison, verdict, name, other)
             continue
         advice = f"Version {comparison.target} deletes its rows and refuses its clients."
-        advice += f" Pending timers call {', '.join(timers)}; let them fire, or cancel them." * bool(timers)
+        if timers:
+            advice += f" Pending timers call {', '.join(timers)}; let them fire, or cancel them."
         comparison.report(verdict, f"part {name}", REMOVED, advice)
         if name not in now:
             comparison.require_previous()
@@ -45,10 +48,12 @@ def _report_renamed_part(comparison: Comparison, verdict: Verdict, name: str, ot
     comparison.reported_parts += (f"{other}.",)
     comparison.drops -= {table for table in comparison.drops if table.startswith(f"{name}.")}
     advice = f'Its rows, timers and clients have the old name. Keep that name with name="{stored}".'
-    if not is_library(vars(next(base for base in cls.__mro__ if "__init__" in vars(base)))["__init__"]):
+    constructor_owner = next(base for base in cls.__mro__ if "__init__" in vars(base))
+    if not is_library(vars(constructor_owner)["__init__"]):
         advice += f" {cls.__name__}.__init__ must take it, and call super().__init__(name=name)."
     comparison.report(verdict, f"part {name}", f"was renamed to {other}", advice)
-    declared = cls.__name__ + "[...]" * bool(getattr(cls, "__parameters__", ()))
+    is_generic = bool(getattr(cls, "__parameters__", ()))
+    declared = f"{cls.__name__}[...]" if is_generic else cls.__name__
     comparison.edit(other, "add keywords", f'{comparison.attribute_of(other)} = {declared}(..., name="{stored}")')
 
 
@@ -57,40 +62,29 @@ def _parts(schema: Schema) -> dict[str, set[str]]:
     parts: dict[str, set[str]] = {}
     for name in sorted([*schema.tables, *(schema.methods or ())]):
         for at in (at for at, character in enumerate(name) if character == "."):
-            parts.setdefault(name[:at], set()).add(name[at:].partition(UNTIL)[0])
+            member = name[at:].partition(UNTIL)[0]
+            parts.setdefault(name[:at], set()).add(member)
     return parts
 
 
 def report_tables(comparison: Comparison, problems: list[TableProblem]) -> None:
     """Report each table and index. ``problems`` are those for which a node would refuse the code."""
-    old, new = _outside_parts(comparison, comparison.old.tables), _outside_parts(comparison, comparison.new.tables)
+    old = _outside_parts(comparison, comparison.old.tables)
+    new = _outside_parts(comparison, comparison.new.tables)
     problems = [one for one in problems if one.table in old]
     if comparison.state is None:
         problems += _rewritten_indexes(comparison, {one.table for one in problems})
-    added = [name for name in new if name not in old]
-    renamed = {}
-    for name in (one.table for one in problems if not one.path):
-        if other := next((other for other in added if _has_same_types(old[name], new[other])), ""):
-            renamed[name] = other
-            added.remove(other)
-            comparison.drops.discard(name)
-    gone = [one for one in problems if one.table not in renamed and (not one.path or _is_changed_index(one))]
+
+    renamed, added = _renamed_and_added(old, new, problems)
+    comparison.drops.difference_update(renamed)
     migrated = {one.table for one in problems if one.path.startswith("row")}
     for name in migrated:
-        before, after = (_classes([tables[name]], "row") for tables in (old, new))
-        comparison.introduced += [one for one in after if not _is_among(one, before)]
-    # Without the old class, replog refuses a method that has a class which a migration introduces.
-    in_methods = _classes((comparison.old.methods or {}).values(), "arguments", "result")
-    is_shared = any(_is_among(one, in_methods) for one in comparison.introduced)
-    is_lossy = any(has(old[name], new[name]) for name in migrated for has in (has_lost_facts, has_gained_facts))
-    # A part's values need down= for their clients anyway. A class that already has one keeps its form.
-    declared = (one for table in comparison.layout.tables.values() for one in table._migrations)
-    has_down = any(one.to == comparison.target and one.down for one in declared)
-    prefers_previous = migrated and not has_down and not any(_value_part_of(comparison, name) for name in migrated)
-    if (gone or is_shared or is_lossy or prefers_previous) and comparison.layout.at(
-        comparison.active
-    ) is comparison.layout:
+        comparison.introduced += _introduced_classes(old[name], new[name])
+    remaining = [one for one in problems if one.table not in renamed]
+    layout = comparison.layout
+    if _needs_previous(comparison, remaining, migrated) and layout.at(comparison.active) is layout:
         comparison.require_previous()
+
     for name in sorted(old):
         part = comparison.part_of(name)
         if part is not None and comparison.attribute_of(name) in part._replog_value_tables[1:]:
@@ -104,6 +98,62 @@ def report_tables(comparison: Comparison, problems: list[TableProblem]) -> None:
             _report_accepted(comparison, name)
     for name in added:
         comparison.report("safe", f"table {name}", "is new")
+
+
+def _renamed_and_added(
+    old: dict[str, Facts], new: dict[str, Facts], problems: list[TableProblem]
+) -> tuple[dict[str, str], list[str]]:
+    """Return the new name of each renamed table, and the tables that are really new.
+
+    A removed table counts as renamed to the first new table that has the same types.
+    """
+    removed = [one.table for one in problems if not one.path]
+    added = [name for name in new if name not in old]
+    renamed = {}
+    for name in removed:
+        if other := next((other for other in added if _has_same_types(old[name], new[other])), ""):
+            renamed[name] = other
+            added.remove(other)
+    return renamed, added
+
+
+def _introduced_classes(old: Facts, new: Facts) -> list[Type]:
+    """Return the classes in a table's new row type that its old one does not have."""
+    before = _classes([old], "row")
+    after = _classes([new], "row")
+    return [one for one in after if not _is_among(one, before)]
+
+
+def _needs_previous(comparison: Comparison, problems: list[TableProblem], migrated: set[str]) -> bool:
+    """Return whether to advise ``previous=``, which runs the deployed class until the new version is active.
+
+    Args:
+        problems: The problems of the tables that were not renamed.
+        migrated: The tables whose rows need a migration.
+    """
+    old = comparison.old.tables
+    new = comparison.new.tables
+    loses_table_or_index = any(not one.path or _is_changed_index(one) for one in problems)
+
+    # Without the old class, replog refuses a method that has a class which a migration introduces.
+    in_methods = _classes((comparison.old.methods or {}).values(), "arguments", "result")
+    shares_class_with_method = any(_is_among(one, in_methods) for one in comparison.introduced)
+
+    row_changes = [(old[name], new[name]) for name in migrated]
+    is_lossy = any(has_lost_facts(before, after) or has_gained_facts(before, after) for before, after in row_changes)
+    return loses_table_or_index or shares_class_with_method or is_lossy or _can_avoid_down(comparison, migrated)
+
+
+def _can_avoid_down(comparison: Comparison, migrated: set[str]) -> bool:
+    """Return whether ``previous=`` would spare the user writing ``down=`` for the tables ``migrated``.
+
+    A part's values need ``down=`` for their clients anyway. A class that already has one keeps its form.
+    """
+    declared = (one for table in comparison.layout.tables.values() for one in table._migrations)
+    has_down = any(one.to == comparison.target and one.down for one in declared)
+    if not migrated or has_down:
+        return False
+    return not any(_value_part_of(comparison, name) for name in migrated)
 
 
 def _classes(members: Iterable[Facts], *roots: str) -> list[Type]:
@@ -227,14 +277,16 @@ def extended_parts(comparison: Comparison) -> list[str]:
     """Return the names of the parts whose values gain a field or member, which older readers lack."""
     old = comparison.old.tables
     new = comparison.new.tables
-    return sorted(
-        {
-            _value_part_of(comparison, name)
-            for name in old.keys() & new.keys()
-            if _value_part_of(comparison, name)
-            if len(_only(new[name], "row.value")) > len(_only(old[name], "row.value"))
-        }
-    )
+    extended = set()
+    for name in old.keys() & new.keys():
+        part = _value_part_of(comparison, name)
+        if not part:
+            continue
+        before = _only(old[name], "row.value")
+        after = _only(new[name], "row.value")
+        if len(after) > len(before):
+            extended.add(part)
+    return sorted(extended)
 
 
 def previous_differs(running: type) -> str:

@@ -122,7 +122,8 @@ def _running(comparison: Comparison, method: Method, roots: Container[str]) -> I
     for function in reached:
         if tests.isdisjoint(names := _attributes(function)):
             yield function
-            called = (members[name] for name in sorted(names & members.keys() - _timer_targets(function)))
+            callable_now = members.keys() - _timer_targets(function)
+            called = (members[name] for name in sorted(names & callable_now))
             reached += [one for one in called if one not in reached]
 
 

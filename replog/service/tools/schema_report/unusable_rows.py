@@ -30,9 +30,9 @@ def report_unusable_rows(comparison: Comparison) -> None:
         count = trial.counts[subject]
         what = "of them" if subject == TIMERS else "of its rows"
         shown = [one.reason if subject == TIMERS else f"{one.subject}: {one.reason:.140}" for one in first]
-        difference = (
-            f"version {version} cannot use {count:,} {what}: {'; '.join(shown + ['...'] * (count > len(first)))}"
-        )
+        if count > len(first):
+            shown.append("...")
+        difference = f"version {version} cannot use {count:,} {what}: {'; '.join(shown)}"
         advice = "The activation would stop there. Correct the new code, or repair that data."
         _refuse(comparison, subject, difference, advice)
     for subject, refusal in trial.refusals.items():

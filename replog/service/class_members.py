@@ -119,7 +119,11 @@ def _markers(definitions: Sequence[tuple[type, Any]]) -> list[tuple[type, Any, M
                     f"{value.__func__.__qualname__} must be an ordinary method, not static or a classmethod"
                 )
             marked = []
-        elif marker := vars(value).get(MARKER_ATTRIBUTE) or (marked[0][2] if marked else None):
+            continue
+        marker = vars(value).get(MARKER_ATTRIBUTE)
+        if not marker and marked:
+            marker = marked[0][2]
+        if marker:
             name = marker.name or (marked[0][2].name if marked else "")
             marked.insert(0, (owner, value, marker._replace(name=name)))
     return marked
@@ -195,7 +199,7 @@ class Layout:
 
     def __init__(self, cls: type, versions: tuple[int, int], previous: Layout | None, drops: Sequence[str]) -> None:
         self.cls = cls
-        (self.oldest, self.version) = versions
+        self.oldest, self.version = versions
         self.previous = previous
         self.drops: list[str] = []
         for name in drops:  # a part's name stands for all its tables
@@ -453,7 +457,8 @@ def _own_copy(part: Attachable, name: str, template: Any) -> Any:
     """Give a part its own copy of a table, index or nested part that its class declares."""
     own = vars(part)
     if name not in own and isinstance(template, Index):
-        tables = (key for key, found in _members(type(part)).items() if found[0][1] is template._table)
+        members = _members(type(part))
+        tables = (key for key, found in members.items() if found[0][1] is template._table)
         own[name] = template._copy_for(own.get(next(tables, ""), template._table))
     elif name not in own:
         own[name] = copy.copy(template)

@@ -52,10 +52,12 @@ class Handler(NamedTuple):
 
 
 def _accepts(function: Callable[..., Any], count: int) -> bool:
-    code = (inner := inspect.unwrap(function)).__code__
+    inner = inspect.unwrap(function)
+    code = inner.__code__
     defaults = inner.__defaults__ or ()
     is_variadic = bool(code.co_flags & inspect.CO_VARARGS)
-    return bool(code.co_argcount - len(defaults) <= count + 1 and (count < code.co_argcount or is_variadic))
+    required_count = code.co_argcount - len(defaults)
+    return bool(required_count <= count + 1 and (count < code.co_argcount or is_variadic))
 
 
 def mark_handler(function: _F, part: Attachable, event: str, since: int) -> _F:

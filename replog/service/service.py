@@ -276,7 +276,8 @@ class Service(Scheduling, HookedMachine):
                 return upcoming.step(frame, migration.cursor)
             if upcoming is not None:
                 cursor = row_migration.preparation_step(frame, upcoming, migration.cursor)
-                old, new = migration.from_version, migration.version
+                old = migration.from_version
+                new = migration.version
                 if cursor is None and (problem := deploy_check.activation_problem(state, layout, old, new)):
                     raise SchemaChanged(problem)  # the old version has set these timers during the preparation
                 return cursor
@@ -393,7 +394,9 @@ def _dispatch(
         raise unlisted_command(method.name)
     token = running.set(frame := Frame(layout, state, version, time_ms, upcoming, caller, is_timer))
     if version != layout.version and time_ms is not None:
-        frame.request, frame.find_lossy_argument = data, functools.partial(lossy_argument, method, data, version)
+        find_lossy_argument = functools.partial(lossy_argument, method, data, version)
+        frame.request = data
+        frame.find_lossy_argument = find_lossy_argument
     try:
         reply = method.run(service, request.arguments)
         if frame.loans:

@@ -75,7 +75,9 @@ def prepare_timer(frame: Frame, target: object, args: tuple[Any, ...], kwargs: d
 
 
 def _shortened(name: bytes) -> bytes:
-    return name if len(name) <= _NAME_BYTES_MAX else name[:240] + hashlib.blake2b(name, digest_size=16).digest()
+    if len(name) <= _NAME_BYTES_MAX:
+        return name
+    return name[:240] + hashlib.blake2b(name, digest_size=16).digest()
 
 
 def _encoder(method: Method, active: Method) -> Method:

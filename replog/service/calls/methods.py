@@ -387,7 +387,8 @@ class Method:
         if not kwargs and len(args) in self._counts:
             return given
         given.update(kwargs)
-        is_complete = len(given) == len(args) + len(kwargs) and self.required <= given.keys()
+        is_each_bound_once = len(given) == len(args) + len(kwargs)
+        is_complete = is_each_bound_once and self.required <= given.keys()
         if self._is_simple and is_complete and kwargs.keys() <= self.parameters.keys():
             return given
         try:
@@ -405,7 +406,8 @@ class Method:
         for name, shape in self.parameters.items():
             if name in given:
                 try:
-                    plain[name] = value if type(value := given[name]) is shape.plain_class else shape.unstructure(value)
+                    value = given[name]
+                    plain[name] = value if type(value) is shape.plain_class else shape.unstructure(value)
                     if name in self._constrained and running.get(None) is None:
                         constraints.check(shape, plain[name])
                 except Mismatch as error:
@@ -430,7 +432,8 @@ class Method:
         if self._has_unions and has_current_rules():
             # Cluster version 11 picks other members of some unions. A timer that was set before it keeps its name.
             released = in_mode(Mode.RELEASED, self.unstructure, given)
-            if released != plain and all(self._is_equal(name, released[name], plain[name]) for name in plain):
+            has_other_members = released != plain
+            if has_other_members and all(self._is_equal(name, released[name], plain[name]) for name in plain):
                 timer_name, _ = in_mode(Mode.RELEASED, partial(self.encode_timer, args), kwargs)
                 return timer_name, pack((self.name, plain))
         for name in plain.keys() - self.required:
@@ -438,7 +441,8 @@ class Method:
                 del plain[name]
         request = pack((self.name, plain))
         respelled = {name: one for name in plain if (one := representative(given[name])) is not given[name]}
-        return pack((self.name, plain | self.unstructure(respelled))) if respelled else request, request
+        timer_name = pack((self.name, plain | self.unstructure(respelled))) if respelled else request
+        return timer_name, request
 
     def _is_equal(self, name: str, one: Any, other: Any) -> bool:
         """Return whether two encodings of the argument ``name`` decode to equal values."""
@@ -464,7 +468,8 @@ class Method:
             status, plain = unpack(reply)
             if status == _RESULT:
                 return self.result.structure(plain)
-            scope, versions = self._resolver.names_seen_by(self.function), [version for version, _ in self.declared_in]
+            scope = self._resolver.names_seen_by(self.function)
+            versions = [version for version, _ in self.declared_in]
             rejection = rejections.structure(plain, scope, versions, is_trusted=is_trusted)
         except (msgspec.DecodeError, TypeError, ValueError, ArithmeticError) as error:
             raise_if_interrupted(error)

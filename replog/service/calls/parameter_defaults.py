@@ -39,7 +39,8 @@ def with_usable_defaults(function: Callable[..., Any]) -> Callable[..., Any]:
             if one.kind is one.POSITIONAL_ONLY:
                 args += tuple(skipped.default for skipped in parameters[len(args) : position + 1])
             if position < len(args):
-                args = (*args[:position], supply(), *args[position + 1 :]) if args[position] is one.default else args
+                if args[position] is one.default:
+                    args = (*args[:position], supply(), *args[position + 1 :])
             elif kwargs.get(one.name, one.default) is one.default:
                 kwargs[one.name] = supply()
         return function(*args, **kwargs)
@@ -73,5 +74,6 @@ def _with_ordered_sets(value: Any, memo: dict[int, Any]) -> Any:
     """Return a deep copy of a value in which each set is an ordered one. ``memo`` is that of ``copy.deepcopy``."""
     for one in nested_values(value):
         if type(one) in ORDERED and id(one) not in memo:
-            memo[id(one)] = ORDERED[type(one)](_with_ordered_sets(item, memo) for item in one)
+            ordered_class = ORDERED[type(one)]
+            memo[id(one)] = ordered_class(_with_ordered_sets(item, memo) for item in one)
     return copy.deepcopy(value, memo)

@@ -122,12 +122,15 @@ def _closest(namesakes: list[type[Rejected]], scope: Mapping[str, Any]) -> type[
     named = [cls for cls in namesakes if scope.get(cls.__name__) is cls]
     defined = [cls for cls in namesakes if cls.__module__ == scope.get("__name__")]
     reachable = [cls for cls in namesakes if cls.__module__ in imported]
-    if not (named or defined) and len(modules := sorted({cls.__module__ for cls in reachable})) > 1:
+    if named or defined:
+        return (named or defined)[-1]
+    modules = sorted({cls.__module__ for cls in reachable})
+    if len(modules) > 1:
         raise TypeError(
             f"it raised {namesakes[0].rejection_name}, and {' and '.join(modules)} each define a class of that name; "
             "give them different values of rejection_name"
         )
-    return (named or defined or reachable or namesakes)[-1]
+    return (reachable or namesakes)[-1]
 
 
 def _subclasses(cls: type[Rejected]) -> Iterator[type[Rejected]]:

@@ -83,7 +83,9 @@ def _mark_additions(before: Facts, facts: Facts) -> None:
 def can_be_addition(facts: Facts, path: str) -> bool:
     """Return whether a fact is of a kind that a rollback may remove, because the rows show whether they use it."""
     # A flag is stored as a bit, which still decodes after the flag is gone.
-    is_flag = facts.get(path.partition(" == ")[0], facts[path]).text == FLAGS and " == " in path
+    type_path = path.partition(" == ")[0]
+    type_fact = facts.get(type_path, facts[path])
+    is_flag = type_fact.text == FLAGS and " == " in path
     return path.startswith(("key", "row")) and not is_flag
 
 

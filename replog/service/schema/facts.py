@@ -80,9 +80,11 @@ def facts_of(
     if shape in outer:
         yield path, Fact(f"the type {len(outer) - outer.index(shape)} levels up", code=shape.name)
     elif described is not None and isinstance(shape, Record) and described.setdefault(shape, path) != path:
-        yield path, Fact(_DESCRIBED_AT + described[shape], code=_KEYED * isinstance(shape, Keyed) + shape.name)
+        marker = _KEYED if isinstance(shape, Keyed) else ""
+        yield path, Fact(_DESCRIBED_AT + described[shape], code=marker + shape.name)
     elif isinstance(shape, Record) and not path.startswith("key"):
-        yield path, Fact(RECORD, code=_KEYED * isinstance(shape, Keyed) + shape.name)
+        marker = _KEYED if isinstance(shape, Keyed) else ""
+        yield path, Fact(RECORD, code=marker + shape.name)
         for field in shape.fields:
             is_addition = field.name in getattr(shape.classes[0], _ADDED_FIELDS, ())
             for at, fact in field_facts(field, path, inner, described):
@@ -140,7 +142,9 @@ def _literal(value: Any) -> str:
         return f"{'set' if isinstance(value, set) else 'frozenset'}([{', '.join(sorted(map(_literal, value)))}])"
     if isinstance(value, (list, tuple)):
         items = ", ".join(map(_literal, value))
-        return f"[{items}]" if isinstance(value, list) else f"({items}{',' * (len(value) == 1)})"
+        if isinstance(value, list):
+            return f"[{items}]"
+        return f"({items},)" if len(value) == 1 else f"({items})"
     if cls is float and not math.isfinite(value):
         return f"float('{value}')"
     return re.sub(r"\bdatetime\.(?=[a-z]+[(.])", "", repr(value)) if cls.__module__ == "datetime" else ascii(value)
@@ -224,16 +228,20 @@ def type_at(facts: Facts, root: str) -> Type:
         annotation, _, default_code = fact.code.removeprefix(_KEYED).partition(" = ")
         own = Type(kind, default if has_default else None, bool(fact.required_by), annotation or kind, default_code)
         own.is_keyed = fact.code.startswith(_KEYED)
-        cut = next((at for at in range(len(path) - 1, 0, -1) if path[at] in _STEP_STARTS and path[:at] in chains), 0)
+        backwards = range(len(path) - 1, 0, -1)
+        cut = next((at for at in backwards if path[at] in _STEP_STARTS and path[:at] in chains), 0)
         outer = chains[path[:cut]] if cut else []
-        if (levels := _LEVELS_UP.fullmatch(kind)) and 0 < int(levels[1]) <= len(outer):
-            own.kind, own.parts = outer[-int(levels[1])].kind, outer[-int(levels[1])].parts
+        levels = _LEVELS_UP.fullmatch(kind)
+        if levels and 0 < int(levels[1]) <= len(outer):
+            own.kind = outer[-int(levels[1])].kind
+            own.parts = outer[-int(levels[1])].parts
         if outer:
             outer[-1].parts[path[cut:]] = own
         chains[path] = [*outer, own]
     for *_, own in chains.values():
         if own.kind.startswith(_DESCRIBED_AT) and (first := chains.get(own.kind.removeprefix(_DESCRIBED_AT))):
-            own.kind, own.parts = first[-1].kind, first[-1].parts
+            own.kind = first[-1].kind
+            own.parts = first[-1].parts
     return chains[root][0]
 
 

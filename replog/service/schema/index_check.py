@@ -77,7 +77,8 @@ def first_rows_match(frame: Frame, index: StoredIndex) -> bool:
 
 def all_entries_match(frame: Frame, index: StoredIndex) -> bool:
     """Compare every row with every entry. It keeps the index in memory, because a lookup may be a network request."""
-    unmatched, prefix = dict(frame.state.scan(index.prefix)), index.table.prefix
+    unmatched = dict(frame.state.scan(index.prefix))
+    prefix = index.table.prefix
     for stored_key, data in frame.state.scan(prefix):
         is_found = unmatched.pop(entry_for(frame, index, stored_key[len(prefix) :], data) or b"", None) is not None
         if not is_found and lacks_entry(frame, index, stored_key, data):

@@ -51,8 +51,12 @@ def _members(cls: type) -> Iterator[Any]:
         return
     yield from cls.__bases__
     for value in vars(cls).values():
-        is_wrapped = type(value) in (classmethod, staticmethod)
-        yield value.__func__ if is_wrapped else value.fget if type(value) is property else value
+        if type(value) in (classmethod, staticmethod):
+            yield value.__func__
+        elif type(value) is property:
+            yield value.fget
+        else:
+            yield value
 
 
 def _named_by(function: FunctionType) -> Iterator[Any]:

@@ -36,7 +36,8 @@ def misread_results(
         if not (isinstance(table, Table) and old and new):
             continue
         shapes = layout.methods[f"{path}complete"].parameters["result"].walk()
-        if any(differences(old, new)) or any(cls in migrated for shape in shapes for cls in shape.classes):
+        has_other_type = any(differences(old, new))
+        if has_other_type or any(cls in migrated for shape in shapes for cls in shape.classes):
             results = StoredTable(table)
             for stored_key, _ in view.scan(results.prefix):
                 found[path[:-1]] = (

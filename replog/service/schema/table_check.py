@@ -96,16 +96,18 @@ def _changed_tables(frame: Frame, stored: dict[str, Facts], layout: Layout, is_s
             if state is None or any(state.scan(keys.stored_prefix(f"{name}/"))):  # an unused table can go
                 yield TableProblem(name, "", REMOVED)
             continue
-        found = list(differences(before, wanted[name], layout.oldest))
+        after = wanted[name]
+        found = list(differences(before, after, layout.oldest))
         is_undoing = all(
             problem == REMOVED and (before[path].is_addition or (is_start and can_be_addition(before, path)))
             for path, problem in found
-        ) and not any(differences(wanted[name], before))
-        if found and is_undoing and wanted[name].keys() < before.keys() and _rows_fit(frame, frame.layout.tables[name]):
+        ) and not any(differences(after, before))
+        if found and is_undoing and after.keys() < before.keys() and _rows_fit(frame, frame.layout.tables[name]):
             continue
         for path, problem in outermost(found):
             cause = _wrong_old(frame.layout, name, frame.version) if path.startswith("row") else ""
-            if path == ROW_VERSION and int(wanted[name][path].text) < int(before[path].text):
+            is_row_version = path == ROW_VERSION
+            if is_row_version and int(after[path].text) < int(before[path].text):
                 advised = frame.layout.tables[name]._advised_name
                 cause = f"without its migrate line, {advised} must be declared with row_version={before[path].text}"
             yield TableProblem(name, path, problem, cause)

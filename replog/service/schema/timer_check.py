@@ -176,7 +176,9 @@ def _meanings(root: Type, arguments: Any, is_strict: bool) -> dict[str, _Meaning
     found = {}
     values = [("arguments", root, arguments)]
     for path, own, plain in values:
-        kind, parts, cls = own.kind, own.parts, type(plain)
+        kind = own.kind
+        parts = own.parts
+        cls = type(plain)
         if own.default is not None and ascii(plain) == own.default:
             found[path] = _Meaning("equal to its default, so that cancel would miss the timer")
             continue

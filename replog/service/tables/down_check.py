@@ -72,9 +72,13 @@ def _is_same(shape: Shape, one: Any, other: Any) -> bool:
         case Nullable():
             return _is_same(shape.parts[0], one, other)
         case Items() | Fixed() if isinstance(one, (list, tuple)):
-            return len(one) == len(other) and all(map(_is_same, cycle(shape.parts), one, other))
+            has_same_length = len(one) == len(other)
+            return has_same_length and all(map(_is_same, cycle(shape.parts), one, other))
         case Pairs():
-            return one.keys() == other.keys() and all(_is_same(shape.parts[1], one[key], other[key]) for key in one)
+            has_same_keys = one.keys() == other.keys()
+            if not has_same_keys:
+                return False
+            return all(_is_same(shape.parts[1], one[key], other[key]) for key in one)
     return bool(one == other) and not any(
         isinstance(part, Record) and not isinstance(part, Keyed) for part in shape.walk()
     )
@@ -119,7 +123,8 @@ def checks_writes(frame: Frame, table: ConvertingTable) -> bool:
 
 def check_write(frame: Frame, table: ConvertingTable, stored_key: bytes | None, data: bytes, row: Any) -> None:
     """Raise ``TypeError`` if the running command, timer or handler must not store ``row``. None is a new key."""
-    if refusal := write_refusal(frame, table, stored_key and frame.state.get(stored_key), data, row):
+    replaced = frame.state.get(stored_key) if stored_key else None
+    if refusal := write_refusal(frame, table, replaced, data, row):
         refuse(frame, _row_name(table, stored_key) if stored_key else table.name, refusal)
     check_sources(frame)
 

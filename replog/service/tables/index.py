@@ -96,7 +96,10 @@ class Index(Generic[K, V, _I]):
         self._prefix = b""
 
     def _attach(self, name: str) -> None:
-        self.name, self._prefix = name, keys.stored_prefix(f"{self._table.name}#{name.rpartition('.')[2]}/")
+        own_name = name.rpartition(".")[2]
+        prefix = keys.stored_prefix(f"{self._table.name}#{own_name}/")
+        self.name = name
+        self._prefix = prefix
 
     def _copy_for(self, table: Any) -> Index[K, V, _I]:
         index = copy.copy(self)
@@ -187,7 +190,9 @@ class Index(Generic[K, V, _I]):
         frame, _ = self._frame_and_table()
         if (source := self._source(frame)) is None:
             return sum(1 for _ in self._keys(frame, shared, first, last))
-        return frame.state.count(source + shared, first and source + first, last and source + last)
+        start_in_source = source + first if first else first
+        stop_in_source = source + last if last else last
+        return frame.state.count(source + shared, start_in_source, stop_in_source)
 
     def _selected(self, what: str, value: Any, start: Any, stop: Any, prefix: Any) -> KeyRange:
         shared, first, last = self._range(start, stop, prefix)
@@ -294,7 +299,11 @@ class Index(Generic[K, V, _I]):
         """Iterate over the encoded keys of the rows whose index entries have ``prefix`` and lie within the bounds."""
         source = b"" if frame.layout.version == 1 else self._source(frame)
         if source:
-            prefix, start, stop = source + prefix, start and source + start, stop and source + stop
+            prefix = source + prefix
+            if start:
+                start = source + start
+            if stop:
+                stop = source + stop
         if source is not None:
             return map(_KEY, frame.state.scan(prefix, start=start, stop=stop, is_reverse=reverse))
         table = frame.layout.tables[self._table.name]

@@ -81,8 +81,10 @@ class _PageRecord(Record):
         vars(self).pop("unstructure", None)
 
     def unstructure(self, value: Any) -> Any:
-        stored = vars(value).get(_STORED) if type(value) is Page and "rows" not in vars(value) else None
-        if stored is None or (rows := stored.as_plain(self.parts[0].parts[0])) is None:
+        is_undecoded = type(value) is Page and "rows" not in vars(value)
+        stored = vars(value).get(_STORED) if is_undecoded else None
+        rows = None if stored is None else stored.as_plain(self.parts[0].parts[0])
+        if rows is None:
             return self._unstructure(value) if self.is_complete else super().unstructure(value)
         return {"cursor": value.cursor, "rows": rows}
 
@@ -156,7 +158,9 @@ class PageRequest:
         if (where := self._where) is not None:
             found = (pair for pair in found if where(pair[1]))
         rows = list(islice(found, self._limit))
-        return Page(rows, None if next(found, None) is None else _cursor(self._source, position_of(*rows[-1])))
+        is_last_page = next(found, None) is None
+        cursor = None if is_last_page else _cursor(self._source, position_of(*rows[-1]))
+        return Page(rows, cursor)
 
     def stored_page(
         self, state: Reader, table: Any, load: Callable[[list[StoredRow]], list[StoredRow]], copy: bytes = b""
@@ -168,8 +172,13 @@ class PageRequest:
             copy: What precedes the keys of the range in the state.
         """
         prefix, start, stop = self.key_range
-        prefix, start, stop = copy + prefix, start and copy + start, stop and copy + stop
-        wanted, count = self._limit + 1, 0  # one more row shows whether a page follows
+        prefix = copy + prefix
+        if start:
+            start = copy + start
+        if stop:
+            stop = copy + stop
+        wanted = self._limit + 1  # one more row shows whether a page follows
+        count = 0
         found: list[_Found] = []
         while len(found) < wanted:
             # A filter gets few rows at a time, so that a slow one lets the node pause the query.
@@ -180,8 +189,14 @@ class PageRequest:
             found += islice(pairs if self._where is None else _matching(pairs, table, self._where), wanted - len(found))
             if len(entries) < count:
                 break
-            start, stop = (start, entries[-1][0]) if self._is_reverse else (entries[-1][0] + b"\0", stop)
-        cursor = _cursor(self._source, found[-2][0][len(copy) :]) if len(found) == wanted else None
+            if self._is_reverse:
+                stop = entries[-1][0]
+            else:
+                start = entries[-1][0] + b"\0"
+        cursor = None
+        if len(found) == wanted:
+            last_key_of_page = found[-2][0]
+            cursor = _cursor(self._source, last_key_of_page[len(copy) :])
         page = object.__new__(Page)
         vars(page).update({"cursor": cursor, _STORED: _StoredRows(table, list(map(_SECOND, found[: self._limit])))})
         return page
@@ -213,7 +228,9 @@ def _cursor(source: bytes, position: bytes) -> str:
 
 def _position(source: bytes, cursor: str) -> bytes:
     try:
-        position = source + base64.urlsafe_b64decode(cursor + "=" * (-len(cursor) % 4))[:-_CHECKSUM_BYTES]
+        padding = "=" * (-len(cursor) % 4)
+        decoded = base64.urlsafe_b64decode(cursor + padding)
+        position = source + decoded[:-_CHECKSUM_BYTES]
     except ValueError:
         position = b""
     if not position or _cursor(source, position) != cursor:

@@ -36,7 +36,11 @@ def check_overwrite(frame: Frame, stored_key: bytes, new_row: object) -> None:
     shared list, set or dict shows which copy ``new_row`` was made from, so a row that shares none is accepted.
     """
     loans = frame.loans.get(stored_key, ())
-    if len(loans) < 2 or (parts := set(mutable_ids(new_row))).isdisjoint(mutable_ids(loans[-1][1])):
+    if len(loans) < 2:
+        return
+    parts = set(mutable_ids(new_row))
+    newest_copy = loans[-1][1]
+    if parts.isdisjoint(mutable_ids(newest_copy)):
         return
     for table, row, data in loans[:-1]:
         if parts.isdisjoint(mutable_ids(row)) and _is_changed(frame, table, row, data):

@@ -65,7 +65,8 @@ def row_version_checked(row_version: int) -> int:
 
 def with_migration(migrations: Sequence[RowMigration], new: RowMigration) -> list[RowMigration]:
     """Return the migrations with one more, oldest first. Raise ``ValueError`` if its version is invalid or taken."""
-    if type(new.to) is not int or new.to < 2 or any(migration.to == new.to for migration in migrations):
+    is_valid = type(new.to) is int and new.to >= 2
+    if not is_valid or any(migration.to == new.to for migration in migrations):
         raise ValueError(f"migrate(to=...) must be a version of at least 2 that has no migration yet, not {new.to!r}")
     return sorted([*migrations, new], key=itemgetter(0))
 
@@ -147,8 +148,12 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     def _attach(self, name: str, resolver: Resolver, annotation: Any) -> None:
         """Name the table, and remember how to resolve its types."""
-        self.name, self._prefix = name, keys.stored_prefix(f"{name}/")
-        self._resolver, self._annotation = resolver, vars(self).get("__orig_class__", annotation)
+        prefix = keys.stored_prefix(f"{name}/")
+        self.name = name
+        self._prefix = prefix
+        declared = vars(self).get("__orig_class__", annotation)
+        self._resolver = resolver
+        self._annotation = declared
         self._advised_name = name  # what a message puts before ``.migrate(``
 
     def _inherit_migrations(self, previous: Table[Any, Any]) -> None:
@@ -306,7 +311,9 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     def _lend_all(self, frame: Frame, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
         """Decode stored keys and rows lazily, as ``_key_of`` and ``_lend`` do."""
-        decode_key, structure, current = self._codec.decode_key, self._codec.row.structure, self._row_version
+        decode_key = self._codec.decode_key
+        structure = self._codec.row.structure
+        current = self._row_version
         if self._migrations or (self._codec.is_mutable and frame.time_ms is not None):
             return ((decode_key(stored_key), self._lend(frame, stored_key, data)) for stored_key, data in rows)
         return (
@@ -405,8 +412,12 @@ class Table(MutableMapping[K, V], Generic[K, V]):
                 frame.replaced_rows.setdefault(stored_key, {}).setdefault(frame.index_scans, replaced)
             # Index the new row as it will be read back, so that a later write finds its entries again. The given row
             # can differ: it may have an int for a float, or a time zone where only the offset is stored.
-            old = [] if replaced is None else [self._decode_row(replaced) if old_row is None else old_row]
-            new = [] if data is None else [self._decode_row(data) if new_row is None else new_row]
+            old: list[V] = []
+            if replaced is not None:
+                old = [self._decode_row(replaced) if old_row is None else old_row]
+            new: list[V] = []
+            if data is not None:
+                new = [self._decode_row(data) if new_row is None else new_row]
             # ``indexes_of`` is called only to refuse a table of another service.
             for index in frame.layout.by_table.get(self.name) or frame.layout.indexes_of(self, frame.version):
                 if index._since <= frame.version:
@@ -422,7 +433,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             frame.loans.pop(stored_key, None)
 
     def __iter__(self) -> Iterator[K]:
-        rows, decode_key = current_frame("a table").state.scan(self._prefix), self._codec.decode_key
+        rows = current_frame("a table").state.scan(self._prefix)
+        decode_key = self._codec.decode_key
         return (decode_key(stored_key) for stored_key, _ in rows)
 
     def __reversed__(self) -> Iterator[K]:

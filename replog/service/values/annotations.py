@@ -123,7 +123,8 @@ class Resolver:
         Those types are looked up by ``outer``, the resolver of the place where they were written, or else by this one.
         """
         resolver = Resolver(self._scope, {name: (hint, outer or self) for name, hint in variables.items()})
-        resolver._is_strict, resolver._records = self._is_strict, self._records
+        resolver._is_strict = self._is_strict
+        resolver._records = self._records
         resolver._replacements = self._replacements
         return resolver
 
@@ -284,9 +285,11 @@ class Resolver:
         record.validator = self._validator(record, cls, unapplied, declared)
         try:
             if is_model(cls):  # pydantic has evaluated the annotations, and put the type arguments in
-                hints, variables = {}, dict.fromkeys(cls.__mro__, own)
+                hints = {}
+                variables = dict.fromkeys(cls.__mro__, own)
             else:
-                hints, variables = self.hints(cls, where), type_variables(cls, arguments)
+                hints = self.hints(cls, where)
+                variables = type_variables(cls, arguments)
             fields = []
             for name, alias, own_hint, is_required, default in _keys(cls, hints) if kind is None else kind.fields(cls):
                 place = f"{where}: the field {cls.__name__}.{name}"
@@ -465,7 +468,9 @@ def _keys(cls: Any, hints: Mapping[str, Any]) -> Iterator[DeclaredField]:
 
 def _is_not_required(hint: Any) -> bool:
     origin = typing.get_origin(hint)
-    return origin is typing.NotRequired or (origin in _QUALIFIERS and _is_not_required(typing.get_args(hint)[0]))
+    if origin is typing.NotRequired:
+        return True
+    return origin in _QUALIFIERS and _is_not_required(typing.get_args(hint)[0])
 
 
 def _once_required(cls: Any, hints: Mapping[str, Any], fields: Sequence[Field]) -> frozenset[str]:

@@ -75,7 +75,8 @@ def reply_decoder(status: int, result: Shape) -> Callable[[bytes], Any] | None:
     if not any(part is result or part.parts[-1].parts for part in collections):
         return None
     plan = plan_of(result)
-    unpack, convert = tagged_decoder(status, plan), plan.convert or iter
+    unpack = tagged_decoder(status, plan)
+    convert = plan.convert or iter
 
     def decode(reply: bytes) -> Any:
         (value,) = convert(unpack(reply)[1:])
@@ -110,7 +111,8 @@ class _Planner:
         if type(shape) is Nullable:
             hint, convert, is_copyable = self.plan(shape.parts[0])
             hint = Any if hint is Any else hint | None
-            return Plan(hint, convert and partial(_around, None, None, convert), is_copyable)
+            convert_around_none = partial(_around, None, None, convert) if convert else None
+            return Plan(hint, convert_around_none, is_copyable)
         if type(shape) is Items and shape.classes[0] in (list, tuple):
             return _sequence_plan(shape.classes[0], self.plan(shape.parts[0]))
         if type(shape) is Fixed:
@@ -124,7 +126,9 @@ class _Planner:
     def _record_plan(self, record: Record, build: _Build) -> Plan:
         plans = list(map(self.plan, record.parts))
         defaults = {field.name: field.default for field in declared_fields(record.classes[0])}
-        declarations, converters, with_factory = [], [], fields_with_record_factory(record.classes[0])
+        declarations = []
+        converters = []
+        with_factory = fields_with_record_factory(record.classes[0])
         for number, (field, plan) in enumerate(zip(record.fields, plans, strict=True)):
             is_own = field.is_default_mutable or field.name in with_factory
             default, convert = _default_and_converter(record, field, plan, defaults[field.name], is_own=is_own)
@@ -184,7 +188,8 @@ def _default_and_converter(
         return msgspec.NODEFAULT, plan.convert
     with_shared_default = partial(_around, _OMITTED, default, plan.convert or iter)
     if is_own or may_hold_sets(field.shape):
-        decode, packed = msgspec.msgpack.Decoder(plan.hint).decode, field.default or b""
+        decode = msgspec.msgpack.Decoder(plan.hint).decode
+        packed = field.default or b""
 
         def with_own_default(column: Iterable[Any]) -> Iterable[Any]:
             if is_own or has_cluster_version(OWN_DEFAULTS):  # as in ``Record.structure``
@@ -192,7 +197,8 @@ def _default_and_converter(
             return with_shared_default(column)
 
         return _OMITTED, with_own_default
-    if plan.convert is None and type(default) in (type(None), bool, int, float, str) and type(record) is Record:
+    is_plain_scalar = plan.convert is None and type(default) in (type(None), bool, int, float, str)
+    if is_plain_scalar and type(record) is Record:
         return default, None
     return _OMITTED, with_shared_default
 
@@ -239,4 +245,5 @@ def _models(record: ModelRecord, structs: list[Any], columns: list[Iterable[Any]
         "__pydantic_fields_set__": map(OrderedSet, map(compress, repeat(names), is_stored)),
         **dict.fromkeys(record.unused_slots, repeat(None)),
     }
-    return _filled(record.classes[0], list(zip(attributes, repeat(None))), structs, list(attributes.values()))
+    setters = list(zip(attributes, repeat(None)))
+    return _filled(record.classes[0], setters, structs, list(attributes.values()))

@@ -134,8 +134,10 @@ def constrained(shape: Shape, metadata: Iterable[Any], *, is_member: bool = Fals
     applicable = []
     for one in _flattened(metadata):
         limits = list(_limits(one))
-        if is_member and not all(issubclass(cls, _RULES[word][2]) for word, _ in limits for cls in shape.classes):
-            continue
+        if is_member:
+            can_apply = all(issubclass(cls, _RULES[word][2]) for word, _ in limits for cls in shape.classes)
+            if not can_apply:
+                continue
         applicable.append(one)
         if _is_from("annotated_types", one) and not is_for_pydantic(one) and callable(getattr(one, "func", None)):
             found.append(Constraint("validator", one, partial(_test_predicate, one if callable(one) else one.func)))

@@ -124,7 +124,8 @@ def _decode_at(data: bytes, at: int) -> tuple[Any, int]:
         digits = content[2 : content.index(_END, 2)]
         scale = int.from_bytes(content[:2]) - _EXPONENT_BIAS + 1 - len(digits)
         signed = int(digits) if tag == _POSITIVE else -int(digits)
-        return signed * 10**scale if scale >= 0 else Decimal(f"{signed}E{scale}"), at + len(digits) + 3
+        number = signed * 10**scale if scale >= 0 else Decimal(f"{signed}E{scale}")
+        return number, at + len(digits) + 3
     if tag == _TUPLE:
         items = []
         while data[at : at + 1] != _END:
@@ -155,7 +156,8 @@ def _time_after(epoch: datetime, duration: timedelta) -> datetime:
 
 def decoder(shape: Shape, prefix: bytes, where: str) -> Callable[[bytes], Any]:
     """Return a function that decodes the key after ``prefix`` to its declared type. See ``restorer``."""
-    restore, start = restorer(shape, where), len(prefix)
+    restore = restorer(shape, where)
+    start = len(prefix)
     digits_start = start + len(_HEADS[1])
 
     def decode_any(data: bytes) -> Any:
@@ -164,19 +166,21 @@ def decoder(shape: Shape, prefix: bytes, where: str) -> Callable[[bytes], Any]:
     def decode_int(data: bytes) -> Any:
         count = _DIGIT_COUNTS.get(data[start:digits_start], 0)
         digits = data[digits_start:].removesuffix(_END)
-        return int(digits.ljust(count, b"0")) if len(digits) <= count and digits.isdigit() else decode_any(data)
+        if len(digits) <= count and digits.isdigit():
+            return int(digits.ljust(count, b"0"))
+        return decode_any(data)
 
     def decode_str(data: bytes) -> Any:
         content, _, rest = data[start:].partition(_END)
-        return content[1:].decode() if rest == _END and content[:1] == _STR else decode_any(data)
+        if rest == _END and content[:1] == _STR:
+            return content[1:].decode()
+        return decode_any(data)
 
-    return (
-        decode_int
-        if shape is INT
-        else decode_str
-        if shape is STR
-        else _usual_first(_UsualKeys(shape, prefix), decode_any)
-    )
+    if shape is INT:
+        return decode_int
+    if shape is STR:
+        return decode_str
+    return _usual_first(_UsualKeys(shape, prefix), decode_any)
 
 
 class _UsualKeys:

@@ -19,7 +19,8 @@ if sys.version_info >= (3, 14):  # an annotation may name a class that the modul
     signature_of = partial(inspect.signature, annotation_format=Format.FORWARDREF)
     annotations_of = partial(inspect.get_annotations, format=Format.FORWARDREF)
 else:
-    signature_of, annotations_of = partial(inspect.signature), partial(inspect.get_annotations)
+    signature_of = partial(inspect.signature)
+    annotations_of = partial(inspect.get_annotations)
 
 
 def unhide_types(cls: type) -> None:
@@ -36,7 +37,8 @@ def _filter_scope(annotate: Callable[[int], object]) -> None:
     code = annotate.__code__
     cell = (annotate.__closure__ or ())[code.co_freevars.index("__classdict__")]
     outer = (code.co_freevars, annotate.__globals__, vars(builtins))
-    hiding = [name for name, one in cell.cell_contents.items() if _is_member(one) and any(name in o for o in outer)]
+    declared = cell.cell_contents.items()
+    hiding = [name for name, one in declared if _is_member(one) and any(name in scope for scope in outer)]
     if hiding:
         cell.cell_contents = {name: one for name, one in cell.cell_contents.items() if name not in hiding}
 

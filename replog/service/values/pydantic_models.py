@@ -55,7 +55,10 @@ def referenced_model(reference: str, models: Iterable[Any]) -> Any:
             while schema["type"] != "model":  # a validator wraps the model
                 schema = schema["schema"]
             return schema["cls"]
-        schemas += schema.values() if isinstance(schema, dict) else schema if isinstance(schema, list) else ()
+        if isinstance(schema, dict):
+            schemas += schema.values()
+        elif isinstance(schema, list):
+            schemas += schema
     return None
 
 
@@ -143,12 +146,13 @@ class ModelRecord(Record):
 
     def unstructure(self, value: Any) -> Any:
         cls = type(value)
-        is_alike = cls is self.classes[0] or (is_model(cls) and origin_of(cls)[0] is self._origin)
+        is_own_class = cls is self.classes[0]
+        is_alike = is_own_class or (is_model(cls) and origin_of(cls)[0] is self._origin)
         if not (is_alike and self.is_complete):
             raise Mismatch(self.name, value, self.classes)
         if vars(value).keys() != self._defaults.keys() or value.__pydantic_extra__:
             self._check_names(value)
-        same = value if cls is self.classes[0] else self._filled(**self._arguments(value, self._defaults))
+        same = value if is_own_class else self._filled(**self._arguments(value, self._defaults))
         plain = self._unstructure(same)
         if self._allowed is None or running.get(None) is not None or mode.get() is Mode.RELEASED:
             return plain  # equal rows, timers and defaults must have one encoding
@@ -158,7 +162,8 @@ class ModelRecord(Record):
     def _check_names(self, value: Any) -> None:
         if missing := self._defaults.keys() - vars(value).keys():
             raise Invalid(f"lacks the field {min(missing)} of {self.name}")
-        unknown = (name for name in vars(value).keys() - self._defaults.keys() if not hasattr(type(value), name))
+        undeclared = vars(value).keys() - self._defaults.keys()
+        unknown = (name for name in undeclared if not hasattr(type(value), name))
         if extra := [*unknown, *(value.__pydantic_extra__ or ())]:  # a cached property is a class attribute too
             raise Invalid(f"has the extra field {min(extra)}, which {self.name} does not declare")
 
@@ -180,7 +185,8 @@ class DataclassRecord(Record):
         cls: Any = self.classes[0]
         if not has_rules_of_version_12():
             return cls(**arguments)
-        record, fields = object.__new__(cls), dataclasses.fields(cls)
+        record = object.__new__(cls)
+        fields = dataclasses.fields(cls)
         for field in fields:
             if (value := arguments[field.name] if field.name in arguments else _default_of(field)) is not ABSENT:
                 _set(record, field.name, value)
@@ -204,8 +210,10 @@ class DataclassRecord(Record):
 def _run_validator(function: Any, *arguments: Any) -> None:
     """Call a model validator. If it has a further parameter, that gets a stand-in for pydantic's ``ValidationInfo``."""
     further = list(signature_of(function).parameters.values())[len(arguments) :]
-    if further and further[0].default is further[0].empty and further[0].kind <= further[0].POSITIONAL_OR_KEYWORD:
-        arguments += (SimpleNamespace(context=None, config={}, mode="python", data=None, field_name=None),)
+    if further:
+        parameter = further[0]
+        if parameter.default is parameter.empty and parameter.kind <= parameter.POSITIONAL_OR_KEYWORD:
+            arguments += (SimpleNamespace(context=None, config={}, mode="python", data=None, field_name=None),)
     function(*arguments)
 
 

@@ -96,7 +96,12 @@ def _with_names(schema: Schema, takes_aliases: bool) -> Schema:
         fields = schema["fields"]
         for name, field in fields.items() if isinstance(fields, dict) else ((one["name"], one) for one in fields):
             if (alias := field.pop("validation_alias", None)) and takes_aliases:
-                paths = [[alias]] if isinstance(alias, str) else alias if isinstance(alias[0], list) else [alias]
+                if isinstance(alias, str):
+                    paths = [[alias]]
+                elif isinstance(alias[0], list):
+                    paths = alias
+                else:
+                    paths = [alias]
                 field["validation_alias"] = [*paths, [name]]
     return schema
 
@@ -111,7 +116,9 @@ def _with_stand_in(schema: Schema, *, is_copy: bool) -> Schema:
     """Let pydantic fill a plain class. For its own classes, it would ignore the copy and reuse their validators."""
     if schema["type"] not in ("model", "dataclass") or (schema.get("custom_init") and not is_copy):
         return schema
-    cls, post_init, is_model = schema["cls"], schema.get("post_init"), schema["type"] == "model"
+    cls = schema["cls"]
+    post_init = schema.get("post_init")
+    is_model = schema["type"] == "model"
 
     class StandIn:
         __slots__ = ("__dict__", "_post_init_arguments")
@@ -194,7 +201,9 @@ def _run_or_skip(kind: str, function: Validate, value: Any, *further: Any) -> An
 
     A ``wrap`` validator parses only until it calls its handler. What follows that call is a check.
     """
-    is_wrap, is_parsing, handled = kind == "function-wrap", kind != "function-after", value
+    is_wrap = kind == "function-wrap"
+    is_parsing = kind != "function-after"
+    handled = value
     infos = [_WatchedInfo(info) for info in further[is_wrap:]]
 
     def handle(parsed: Any, *location: Any, **options: Any) -> Any:

@@ -456,9 +456,13 @@ def _path(place: Shape | Mapping[str, Shape], steps: Sequence[Any]) -> str:
             names = {alias: name for name, alias in (validator.aliases or {}).items()}
             return _path({one.name: one.shape for one in fields}, [names.get(steps[0], steps[0]), *steps[1:]])
         case Mapping() if isinstance(place, Mapping):
-            return f".{steps[0]!s:.60}{_path(place[steps[0]], steps[1:]) if steps[0] in place else ''}"
+            field = steps[0]
+            rest = _path(place[field], steps[1:]) if field in place else ""
+            return f".{field!s:.60}{rest}"
         case Items(parts=parts) | Pairs(parts=parts):
-            return f"[{steps[0]!r:.60}]{_path(parts[-1], steps[1:]) if steps[1:2] != ('[key]',) else ''}"
+            is_in_key = steps[1:2] == ("[key]",)
+            rest = "" if is_in_key else _path(parts[-1], steps[1:])
+            return f"[{steps[0]!r:.60}]{rest}"
         case Fixed(parts=parts) if steps[0] in range(len(parts)):
             return f"[{steps[0]}]{_path(parts[steps[0]], steps[1:])}"
     return ""
@@ -551,7 +555,8 @@ class IterableAsList:
 
     def __get_pydantic_core_schema__(self, source: Any, handler: Any) -> Any:
         def convert(value: Any) -> Any:
-            is_set = isinstance(value, (set, frozenset))
-            return list(OrderedSet(value)) if is_set else list(value) if isinstance(value, Mapping) else value
+            if isinstance(value, (set, frozenset)):
+                return list(OrderedSet(value))
+            return list(value) if isinstance(value, Mapping) else value
 
         return import_module("pydantic_core").core_schema.no_info_before_validator_function(convert, handler(source))

@@ -100,9 +100,13 @@ class Record(Shape):
             checked: The fields that the constructor might not recreate, which ``unstructure`` compares.
             unstored: The fields that only the constructor sets, which ``unstructure`` compares too.
         """
-        self._checked_fields, self._unstored = checked, list(unstored)
+        unstored_fields = list(unstored)
+        self._checked_fields = checked
+        self._unstored = unstored_fields
         self._has_own_defaults = bool(checked) and has_written_constructor(self.classes[0])
-        self.fields, self.parts = fields, [field.shape for field in fields]
+        shapes = [field.shape for field in fields]
+        self.fields = fields
+        self.parts = shapes
         self._required = {field.name for field in fields if field.is_required}
         self._allowed = {field.name for field in fields} if is_strict else None
         self._generate(sorted(fields, key=itemgetter(0)))
@@ -351,7 +355,11 @@ def _is_lost(field: DeclaredField, record: Any, again: Any, recreate: Callable[[
     after = getattr(again, field.name, None)
     if field.is_required and type(before) in SCALARS and before:  # a factory such as ``date.today`` varies only later
         return True
-    if before is after or before == after or (before != before and after != after) or _has_no_equality(before):
+    if before is after or before == after:
+        return False
+    if before != before and after != after:  # both are NaN
+        return False
+    if _has_no_equality(before):
         return False
     # A derived field is out of date after a change in place. Decoding computes it again, which loses nothing.
     is_derived = field.default is ABSENT and after == getattr(recreate(), field.name, None)
@@ -434,7 +442,10 @@ def _parameters(cls: Any, fields: Sequence[Field]) -> _Parameters | None:
     if not isinstance(cls, type) or type(cls).__call__ is not type.__call__:
         return None
     own = [getattr(cls, name) for name in ("__new__", "__init__") if getattr(cls, name) is not getattr(object, name)]
-    if len(own) != 1 or type(function := own[0]) is not FunctionType or function.__code__.co_posonlyargcount > 1:
+    if len(own) != 1:
+        return None
+    function = own[0]
+    if type(function) is not FunctionType or function.__code__.co_posonlyargcount > 1:
         return None
     code = function.__code__
     positional = code.co_varnames[1 : code.co_argcount]

@@ -60,7 +60,12 @@ class RecordKind(NamedTuple):
 
 def _field(name: str, default: Any, factory: Any, missing: Any) -> DeclaredField:
     """Describe a field. ``missing`` is what its library has in place of a default or a factory that is not given."""
-    constant = _constant(factory) if factory is not missing else ABSENT if default is missing else default
+    if factory is not missing:
+        constant = _constant(factory)
+    elif default is not missing:
+        constant = default
+    else:
+        constant = ABSENT
     return DeclaredField(name, name, ABSENT, default is missing and factory is missing, constant)
 
 
@@ -133,7 +138,10 @@ def model_aliases(cls: Any) -> dict[str, str] | None:
         alias = info.validation_alias if config.get("validate_by_alias", True) else None
         choices = getattr(alias, "choices", [alias or name])
         aliases[name] = next((one for one in choices if isinstance(one, str)), "")
-    return aliases if all(aliases.values()) and len(set(aliases.values())) == len(aliases) else None
+    if not all(aliases.values()):
+        return None
+    are_distinct = len(set(aliases.values())) == len(aliases)
+    return aliases if are_distinct else None
 
 
 def model_fields(cls: Any) -> Iterator[DeclaredField]:
@@ -196,10 +204,10 @@ def nested_values(value: Any) -> list[Any]:
     for one in found:
         if isinstance(one, (list, tuple, set, frozenset, dict)):
             items = [*one, *(one.values() if isinstance(one, dict) else ())]
+        elif type(one) in SCALARS:
+            items = []
         else:
-            items = (
-                [] if type(one) in SCALARS else [getattr(one, field.name, None) for field in declared_fields(type(one))]
-            )
+            items = [getattr(one, field.name, None) for field in declared_fields(type(one))]
         for item in items:
             if id(item) not in seen:
                 seen.add(id(item))

@@ -79,12 +79,15 @@ class _YearlyRule:
         ]
         changes.sort(key=lambda change: change[0])  # stable: summer time all year ends and starts at the same instant
         index = bisect_right(changes, time_s, key=lambda change: change[0])
-        return Period(changes[index - 1][0], changes[index][0], *changes[index - 1][1])
+        start_s, in_effect = changes[index - 1]
+        end_s, _ = changes[index]
+        return Period(start_s, end_s, *in_effect)
 
 
 def _seconds(text: str) -> int:
     """Convert ``[+-]hours[:minutes[:seconds]]``."""
-    total = sum(int(part) * unit for part, unit in zip(text.lstrip("+-").split(":"), (3600, 60, 1), strict=False))
+    parts = text.lstrip("+-").split(":")
+    total = sum(int(part) * unit for part, unit in zip(parts, (3600, 60, 1), strict=False))
     return -total if text.startswith("-") else total
 
 
@@ -255,7 +258,8 @@ def from_tzif(key: str, data: bytes) -> TimeZone:
 class Zone(Shape):
     """The codec for ``datetime.tzinfo``, which is stored as ``TimeZone.fields``."""
 
-    name, classes = "tzinfo", (tzinfo,)
+    name = "tzinfo"
+    classes = (tzinfo,)
     _stored: Final = Fixed([STR, *(Items(tuple, item, tuple) for item in (INT, INT, STR)), STR])
 
     def unstructure(self, value: Any) -> Any:

@@ -126,8 +126,10 @@ class Constraint(NamedTuple):
 
 def _check_conversion(shape: Shape, value: object) -> None:
     """In ``Mode.EXACT``, raise ``Mismatch`` for a value that would decode to another class, such as a subclass."""
-    if mode.get() is Mode.EXACT and BUILT_IN.get(type(value), type(value)) not in shape.classes:
-        raise Mismatch(shape.name, value)
+    if mode.get() is Mode.EXACT:
+        decoded_class = BUILT_IN.get(type(value), type(value))
+        if decoded_class not in shape.classes:
+            raise Mismatch(shape.name, value)
 
 
 class Shape(ABC):
@@ -215,13 +217,16 @@ class Exact(Shape):
         test = f"{variable} is None" if self is NONE else f"type({variable}) is {self.name}"
         return f"{variable} if {test} else {super().unstructure_source(variable, code)}"
 
-    structure, structure_source = unstructure, unstructure_source  # type: ignore[assignment]
+    structure = unstructure  # type: ignore[assignment]
+    structure_source = unstructure_source
 
 
 class Integer(Shape):
     """An ``int`` of any size. MessagePack has only 64 bits, so a larger number becomes an extension value."""
 
-    name, classes, unchecked_class = "int", (int,), int
+    name = "int"
+    classes = (int,)
+    unchecked_class = int
 
     def unstructure(self, value: Any) -> Any:
         if type(value) is not int:
@@ -251,7 +256,8 @@ class Integer(Shape):
 class Float(Shape):
     """A ``float``, or an ``int`` in its place. All NaNs become one, because their bits depend on the processor."""
 
-    name, classes = "float", (float,)
+    name = "float"
+    classes = (float,)
 
     def unstructure(self, value: Any) -> Any:
         if not isinstance(value, (float, int)) or isinstance(value, bool):
@@ -260,7 +266,8 @@ class Float(Shape):
             if mode.get() is Mode.EXACT:
                 raise Mismatch("float", value)
             is_large = isinstance(value, int) and abs(value) > 2**53
-            if is_large and has_current_rules() and (abs(value) > sys.float_info.max or float(value) != value):
+            must_check = is_large and has_current_rules()
+            if must_check and (abs(value) > sys.float_info.max or float(value) != value):
                 raise Invalid("is an int that no float equals; convert it with float(), or annotate it as int")
         return float(value) if value == value else math.nan
 
@@ -268,7 +275,8 @@ class Float(Shape):
         test = f"type({variable}) is float and {variable} == {variable}"
         return f"{variable} if {test} else {super().unstructure_source(variable, code)}"
 
-    structure, structure_source = unstructure, unstructure_source  # type: ignore[assignment]
+    structure = unstructure  # type: ignore[assignment]
+    structure_source = unstructure_source
 
 
 class Converted(Shape):
@@ -355,7 +363,8 @@ class Parsed(Shape):
         examples: Valid texts, for the simulator.
     """
 
-    name, classes = "str", (str,)
+    name = "str"
+    classes = (str,)
 
     def __init__(self, language: str, parse: Callable[[str], object], examples: Sequence[str]) -> None:
         self._language = language
@@ -439,7 +448,8 @@ class AliasedChoice(Choice):
     def structure(self, plain: Any) -> Any:
         return super().structure(plain) if has_rules_of_version_12() else self._released.structure(plain)
 
-    unstructure_source, structure_source = Shape.unstructure_source, Shape.structure_source
+    unstructure_source = Shape.unstructure_source
+    structure_source = Shape.structure_source
 
 
 class Bits(Choice):
@@ -453,12 +463,17 @@ class Bits(Choice):
     def structure(self, plain: Any) -> Any:
         return self.classes[0](INT.structure(plain))
 
-    unstructure_source, structure_source = Shape.unstructure_source, Shape.structure_source
+    unstructure_source = Shape.unstructure_source
+    structure_source = Shape.structure_source
 
 
 def _sort_key(plain: Any) -> tuple[int, Any]:
     """Order strings and integers naturally, and all other plain data by its encoding."""
-    return (0, plain) if type(plain) is str else (1, plain) if type(plain) is int else (2, pack(plain))
+    if type(plain) is str:
+        return 0, plain
+    if type(plain) is int:
+        return 1, plain
+    return 2, pack(plain)
 
 
 def _as_list(plain: Any, name: str, length: int | None = None) -> list[Any]:
@@ -597,7 +612,8 @@ class Union(Shape):
     def unstructure(self, value: Any) -> Any:
         cls = BUILT_IN.get(type(value), type(value))
         exact = [member for member in self.parts if cls in member.classes]
-        if (len(exact) != 1 or mode.get() is Mode.EXACT) and has_current_rules():
+        tries_exact_mode = len(exact) != 1 or mode.get() is Mode.EXACT
+        if tries_exact_mode and has_current_rules():
             for member in exact:
                 with suppress(Mismatch):
                     return [member.name, in_mode(Mode.EXACT, member.unstructure, value)]

@@ -65,7 +65,9 @@ class _Migrated(Shape):
         self._new = conversion.shape
         self._migrations = conversion.migrations
         self._old = old_shape(self._migrations[0], is_strict)
-        self.name, self.classes, self.parts = self._old.name, self._new.classes, (self._old,)
+        self.name = self._old.name
+        self.classes = self._new.classes
+        self.parts = (self._old,)
 
     def unstructure(self, value: Any) -> Any:
         self._new.unstructure(value)  # ``down`` must get only what it expects
@@ -311,4 +313,5 @@ def _new_class(new: Shape, old: Shape) -> type | None:
     """Return the class of the row type ``new``, if it is a record or enum that the row type ``old`` does not use."""
     if not isinstance(new, (Record, Choice)) or not new.classes or new.name != new.classes[0].__name__:
         return None  # only an annotation that is just a class shows which values are rows
-    return None if any(new.classes[0] in part.classes for part in old.walk()) else new.classes[0]
+    is_used_by_old = any(new.classes[0] in part.classes for part in old.walk())
+    return None if is_used_by_old else new.classes[0]

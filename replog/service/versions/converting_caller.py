@@ -59,7 +59,7 @@ class ConvertingCaller:
             last_seen: For each version of the client's classes, the version under which their last call has run.
         """
         newest = self._method.encode_call(args, kwargs)
-        (own, _) = self._method._versions
+        own, _ = self._method._versions
         likely = dict.fromkeys((last_seen.get(own, own), own, own - 1))
         problems = dict[int, str]()
         # The active version only rises, so an ascending search cannot skip it.

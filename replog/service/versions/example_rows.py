@@ -57,7 +57,12 @@ def _plain(shape: Shape, style: _Style, number: int = 1, depth: int = 0) -> Any:
 
     if depth > 2 * _DEPTH_MAX:
         raise ValueError(f"{shape.name} is nested too deeply")
-    count = 0 if style.is_sparse or depth >= _DEPTH_MAX else _ITEMS if depth <= 2 else 1
+    if style.is_sparse or depth >= _DEPTH_MAX:
+        count = 0
+    elif depth <= 2:
+        count = _ITEMS
+    else:
+        count = 1
     match shape:
         case Record():
             return {field.name: inner(field.shape) for field in shape.fields}

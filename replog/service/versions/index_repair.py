@@ -31,7 +31,7 @@ def scrub_step(frame: Frame, cursor: ScrubCursor, is_late: Callable[[], bool]) -
     passes = [(index, has_rows) for index in stored_indexes(frame) for has_rows in (True, False)]
     if cursor.number >= len(passes):
         return None, ""
-    (index, has_rows) = passes[cursor.number]
+    index, has_rows = passes[cursor.number]
     size = 0
     prefix = index.table.prefix if has_rows else index.prefix
     cursor = cursor._replace(stop=cursor.stop or KeyRange(prefix, None).end(frame.state))

@@ -140,8 +140,13 @@ def checked_step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes |
     A range ends at the key that was its last when the steps reached it. The commands have done the work for later ones.
     """
     rows, checksum, number, start, stop = _Cursor.decode(cursor, _checksum(ranges))
-    while number < len(ranges) and (ranges[number].process is None or not any(ranges[number].scan(frame, start))):
-        number, start, stop = number + 1, b"", None  # an empty range does not cost a slot
+    while number < len(ranges):
+        has_work = ranges[number].process is not None and any(ranges[number].scan(frame, start))
+        if has_work:
+            break
+        number += 1  # an empty range does not cost a slot
+        start = b""
+        stop = None
     if number >= len(ranges):
         return None
     current = ranges[number]
@@ -151,7 +156,8 @@ def checked_step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes |
     rows += count if current.has_rows else 0
     if following is not None:
         return _Cursor(rows, checksum, number, following, current.stop).encode(frame)
-    return _Cursor(rows, checksum, number + 1).encode(frame) if number + 1 < len(ranges) else None
+    has_more_ranges = number + 1 < len(ranges)
+    return _Cursor(rows, checksum, number + 1).encode(frame) if has_more_ranges else None
 
 
 def cursor_at(frame: Frame, ranges: list[KeyRange], number: int) -> bytes:
@@ -167,8 +173,10 @@ def _checksum(ranges: list[KeyRange]) -> bytes:
 def _step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes | None:
     """Process the next keys. A cursor is the number of a range in two bytes, followed by the key to continue at."""
     number = int.from_bytes(cursor[:2])
-    if number < len(ranges) and (following := _process(frame, ranges[number], cursor[2:])[1]) is not None:
-        return number.to_bytes(2) + following
+    if number < len(ranges):
+        _, following = _process(frame, ranges[number], cursor[2:])
+        if following is not None:
+            return number.to_bytes(2) + following
     return (number + 1).to_bytes(2) if number + 1 < len(ranges) else None
 
 
@@ -231,7 +239,8 @@ def _is_prepared(key: bytes, value: bytes) -> bool:
     if key == REFUSED + shortened(value):  # a row that was listed at cluster version 11
         return _TAG.match(value.partition(b"/")[2]) is not None
     index = _INDEX_PREFIX.match(key)  # an entry in either copy
-    return bool(index and _TAG.match(key, index.end()) and _TAG.match(value)) and key.endswith(shortened(value))
+    has_entry_form = bool(index and _TAG.match(key, index.end()) and _TAG.match(value))
+    return has_entry_form and key.endswith(shortened(value))
 
 
 def _dropped_tables(layout: Layout, old: int) -> set[bytes]:

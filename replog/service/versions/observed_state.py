@@ -38,7 +38,8 @@ class ObservedState:
 
     def scan(self, prefix: bytes, **bounds: Any) -> Rows:
         self.read.add(name_of(prefix))
-        rows, change = self._state.scan(prefix, **bounds), self._change
+        rows = self._state.scan(prefix, **bounds)
+        change = self._change
         if change is hidden:
             return iter(())
         if change is None:

@@ -54,4 +54,4 @@ def _lossy_conversion(frame: Frame, method: Method, request: bytes) -> str:
         raise
     except Exception:  # ``down`` refuses an argument, or the old types cannot read it either
         return frame.failed_conversion
-    return what and f"down= does not restore {what}"
+    return f"down= does not restore {what}" if what else ""

@@ -356,7 +356,8 @@ def _prepared_entries(frame: Frame, layout: Layout, old: int) -> list[KeyRange]:
     (copies,) = migration.cleanups(frame, [COPY])
     ranges = [copies]
     for _, table in sorted(layout.tables.items(), key=lambda item: item[0]):
-        entries, start = copies._replace(prefix=StoredTable(table).prefix[:-1] + b"#"), b""
+        entries = copies._replace(prefix=StoredTable(table).prefix[:-1] + b"#")
+        start = b""
         for prefix in sorted(StoredIndex(index).prefix for index in layout.indexes_of(table, old)):
             ranges.append(entries._replace(start=start, stop=prefix))
             start = prefix[:-1] + b"0"  # the character after "/"
@@ -373,9 +374,11 @@ def visited_prefixes(layout: Layout, versions: Versions) -> tuple[bytes, ...]:
     assert versions.migration is not None
     old = versions.migration.from_version
     new = versions.newest_machine
-    after, timers = layout.at(new), tuple[bytes, ...]()
+    after = layout.at(new)
+    timers = tuple[bytes, ...]()
     if isinstance(running := running_preparation(layout, versions), Preparation):
-        names, timers = running.tables, tuple(running.timer_prefixes)
+        names = running.tables
+        timers = tuple(running.timer_prefixes)
     else:
         indexes = after.indexes if versions.is_reindexing else after.rebuilt_indexes(old, new)
         names = {StoredIndex(index).table.name for index in indexes}

@@ -72,7 +72,9 @@ def lossy_argument(method: Method, request: bytes, version: int) -> str:
         for name, plain in arguments.items():
             old = method.parameters[name]
             converting = method.converting.parameters[name]
-            if pack(converting.unstructure(converting.structure(plain))) != pack(old.unstructure(old.structure(plain))):
+            after_round_trip = pack(converting.unstructure(converting.structure(plain)))
+            unconverted = pack(old.unstructure(old.structure(plain)))
+            if after_round_trip != unconverted:
                 return f"its argument {name}"
     return ""
 

@@ -142,7 +142,8 @@ def _names_changed_field(index: StoredIndex, one: ConvertedRow, other: Converted
     """Return whether an index function names a field in which two conversions of a row differ."""
     if one.data is None or other.data is None or one.data == other.data:
         return False
-    return _differs_in(set(names_used_by(index.value_of).split(", ")), unpack(one.data)[1], unpack(other.data)[1])
+    names = set(names_used_by(index.value_of).split(", "))
+    return _differs_in(names, unpack(one.data)[1], unpack(other.data)[1])
 
 
 def _differs_in(names: set[str], one: Any, other: Any) -> bool:

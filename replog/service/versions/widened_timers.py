@@ -40,7 +40,8 @@ def names_with_ints(method: Method, name: bytes) -> Iterator[bytes]:
 
     places: dict[_Place, bool] = {}
     spelled(lambda place: places.setdefault(place, False))
-    sizes = range(1, len(places) + 1) if len(places) <= COMBINED_PLACES_MAX else (1, len(places))
+    tries_all_combinations = len(places) <= COMBINED_PLACES_MAX
+    sizes = range(1, len(places) + 1) if tries_all_combinations else (1, len(places))
     for size in sizes:
         for chosen in combinations(places, size):
             yield pack((method.name, spelled(chosen.__contains__)))

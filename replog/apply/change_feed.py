@@ -86,7 +86,8 @@ class _Pager(msgspec.Struct):
 
     def next_page(self, page_bytes: int, is_late: Callable[[], bool]) -> FeedPage | None:
         """Take rows up to and including the one that brings the page to ``page_bytes``. Return None if time ends."""
-        taken, size = self.taken, self.taken_bytes
+        taken = self.taken
+        size = self.taken_bytes
         check_at = size + _BYTES_PER_CLOCK_CHECK
         for row in self.rows:
             taken.append(row)
@@ -97,7 +98,8 @@ class _Pager(msgspec.Struct):
                 self.taken_bytes, check_at = size, size + _BYTES_PER_CLOCK_CHECK
                 if is_late():
                     return None
-        self.taken, self.taken_bytes = [], 0
+        self.taken = []
+        self.taken_bytes = 0
         return FeedPage(self.position, taken, is_last=size < page_bytes)
 
 
@@ -122,7 +124,9 @@ class ChangeFeed:
         undo_logs: Snapshots,
         time_limit: Callable[[], Callable[[], bool]],
     ) -> None:
-        self._store, self._undo_logs, self._time_limit = store, undo_logs, time_limit
+        self._store = store
+        self._undo_logs = undo_logs
+        self._time_limit = time_limit
         self._digest = digest
         self._bytes_max = 0
         self._slots: dict[int, tuple[bytes, bytes]] = {}
@@ -142,7 +146,8 @@ class ChangeFeed:
         """Start a new history of at most ``bytes_max`` bytes after the current slot. With 0, keep none."""
         self._bytes_max = bytes_max
         self._digest.retained = [] if bytes_max else None
-        self._slots, self.history_bytes = {}, 0
+        self._slots = {}
+        self.history_bytes = 0
         if bytes_max and not is_inside_slot:  # otherwise some of the slot's writes may be gone already
             self._restart(applied_through)
 
@@ -152,7 +157,8 @@ class ChangeFeed:
         encoded = bytearray()
         if written_bytes <= SLOT_BYTES_MAX:
             _encode_into(writes, encoded)
-        digest, previous = self._digest.value[:DIGEST_BYTES], self._slots.get(slot - 1, (b"", b""))[0]
+        digest = self._digest.value[:DIGEST_BYTES]
+        previous = self._slots.get(slot - 1, (b"", b""))[0]
         # A slot of replog's first release has no digest, and its writes are not collected.
         if not (digest and previous and 0 < len(encoded) <= SLOT_BYTES_MAX):
             self._restart(slot)
@@ -175,7 +181,9 @@ class ChangeFeed:
         self.history_bytes -= len(dropped) + _SLOT_OVERHEAD_BYTES
 
     def _restart(self, slot: Slot) -> None:
-        self._slots, self._first, self.history_bytes = {slot: (self._digest.value[:DIGEST_BYTES], b"")}, slot, 0
+        self._slots = {slot: (self._digest.value[:DIGEST_BYTES], b"")}
+        self._first = slot
+        self.history_bytes = 0
 
     def changes(self, after: Position, through: Slot, prefixes: Sequence[bytes]) -> Changes | None:
         """Return the next writes after a position, in whole slots up to ``through`` at most.
@@ -204,7 +212,8 @@ class ChangeFeed:
         Without such a write, nothing was appended. So a trim or a migration of the table yields nothing. A deletion
         with ``prefix`` is returned alone: the log was dropped, and later rows belong to another log of the same name.
         """
-        rows, last = [], None
+        rows = []
+        last = None
         for write in writes:
             if (key := write[0]).startswith(prefix):
                 if write[1] is None:
@@ -281,7 +290,8 @@ def _select(writes: list[Write], prefixes: Sequence[bytes]) -> dict[int, list[Wr
     selected: dict[int, list[Write]] = {}
     at = 0
     while at < len(prefixes) and (first := bisect_left(keys, prefixes[at])) < len(keys):
-        prefix, key = prefixes[at], keys[first]
+        prefix = prefixes[at]
+        key = keys[first]
         if key.startswith(prefix):
             stop = scan_range(prefix, None, None)[1]
             found = order[first : None if stop is None else bisect_left(keys, stop, first)]

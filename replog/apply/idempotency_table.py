@@ -137,12 +137,14 @@ class IdempotencyTable:
 
     def expire(self, time_ms: int) -> None:
         """Delete the oldest expired records, up to the limits for one slot."""
-        store, deleted_bytes = self._store, 0
+        store = self._store
+        deleted_bytes = 0
         for _ in range(IDEMPOTENCY_EXPIRIES_PER_SLOT_MAX):
             if not self.totals.count:
                 self.next_expiry_ms = NUMBER_MAX
                 return
-            record, number = _read(store, self.totals.first), self.totals.first.to_bytes(_NUMBER_BYTES)
+            record = _read(store, self.totals.first)
+            number = self.totals.first.to_bytes(_NUMBER_BYTES)
             self.next_expiry_ms = record.expires_ms
             if time_ms < record.expires_ms or deleted_bytes >= REPLY_BYTES_MAX:
                 return
@@ -154,7 +156,8 @@ class IdempotencyTable:
 
     def expiry_range_ms(self) -> tuple[int, int]:
         """Return the log times at which the oldest and the newest record expire, or zeros if there is no record."""
-        first, count = self.totals.first, self.totals.count
+        first = self.totals.first
+        count = self.totals.count
         if not count:
             return 0, 0
         return _read(self._store, first).expires_ms, _read(self._store, first + count - 1).expires_ms

@@ -14,7 +14,8 @@ class MachineWrapper(HookedMachine):
     """Passes every call to ``machine``. A subclass overrides the calls that it observes."""
 
     def __init__(self, machine: StateMachine) -> None:
-        self.machine, self._replog_versions = machine, version_range(machine)
+        self.machine = machine
+        self._replog_versions = version_range(machine)
 
     def apply(self, state: StagedState, command: Command) -> bytes:
         return self.machine.apply(state, command)

@@ -47,9 +47,14 @@ class Upkeep:
     def __init__(
         self, machine: StateMachine, store: StateStore, timers: TimerTable, reads: ReadRunner, status: AppliedStatus
     ) -> None:
-        self._machine, self._store, self._timers, self._reads, self._status = machine, store, timers, reads, status
+        self._machine = machine
+        self._store = store
+        self._timers = timers
+        self._reads = reads
+        self._status = status
         self._hooks = hooks_of(machine)
-        self._submission_estimate, self._timer_estimate = SlicedEstimate(), SlicedEstimate()
+        self._submission_estimate = SlicedEstimate()
+        self._timer_estimate = SlicedEstimate()
         self._trials = TrialRunner(self._hooks, self._reads)
         self._scrub_cursor: ScrubCursor | None = ScrubCursor()
         self.index_check_s = 0.0
@@ -124,7 +129,8 @@ class Upkeep:
         Raises:
             StorageError: The state could not be read.
         """
-        status, versions = self._status, self._status.versions
+        status = self._status
+        versions = self._status.versions
         if self._scrubbed_versions != (versions.machine, versions.reindexes):
             self._scrub_cursor, self._scrubbed_versions = ScrubCursor(), (versions.machine, versions.reindexes)
         is_usable = status.log_time_ms and not (status.is_stateless or status.is_refuted or status.has_failed)

@@ -58,7 +58,8 @@ class CommandHistory:
             self._size_bytes -= self._slots.pop(next(iter(self._slots))).size_bytes
 
     def clear(self) -> None:
-        self._slots, self._size_bytes = {}, 0
+        self._slots = {}
+        self._size_bytes = 0
 
     def hashes(self, first: Slot, last: Slot) -> dict[Slot, bytes]:
         """Return the concatenated hashes of the commands of each recorded slot in a range, up to a message's limit."""
@@ -123,7 +124,8 @@ def describe_difference(own: CommandResult, theirs: CommandResult, name_of: Call
     found = ["the reply differs"] if own.reply != theirs.reply else []
     keys = [key for key in {**own.writes, **theirs.writes} if own.writes.get(key) != theirs.writes.get(key)]
     if keys:
-        here, there = own.writes.get(keys[0]), theirs.writes.get(keys[0])
+        here = own.writes.get(keys[0])
+        there = theirs.writes.get(keys[0])
         how = "has another value" if here and there else f"is {_action(here)} here and {_action(there)} there"
         more = f" ({len(keys) - 1} more keys differ)" if len(keys) > 2 else " (1 more key differs)" * (len(keys) - 1)
         found.append(f"{name_of(keys[0])} {how}{more}")

@@ -51,7 +51,8 @@ def python_tag() -> str:
 
 def difference(own: Terms, theirs: Terms, ignored: Collection[str] = ()) -> str:
     """Describe the first compatibility parameter that differs between two nodes; return an empty string if none."""
-    held, other = dict(own), dict(theirs)
+    held = dict(own)
+    other = dict(theirs)
     for name in [*held, *other]:
         if held.get(name) != other.get(name) and name not in ignored:
             return f"{name}: {held.get(name, 'unknown')} here, {other.get(name, 'unknown')} there"

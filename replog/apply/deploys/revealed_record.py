@@ -80,7 +80,8 @@ class RevealedRecord:
     def store(self, slot: Slot, digest: bytes) -> None:
         """Record that the results up to ``slot`` may leave this node. Call this before they do."""
         if slot >= self.slot:
-            self.slot, self.digest = slot, digest
+            self.slot = slot
+            self.digest = digest
             self._write()
 
     def hold(self, through: Slot, chosen_through: Slot) -> Revealed:

@@ -51,7 +51,8 @@ class SchemaAnswer(msgspec.Struct, array_like=True, frozen=True):
 def answer_query(store: StateStore, machine: str, query: bytes, ends_page: _EndsPage) -> bytes:
     """Return the encoded ``SchemaAnswer``. Raise ``msgspec.DecodeError`` if the request is malformed."""
     request = msgspec.msgpack.decode(query[len(SCHEMA_QUERY) :], type=SchemaRequest)
-    description, items = None, []
+    description = None
+    items = []
     if request.subject == "description":
         description = store.get_record(DESCRIPTION_KEY)
     elif request.subject == "rows":
@@ -63,7 +64,8 @@ def answer_query(store: StateStore, machine: str, query: bytes, ends_page: _Ends
 
 
 def _page(items: Iterable[tuple[bytes, bytes]], count: int, ends_page: _EndsPage) -> list[tuple[bytes, bytes]]:
-    page, size = [], 0
+    page = []
+    size = 0
     for key, value in items:
         page.append((key, value))
         size += len(key) + len(value)

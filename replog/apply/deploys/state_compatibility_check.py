@@ -49,8 +49,10 @@ def _check_indexes_of_new_code(machine: StateMachine, store: StateStore, code: s
     """
     if not (hooks := hooks_of(machine)).is_service:
         return
-    fingerprint, checksum = "" if code.startswith(UNSURE_PREFIX) else code, hooks.index_code()
-    stored, own = store.get_record(_LAST_CODE_KEY), msgspec.msgpack.encode((fingerprint, checksum))
+    fingerprint = "" if code.startswith(UNSURE_PREFIX) else code
+    checksum = hooks.index_code()
+    stored = store.get_record(_LAST_CODE_KEY)
+    own = msgspec.msgpack.encode((fingerprint, checksum))
     if stored == own:
         return
     if stored is not None and not (code and store.installed_through == store.durable_through):

@@ -21,7 +21,8 @@ class TrialRunner:
     """The trials in progress on one state. The caller numbers them."""
 
     def __init__(self, hooks: MachineHooks, reads: ReadRunner) -> None:
-        self._hooks, self._reads = hooks, reads
+        self._hooks = hooks
+        self._reads = reads
         self._trials: dict[int, VersionTrial] = {}
         self._slice_ended_s = math.inf
 

@@ -255,7 +255,8 @@ class VerifiedResults:
         """Mark the slots that ``certificate`` covers as verified, or record that it refutes this state (V6)."""
         if self.refutation is not None:
             return
-        slot, previous_slot = Slot(certificate.slot), state.certified_slot
+        slot = Slot(certificate.slot)
+        previous_slot = state.certified_slot
         own = self._digests.get(slot, b"")
         # Only a certificate that no trusted node supported can contradict verified state. It cannot contradict flushed
         # state of a later guarded slot, because that state matched it before the flush.
@@ -302,7 +303,8 @@ class VerifiedResults:
         digests = self._digests
         trusted_through = self._foreign[0][1] if self._foreign else self.last_effective
         if len(digests) > 2 * REPORTED_DIGESTS:
-            oldest, newest = islice(digests, REPORTED_DIGESTS), islice(reversed(digests), REPORTED_DIGESTS)
+            oldest = islice(digests, REPORTED_DIGESTS)
+            newest = islice(reversed(digests), REPORTED_DIGESTS)
             wanted = {*oldest, *newest, *slots, trusted_through, self._last_unguarded}
             digests = {slot: digests[slot] for slot in sorted(wanted) if slot in digests}
         base = b"" if self.state is None else self.state.certified_digest

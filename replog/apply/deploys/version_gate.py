@@ -96,7 +96,9 @@ class VersionGate:
     def __init__(
         self, machine: StateMachine, store: StateStore, loop: CommandLoop, stored_version: int, founding_version: int
     ) -> None:
-        self._machine, self._store, self._loop = machine, store, loop
+        self._machine = machine
+        self._store = store
+        self._loop = loop
         self._hooks = hooks_of(machine)
         name = f"{machine.__class__.__module__}:{machine.__class__.__qualname__}"
         self.versions = read_versions(store)
@@ -123,7 +125,8 @@ class VersionGate:
 
         The state needs a version that the code has dropped, or it is being prepared for one that the code lacks.
         """
-        versions, local = self.versions, self.local
+        versions = self.versions
+        local = self.local
         return versions.oldest_machine < local.machine_min or versions.newest_machine > local.machine_max
 
     def activation_problem(self, view: Reader, version: int) -> str:
@@ -238,7 +241,8 @@ class VersionGate:
         A newer version starts a data migration. During a migration, a request for the same version resumes it after a
         failure, or turns a dry run into an activation. Any other request changes nothing.
         """
-        versions, progress = self.versions, self.versions.migration
+        versions = self.versions
+        progress = self.versions.migration
         if is_dry_run and (version <= versions.machine or not self._hooks.is_service):
             return versions
         if progress is not None:
@@ -295,7 +299,8 @@ class VersionGate:
 
 def _is_abandoned(before: Versions, after: Versions) -> bool:
     """Return whether a change of the versions leaves steps that later code may not reproduce."""
-    old, new = before.migration, after.migration
+    old = before.migration
+    new = after.migration
     if old is None:
         return False
     if not before.is_preparing:

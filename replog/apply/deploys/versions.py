@@ -350,7 +350,8 @@ def commands_at(table: CommandTable | None, version: int) -> frozenset[str]:
 
 def commands_after(entry: ListCommands, listed: CommandTable | None, membership_version: int) -> CommandTable | None:
     """Return the commands that may run after ``entry``. Unless the leader has heard all members, it adds none."""
-    is_from_all, table = entry.is_from_all and entry.membership_version == membership_version, entry.table
+    is_from_all = entry.is_from_all and entry.membership_version == membership_version
+    table = entry.table
     if listed is None or is_from_all:
         return table
     if table is None:

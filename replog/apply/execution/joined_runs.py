@@ -31,7 +31,9 @@ class JoinedRuns:
 
     def __init__(self, fast_path: FastPath, loop: CommandLoop, handler: SessionHandler, sessions: SessionTable) -> None:
         self.fast_path = fast_path
-        self._loop, self._handler, self._sessions = loop, handler, sessions
+        self._loop = loop
+        self._handler = handler
+        self._sessions = sessions
         self.runs_applied = 0
         """The number of runs that have spanned at least two submissions."""
         self._lookahead = JOINED_MAX

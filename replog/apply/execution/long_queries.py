@@ -71,7 +71,8 @@ class _LongQuery:
         self.view = _SnapshotReader(snapshot, self._suspend_if_late, reads.reads_per_checkpoint)
         self._call = SuspendableCall("replog query", lambda: self._start(ask, request))
         self._clock = reads.clock
-        self._slice_s, self._slice_ends_s = 0.0, math.inf
+        self._slice_s = 0.0
+        self._slice_ends_s = math.inf
         self.total_s = 0.0
         """The time of its slices so far."""
 
@@ -131,7 +132,8 @@ class LongQueries:
         Raises:
             RuntimeError: The query's snapshot has expired, or the query was not resumed in time.
         """
-        query, other_work_s = self._queries[number], self._reads.clock() - self._slice_ended_s
+        query = self._queries[number]
+        other_work_s = self._reads.clock() - self._slice_ended_s
         methods = self._reads.methods
         began_s = methods.clock()
         try:
@@ -167,7 +169,8 @@ class LongQueries:
             self.cancel(number)
 
     def _end(self, number: int) -> None:
-        query, reads = self._queries.pop(number), self._reads
+        query = self._queries.pop(number)
+        reads = self._reads
         query.close()
         self._snapshots.close(query.snapshot)
         reads.failure, reads.misuse = reads.failure or query.view.failure, reads.misuse or query.view.misuse

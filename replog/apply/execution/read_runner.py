@@ -30,7 +30,8 @@ class ReadRunner:
     """
 
     def __init__(self, store: StateStore, methods: MethodCounters, has_long_queries: bool = False) -> None:
-        self._store, self._has_long_queries = store, has_long_queries
+        self._store = store
+        self._has_long_queries = has_long_queries
         self.methods = methods
         self.failure: StorageError | None = None
         self.misuse = ""
@@ -48,12 +49,15 @@ class ReadRunner:
         Raises:
             Interrupted: ``is_interruptible`` is set and the call took too long, even if ``ask`` caught the exception.
         """
-        self._ends_s, self._is_interrupted = math.inf, False
+        self._ends_s = math.inf
+        self._is_interrupted = False
         view = Reader(self._store, self._interrupt_if_late if is_interruptible else None, self.reads_per_checkpoint)
         view.long_queries = self._has_long_queries
-        began_s, is_failed = self.methods.clock(), True
+        began_s = self.methods.clock()
+        is_failed = True
         try:
-            answer, is_failed = ask(view, argument), False
+            answer = ask(view, argument)
+            is_failed = False
             return answer
         finally:
             view.close()

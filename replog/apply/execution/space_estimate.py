@@ -71,7 +71,8 @@ def estimate_timer_space(apply: _Apply, store: StateStore, timers: TimerTable, t
     Timers fire in order, so a timer that helps to free space can run only after the earlier ones. The result therefore
     has ``leads_to_space`` if any timer has it, or if further timers may be waiting for the next slot.
     """
-    trial, due = _Trial(apply, store, timers), enumerate(timers.due(template.time_ms, TIMERS_PER_SLOT_MAX))
+    trial = _Trial(apply, store, timers)
+    due = enumerate(timers.due(template.time_ms, TIMERS_PER_SLOT_MAX))
     each = yield from trial.run_all(replace(template, payload=timer.payload, offset=offset) for offset, timer in due)
     frees_space = any(one.leads_to_space or one.growth_bytes < 0 for one in each)
     yield trial.total(leads_to_space=frees_space or len(each) == TIMERS_PER_SLOT_MAX)
@@ -81,7 +82,9 @@ class _Trial:
     """Runs commands without effect, and adds up their writes."""
 
     def __init__(self, apply: _Apply, store: StateStore, timers: TimerTable) -> None:
-        self._apply, self._store, self._timers = apply, store, timers
+        self._apply = apply
+        self._store = store
+        self._timers = timers
         self._row_sizes: dict[bytes, int] = {}
         self._timer_sizes: dict[bytes, int] = {}
         self._key_sizes: dict[bytes, int] = {}
@@ -104,7 +107,8 @@ class _Trial:
 
         The sizes are also added to the trial's total. A command that fails writes nothing, so it counts as zero.
         """
-        written_before, growth_before = self._written_bytes, self._growth_bytes
+        written_before = self._written_bytes
+        growth_before = self._growth_bytes
         state = StagedState(self._store, self._timers)
         state.begin()
         if call_with_moved_limit(_succeeds, self._apply, state, command):

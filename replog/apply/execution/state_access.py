@@ -302,7 +302,8 @@ class Reader:
 
     def close(self) -> None:
         """Invalidate the view and close its open scans. Call when the query ends."""
-        self._store, self._on_checkpoint = _CLOSED_STORE, None
+        self._store = _CLOSED_STORE
+        self._on_checkpoint = None
         if self._scans:
             self._end_scans()
 
@@ -463,7 +464,8 @@ class StagedState(Reader):
     def add_key_record(self, record: KeyRecord) -> bool:
         """Stage the record of the running command's idempotency key. Return False if that would exceed a limit."""
         if self._read_records(has_room, record):
-            self.key_record, self.needs_cleanup = record, True
+            self.key_record = record
+            self.needs_cleanup = True
         return self.key_record is record
 
     def _read_records(self, read: Callable[..., _T], *arguments: Any) -> _T:
@@ -487,8 +489,11 @@ class StagedState(Reader):
         self.timer_writes.clear()
         self.reported.clear()
         self.row_errors.clear()
-        self.key_record, self._own, self._usual_writes = None, None, WRITES_MAX
-        self._overwritten, self._overwritten_timers = None, []
+        self.key_record = None
+        self._own = None
+        self._usual_writes = WRITES_MAX
+        self._overwritten = None
+        self._overwritten_timers = []
         self.large_bytes = 0
         self.needs_cleanup = self.is_rejected = False
 
@@ -516,7 +521,8 @@ class StagedState(Reader):
 
     def savepoint(self) -> Savepoint:
         """Mark the running command's writes and timers so far, for ``roll_back``."""
-        writes, self.needs_cleanup = len(self.staged), True
+        writes = len(self.staged)
+        self.needs_cleanup = True
         self._overwritten, self._usual_writes = self._overwritten or [], 0
         overwritten = len(self._overwritten), len(self._overwritten_timers)
         return Savepoint(
@@ -527,7 +533,8 @@ class StagedState(Reader):
         """Undo the writes and timers since ``savepoint``, and close the scans begun since. Return the keys undone."""
         assert self._overwritten is not None
         self._end_scans(savepoint.scans)
-        own, undone = self._own or Generation(self.staged), []
+        own = self._own or Generation(self.staged)
+        undone = []
         while len(self._overwritten) > savepoint.overwritten:
             key, value = self._overwritten.pop()
             _with_stack(own.write, key, value)

@@ -47,8 +47,10 @@ class SuspendableCall(Generic[_T]):
     """Runs ``call`` in steps, in an empty ``contextvars`` context. The owner must finally ``cancel`` it."""
 
     def __init__(self, name: str, call: Callable[[], _T]) -> None:
-        self._name, self._call = name, call
-        self._resumed, self._suspended = threading.Lock(), threading.Lock()
+        self._name = name
+        self._call = call
+        self._resumed = threading.Lock()
+        self._suspended = threading.Lock()
         """Releasing one of these locks wakes the other side."""
         self._resumed.acquire()
         self._suspended.acquire()
@@ -90,7 +92,8 @@ class SuspendableCall(Generic[_T]):
 
     def _wait_for_owner(self) -> bool:
         """Wait until the owner resumes the call, and return True. Return False if the owner seems to be stuck."""
-        polls_in_call, cpu_s = 0, 0.0
+        polls_in_call = 0
+        cpu_s = 0.0
         for _ in range(POLLS_MAX):
             if self._resumed.acquire(timeout=OWNER_POLL_S):
                 return True

@@ -71,11 +71,14 @@ def _capture(error: BaseException) -> Trace:
             frames.append((code.co_filename, entry.tb_lineno, code.co_name))
             entry = entry.tb_next
         kind = type(current)
-        cause, link = _cause_of(current), _CAUSE
+        cause = _cause_of(current)
+        link = _CAUSE
         if cause is None and issubclass(kind, BaseExceptionGroup):
-            cause, link = _members_of(current)[0], _MEMBER
+            cause = _members_of(current)[0]
+            link = _MEMBER
         elif cause is None and not _suppresses_context(current):
-            cause, link = _context_of(current), _CONTEXT
+            cause = _context_of(current)
+            link = _CONTEXT
         name = str.__str__(_name_of(kind))  # a copy, if the name is of a str subclass with methods of its own
         chain.append((name, tuple(frames), link))
         current = cause

@@ -86,8 +86,12 @@ class FirstReleaseReplay:
         loop: CommandLoop,
         time_slice: TimeSlice,
     ) -> None:
-        self._machine, self._store, self._sessions = machine, store, sessions
-        self._options, self._loop, self._time_slice = options, loop, time_slice
+        self._machine = machine
+        self._store = store
+        self._sessions = sessions
+        self._options = options
+        self._loop = loop
+        self._time_slice = time_slice
         self._phase = store.get_record(FIRST_RELEASE_KEY)
         self._is_switch_due = False
         self.is_active = False

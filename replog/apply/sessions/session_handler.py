@@ -93,7 +93,8 @@ class SessionHandler:
         if session is None:
             run.add_outcome(submission.key, SessionGone(submission.session))
             return None
-        first, expected = submission.first_sequence, session.last_sequence + 1
+        first = submission.first_sequence
+        expected = session.last_sequence + 1
         is_ahead = first > expected and session.number >= self._first_number
         if is_ahead or run.offset + len(submission.payloads) > SLOT_COMMANDS_MAX or run.is_full:
             run.add_outcome(
@@ -129,7 +130,8 @@ class SessionHandler:
         Return None if the session was opened before a restore, since such a session may run no new commands.
         """
         expected = session.last_sequence + 1
-        repeated, acknowledged_below = expected - submission.first_sequence, submission.acknowledged_below
+        repeated = expected - submission.first_sequence
+        acknowledged_below = submission.acknowledged_below
         payloads = submission.payloads[repeated:] if repeated > 0 else submission.payloads
         if session.number < self._first_number:
             if payloads:

@@ -152,7 +152,8 @@ class Session:
 
 def _part(kept: CachedReplies, session: int, first: int, last: int) -> tuple[Replies, int, list[int]]:
     """Return a message with the replies from sequence number ``first`` to ``last``, its weight and its rejections."""
-    start, stop = first - kept.first_sequence, last - kept.first_sequence + 1
+    start = first - kept.first_sequence
+    stop = last - kept.first_sequence + 1
     failed = _positions_within(kept.failed, start, stop)
     message = Replies(session, first, kept.slot, kept.first_offset + start, kept.replies[start:stop], failed)
     return message, kept.weight_bytes, _positions_within(kept.rejected, start, stop)

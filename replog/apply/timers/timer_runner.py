@@ -23,8 +23,11 @@ class TimerRunner:
     def __init__(
         self, machine: StateMachine, store: StateStore, timers: TimerTable, loop: CommandLoop, time_slice: TimeSlice
     ) -> None:
-        self._hooks, self._store = hooks_of(machine), store
-        self._timers, self._loop, self._time_slice = timers, loop, time_slice
+        self._hooks = hooks_of(machine)
+        self._store = store
+        self._timers = timers
+        self._loop = loop
+        self._time_slice = time_slice
         self.fired = self._failed = 0
         self.late_ms = 0
         """How far log time had passed the time of the last timer that fired."""
@@ -42,7 +45,8 @@ class TimerRunner:
 
         A timer is removed before it runs. It can therefore schedule its own name again, and it is gone if it fails.
         """
-        loop, time_slice = self._loop, self._time_slice
+        loop = self._loop
+        time_slice = self._time_slice
         for _ in range(TIMERS_PER_SLOT_MAX):
             timer = self._timers.take_due(time_ms) if run.capacity else None
             if timer is None:
@@ -69,6 +73,7 @@ class TimerRunner:
         """Count and record a timer whose error is the pending reply of ``run``."""
         self._failed += 1
         if self._loop.state.versions.cluster >= RECORDED_TIMER_FAILURES:  # otherwise only some replicas would record it
-            payload, error = timer.payload[:PAYLOAD_BYTES_KEPT], run.replies[0].decode(errors="replace")
+            payload = timer.payload[:PAYLOAD_BYTES_KEPT]
+            error = run.replies[0].decode(errors="replace")
             failed = FailedTimer(run.slot, run.offset, time_ms, run.timer, timer.name, payload, error)
             record_failure(self._store, failed)

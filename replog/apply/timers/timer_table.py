@@ -119,7 +119,8 @@ class TimerTable:
 
     def _add(self, timer: Timer) -> None:
         at = timer.at_ms.to_bytes(_NUMBER_BYTES)
-        position, earliest = at + timer.name, self._earliest
+        position = at + timer.name
+        earliest = self._earliest
         self._store.put_record(_BY_NAME + timer.name, at + timer.payload)
         self._store.put_record(_BY_TIME + position, b"")
         if len(earliest) == self.count or (earliest and position < earliest[-1]):  # else uncached timers may precede it
@@ -131,7 +132,8 @@ class TimerTable:
         stored = self._store.get_record(_BY_NAME + name)
         if stored is None:
             return
-        position, earliest = stored[:_NUMBER_BYTES] + name, self._earliest
+        position = stored[:_NUMBER_BYTES] + name
+        earliest = self._earliest
         self._store.put_record(_BY_NAME + name, None)
         self._store.put_record(_BY_TIME + position, None)
         if earliest and position <= earliest[-1]:

@@ -49,7 +49,8 @@ def doubts_about(survey: Survey, reader: FileReader) -> Iterator[str]:
 
 def functions_of(members: Iterable[object]) -> Iterator[FunctionType]:
     """Yield the functions among the variables of a module or class, and the methods of the classes among them."""
-    waiting, seen = list(members), set()
+    waiting = list(members)
+    seen = set()
     while waiting:
         member = waiting.pop()
         if id(member) in seen:
@@ -86,7 +87,8 @@ def _module_doubts(
         yield from _uncovered_doubts(survey, name, namespace, path)
         return
 
-    since_ns, running = IMPORT_TIMES.absent_at_ns(name), RUNNING_MODULES.get(file.path)
+    since_ns = IMPORT_TIMES.absent_at_ns(name)
+    running = RUNNING_MODULES.get(file.path)
     if running and running == code_of(file.path, reader.read(file.path) or b""):
         return
     if changes.has_changed(file.path, since_ns):

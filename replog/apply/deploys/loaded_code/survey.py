@@ -116,7 +116,8 @@ class Survey:
         if name in self._visited or not name.replace("-", "_").isidentifier():
             return
         self._visited.add(name)
-        distributions, locations = [], _locations(name)
+        distributions = []
+        locations = _locations(name)
         if _is_standard(name, locations):
             self._libraries.add(name)
             return
@@ -165,7 +166,8 @@ class Survey:
 def _locations(name: str) -> list[tuple[str, bool]]:
     """Return the directories of a top-level package or the file of a module, each with whether it is a directory."""
     namespace = namespace_of(sys.modules.get(name))
-    directories, file = namespace.get("__path__"), namespace.get("__file__")
+    directories = namespace.get("__path__")
+    file = namespace.get("__file__")
     if name not in sys.modules:
         with suppress(ImportError, ValueError):
             # For a standard name, other finders have side effects: asked for ``distutils``, one imports setuptools.

@@ -46,7 +46,8 @@ class CatchUpResponder:
         Slots in the log are scheduled for reading. If they are compacted, the reply says so. If they are not chosen
         yet, the request waits until they are.
         """
-        chosen_through, compacted_through = self._local_state.chosen_through, self._local_state.compacted_through
+        chosen_through = self._local_state.chosen_through
+        compacted_through = self._local_state.compacted_through
         if message.from_slot <= compacted_through:
             self._outbox.send(peer.node, BelowFloor(compacted_through, chosen_through))
         elif message.from_slot > chosen_through:
@@ -69,10 +70,13 @@ class CatchUpResponder:
 
     def _read_slots(self, peer: Peer) -> None:
         """Start reading the next piece of the peer's log stream, unless its window is full."""
-        window, state, options = peer.window, self._local_state, self._options
+        window = peer.window
+        state = self._local_state
+        options = self._options
         if window is None or window.snapshot is not None or not window.has_room or peer.has_pending_read:
             return
-        first, last = Slot(window.position), Slot(int(min(window.end - 1, state.chosen_through)))
+        first = Slot(window.position)
+        last = Slot(int(min(window.end - 1, state.chosen_through)))
         if state.compacted_through < first <= last:
             peer.has_pending_read = True
             bytes_max = window.piece_bytes(options.piece_bytes_max)

@@ -62,7 +62,8 @@ def floor_for(
         return BEFORE_LOG
     if not local_state.membership.is_voter(witness):
         return local_state.chosen_through
-    floor, asker = local_state.compacted_through, peers[witness]
+    floor = local_state.compacted_through
+    asker = peers[witness]
     has_never_had = asker.reply is not None and asker.held_through < floor
     is_held = (has_never_had and floor > installed_through) or held_by_full_voters(local_state, peers) >= floor
     return floor if is_held else BEFORE_LOG

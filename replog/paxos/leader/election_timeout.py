@@ -100,7 +100,8 @@ class ElectionTimeout:
         self.answered_at_s = max(self.answered_at_s, at_s)
 
     def suspect(self, next_round: int) -> None:
-        self.is_suspicious, self.first_valid_round = True, next_round
+        self.is_suspicious = True
+        self.first_valid_round = next_round
         self.answered_at_s = -math.inf
 
     def expire_soon(self) -> None:

@@ -50,12 +50,14 @@ class FailureDetector:
 
     def on_activity(self, peer: Peer) -> None:
         """Reset the silence counter of a peer that has sent a heartbeat or a reply."""
-        peer.silent_quarters, peer.is_inside_message = 0, False
+        peer.silent_quarters = 0
+        peer.is_inside_message = False
 
     def on_asked(self, peer: Peer, follows: Ballot, round_heard: int) -> None:
         """Record a peer's heartbeat and the ballot whose leader it follows."""
         self.on_activity(peer)
-        peer.follows, peer.follows_round = follows, round_heard
+        peer.follows = follows
+        peer.follows_round = round_heard
 
     def on_answered(self, peer: Peer, answered: int, round_heard: int) -> None:
         """Record a peer's heartbeat reply, however late, and infer which earlier messages to it need resending.
@@ -75,7 +77,8 @@ class FailureDetector:
         The next part can take that long, because TCP retransmits with exponential backoff.
         """
         if (peer := self._peers.get(node)) is not None:
-            peer.arriving_rounds, peer.is_inside_message = self._options.leader_patience_rounds, True
+            peer.arriving_rounds = self._options.leader_patience_rounds
+            peer.is_inside_message = True
 
     def on_promise(self, peer: Peer, message: Promise) -> None:
         """Count the sender of a multi-part Promise as alive while more parts are due, as for any large message."""

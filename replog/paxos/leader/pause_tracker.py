@@ -74,7 +74,8 @@ class PauseTracker:
         self._adapt()
 
     def _adapt(self) -> None:
-        own, voters = self._local_state, self._peers.voters
+        own = self._local_state
+        voters = self._peers.voters
         own_ms = self.pause_ms if own.membership.is_voter(own.node) and not own.is_witness else 0
         shared_ms = sorted([0, own_ms, *(peer.pause_ms for peer in voters if not peer.is_witness)])[-2]
         extra_s = min(round(2 * shared_ms / 1000, 1), EXTRA_WAIT_S_MAX)  # rounded, so that few changes are logged

@@ -94,7 +94,9 @@ class MembershipChange:
         if refusal is not None or is_dry_run:
             return refusal
         next_node = max(current.unused_from, NodeId(max([*voters, *learners]) + 1))
-        version, voting, learning = current.version + 1, tuple(sorted(voters)), tuple(sorted(learners))
+        version = current.version + 1
+        voting = tuple(sorted(voters))
+        learning = tuple(sorted(learners))
         changed = Membership(version, voting, learning, next_node, described)
         self._proposer.change_members(changed)
         return None
@@ -107,7 +109,8 @@ class MembershipChange:
         A candidate, or the leader that got the change chosen, continues under the new membership (``go_on``). A leader
         that learns of the change in any other way has been deposed, and drops its proposals and votes (M2).
         """
-        role, is_own = self._proposer.role, self._proposer.is_stopped
+        role = self._proposer.role
+        is_own = self._proposer.is_stopped
         if is_own:
             self._announce_change(membership, slot)
         if is_own or role in (Role.PREPARING, Role.CATCHING_UP):

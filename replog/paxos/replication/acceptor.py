@@ -87,10 +87,12 @@ class Acceptor:
         """
         if self.holds(first):
             return last  # no leader confirms what this node holds
-        end, held_bytes = first, 0
+        end = first
+        held_bytes = 0
         for slot in map(Slot, range(first, min(last, self.accepted_through) + 1)):
             if not self.holds(slot):
-                end, held_bytes = slot, 0
+                end = slot
+                held_bytes = 0
             elif (held_bytes := held_bytes + len(self.accepted[slot].value)) > _REFETCHED_BYTES_MAX:
                 return end
         return last if last > self.accepted_through else end
@@ -185,11 +187,9 @@ class Acceptor:
 
     def check_invariants(self) -> None:
         """Assert that all accepted values are above the commit position and at or below the promise."""
-        chosen_through, accepted_through, promise = (
-            self._local_state.chosen_through,
-            self.accepted_through,
-            self.promise,
-        )
+        chosen_through = self._local_state.chosen_through
+        accepted_through = self.accepted_through
+        promise = self.promise
         assert accepted_through >= chosen_through, (accepted_through, chosen_through)
         for slot, record in self.accepted.items():
             assert chosen_through < slot <= accepted_through, (chosen_through, slot, accepted_through)  # P3

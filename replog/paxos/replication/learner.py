@@ -127,7 +127,8 @@ class Learner:
 
     def check_invariants(self) -> None:
         """Assert that only records above the commit position are held."""
-        chosen_through, received_through = self._local_state.chosen_through, self._local_state.received_through
+        chosen_through = self._local_state.chosen_through
+        received_through = self._local_state.received_through
         if self._durable:
             assert min(self._durable) > chosen_through, (chosen_through, sorted(self._durable))  # P7
         if self._taught:

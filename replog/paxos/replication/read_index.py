@@ -58,7 +58,8 @@ class ReadIndex:
         assert ballot > self._ballot, (ballot, self._ballot)
         assert not self.is_busy(), self._rounds.count
         self._ballot = ballot
-        self._rounds.number, self._confirmed = 0, {}
+        self._rounds.number = 0
+        self._confirmed = {}
         self._slot = BEFORE_LOG  # an earlier ballot's barrier may have been above this one's
 
     def on_request(self, follower: NodeId, message: ReadIndexRequest) -> None:
@@ -70,7 +71,8 @@ class ReadIndex:
         ``chosen_through`` is the commit position that those reads must see. ``is_chosen`` is False if that slot is
         still being proposed.
         """
-        rounds, self.due_s = self._rounds, math.inf
+        rounds = self._rounds
+        self.due_s = math.inf
         if not (rounds.waiting or (is_chosen and self._followers_waiting)):
             return
         if self.is_waiting and now_s < rounds.next_at_s:
@@ -88,7 +90,8 @@ class ReadIndex:
 
     def on_confirmed(self, sender: NodeId, message: Confirmed) -> None:
         """Count a voter's confirmation, and release the reads of the rounds that a quorum has now confirmed."""
-        confirmed, membership = self._confirmed, self._local_state.membership
+        confirmed = self._confirmed
+        membership = self._local_state.membership
         if message.ballot != self._ballot or not self.is_waiting or not membership.is_voter(sender):
             return
         if confirmed.get(sender, 0) < message.round <= self._rounds.number:

@@ -51,7 +51,8 @@ class ReadRounds(Generic[NoteT]):
         """Move the waiting reads into a new round."""
         self.number += 1
         self.in_flight.append((self.number, self.waiting, note))
-        self.waiting, self._began_at_s = [], now_s
+        self.waiting = []
+        self._began_at_s = now_s
 
     def finish(self, answered: int) -> list[tuple[tuple[int, ...], NoteT]]:
         """Remove the rounds that an answer to round ``answered`` covers, and return their reads and notes."""
@@ -65,5 +66,6 @@ class ReadRounds(Generic[NoteT]):
     def clear(self) -> list[int]:
         """Remove all reads, and return them."""
         reads = [read for reads, _ in self.finish(self.number) for read in reads] + self.waiting
-        self.waiting, self.count = [], 0
+        self.waiting = []
+        self.count = 0
         return reads

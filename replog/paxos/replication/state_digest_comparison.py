@@ -60,7 +60,8 @@ class StateDigestComparison:
 
     def on_state_replaced(self) -> None:
         """Forget this node's digests and mismatches, because a peer's snapshot has replaced its state."""
-        self.own_slot, self.own_digest = BEFORE_LOG, b""
+        self.own_slot = BEFORE_LOG
+        self.own_digest = b""
         self._own.clear()
         for peer in self._peers.values():
             peer.differs_at = None

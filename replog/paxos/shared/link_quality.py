@@ -61,4 +61,6 @@ class LinkQuality:
             self._losing_periods = min(self._losing_periods + 1, 3)
         else:  # one good period proves little, because the position jumps when a gap is filled
             self._losing_periods = max(self._losing_periods - 1, 0)
-        self._period_end_s, self._chosen_through, self._lag_slots = now_s + _LAG_PERIOD_S, chosen_through, lag_slots
+        self._period_end_s = now_s + _LAG_PERIOD_S
+        self._chosen_through = chosen_through
+        self._lag_slots = lag_slots

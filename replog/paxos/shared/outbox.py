@@ -86,7 +86,8 @@ class Outbox:
 
     def store_promise(self, promise: Ballot) -> None:
         assert self.promise is None or promise > self.promise, (promise, self.promise)
-        self.promise, self.needs_write = promise, True
+        self.promise = promise
+        self.needs_write = True
 
     def store(self, record: AcceptedSlot) -> None:
         self.records.append(record)
@@ -100,7 +101,8 @@ class Outbox:
         """Add a chosen membership to the next log write, if it is newer than all that were stored before."""
         if membership.version > self._membership_version:
             self._membership_version = membership.version
-            self.membership, self.needs_write = membership, True
+            self.membership = membership
+            self.needs_write = True
 
     def notice(self, kind: NoticeKind, **facts: Any) -> None:
         self.notices.append(Notice(kind, facts))

@@ -43,8 +43,12 @@ class SendWindow:
     def __init__(
         self, options: PaxosOptions, link: LinkQuality, stream: int, snapshot: bytes | None, position: int
     ) -> None:
-        self.stream, self.snapshot, self.position, self.end = stream, snapshot, position, math.inf
-        self._options, self._link = options, link
+        self.stream = stream
+        self.snapshot = snapshot
+        self.position = position
+        self.end = math.inf
+        self._options = options
+        self._link = link
         self._pieces: deque[tuple[int, int]] = deque()
         """The end position and the size of each unacknowledged piece."""
         self._in_flight_bytes = 0
@@ -104,7 +108,8 @@ class SendWindow:
         """Return the share by which the window should grow in one round trip. It is negative if heartbeats queue."""
         if not self._link.round_trips_s:
             return 1.0
-        link, interval_s = self._link, self._options.heartbeat_interval_s
+        link = self._link
+        interval_s = self._options.heartbeat_interval_s
         target_s = QUEUE_ROUNDS * interval_s
         if self._limit_bytes <= _SMALLEST_WINDOW_BYTES:  # other traffic or a new route may have added the delay
             self._unloaded_s = max(self._unloaded_s, link.distance_s - target_s / 2)

@@ -25,7 +25,9 @@ class RetryAfter(Exception):
         if not isinstance(delay, timedelta):
             raise TypeError(f"delay must be a datetime.timedelta, not {type(delay).__name__}")
         super().__init__(delay, reason)
-        self.delay, self._reason, self.is_failure = delay, reason, is_failure
+        self.delay = delay
+        self._reason = reason
+        self.is_failure = is_failure
 
     def __str__(self) -> str:
         return f"{self.delay.total_seconds():g} s" + (f", {self._reason}" if self._reason else "")

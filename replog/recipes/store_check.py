@@ -46,7 +46,9 @@ def check_store(log: Log[_V], make_store: Callable[[], AppliesRecords[_V, object
 
     async def compare(cause: str, successor: Callable[[Any, Any], Any] | None = None) -> None:
         nonlocal has_results
-        first, second, behind = make_store(), make_store(), make_store()
+        first = make_store()
+        second = make_store()
+        behind = make_store()
         copies = (log._records.records(0, rows, is_reader=True) for _ in range(2))  # a store may change its value
         for record, same in zip(*copies, strict=True):
             where = f"record {record.position} ({record.value!r:.200})"

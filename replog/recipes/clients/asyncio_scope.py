@@ -28,7 +28,8 @@ class AsyncioScope:
     def __init__(self) -> None:
         task = asyncio.current_task()
         assert task is not None
-        self._task, self._stack = task, _stacks.setdefault(task, [])
+        self._task = task
+        self._stack = _stacks.setdefault(task, [])
         self._is_cancelled = self._is_left = False
 
     def cancel(self) -> None:
@@ -56,7 +57,8 @@ class AsyncioScope:
 
     def _unwind(self, error: BaseException | None) -> bool:
         """Take the task out of all scopes that were left. Return whether this one has absorbed ``error``."""
-        is_absorbed, open_scopes = False, []
+        is_absorbed = False
+        open_scopes = []
         try:
             while any(scope._is_left for scope in self._stack):
                 try:

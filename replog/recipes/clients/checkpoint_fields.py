@@ -26,7 +26,9 @@ class CheckpointFields:
     """Describes the writer of each checkpoint of one store."""
 
     def __init__(self, log: LogRequests, client: Client, own: Writer, *, resumed_at: int) -> None:
-        self._log, self._client, self._own = log, client, own
+        self._log = log
+        self._client = client
+        self._own = own
         self._unchecked_through = resumed_at
         """The records through this position may have a field that the class lacks. The applier checks the others."""
 

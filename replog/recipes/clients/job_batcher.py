@@ -111,14 +111,16 @@ class JobBatcher:
     """
 
     def __init__(self, queue: QueueInterface, now_s: Callable[[], float]) -> None:
-        self._queue, self._now_s = queue, now_s
+        self._queue = queue
+        self._now_s = now_s
         self.worker_count = 0
         self._lock = threading.RLock()
         self._waiting: dict[JobCall, None] = {}
         self._senders: dict[str, set[JobCall]] = {"ask": set(), "finish": set()}
         """For each kind of call, the calls whose workers have one of that kind in flight."""
         self._reply_times_s: deque[float] = deque(maxlen=ROUND_TRIP_SAMPLES)
-        self._round_trip_s, self._senders_max = 0.0, 1
+        self._round_trip_s = 0.0
+        self._senders_max = 1
         self._do_asks_overlap = False
         """Whether the latest request for a job was sent while another one was in flight."""
         self._collector: JobCall | None = None
@@ -216,11 +218,13 @@ class JobBatcher:
 
     def _send_batch(self, batch: list[JobCall], until_s: float) -> Steps[None]:
         """Send the calls as one command, and set the ``outcome`` of each."""
-        method, since = method_of(self._queue.finish_and_take), batch[0].result_since
+        method = method_of(self._queue.finish_and_take)
+        since = batch[0].result_since
         asking, finishing = [one for one in batch if not one.finished], [one for one in batch if one.finished]
         idle, ahead = ([(taker, one.worker) for one in some for taker in one.takers] for some in (asking, finishing))
         results = [one.result for one in finishing] if since else []
-        finished, sent_at_s = [one.finished for one in finishing], self._now_s()
+        finished = [one.finished for one in finishing]
+        sent_at_s = self._now_s()
         try:
             request = method.encode_call((finished, idle, ahead, results, since, self._handlers_max), {})
         except (TypeError, ValueError):  # only the worker whose result is invalid may get this error

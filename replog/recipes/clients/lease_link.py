@@ -30,7 +30,8 @@ class Link:
         else:
             self._driver = TaskDriver(client) if isinstance(client, Client) else ThreadDriver(client)
         self.now_s, self.give_back_at = self._driver.now_s, self._driver.give_back_at
-        self._client, self._is_sandbox = client, sandbox is not None
+        self._client = client
+        self._is_sandbox = sandbox is not None
 
     def batcher_for(self, queue: QueueInterface) -> JobBatcher | None:
         """Return what the client's workers on ``queue`` share. A sandbox answers at once, so it has no batches."""

@@ -186,10 +186,14 @@ class LeaseMachine:
     """
 
     def __init__(self, requests: Requests, now_s: Callable[[], float], log: Logger, *, has_result: bool) -> None:
-        self._requests, self._now_s, self._log, self.has_result = requests, now_s, log, has_result
+        self._requests = requests
+        self._now_s = now_s
+        self._log = log
+        self.has_result = has_result
         self.renew_at_s = self.deadline_s = math.inf
         self._is_last = self._is_lost = self.was_loss_seen = False
-        self._asks, self._closings = _Copies(), _Copies()
+        self._asks = _Copies()
+        self._closings = _Copies()
         self._first_answer: tuple[float, Callable[[], Answer]] | None = None
         self._outcome: Outcome | Exception | None = None
         self.is_owed = False
@@ -204,7 +208,8 @@ class LeaseMachine:
 
     def on_asked(self, sent_s: float, read_answer: Callable[[], Answer]) -> None:
         """Note that another command has asked for this lease at ``sent_s``. Call this before ``acquire``."""
-        self._asks.count, self._first_answer = 1, (sent_s, read_answer)
+        self._asks.count = 1
+        self._first_answer = (sent_s, read_answer)
 
     def accept_first_answer(self) -> bool:
         """Return whether the command of ``on_asked`` has granted the lease, so that ``acquire`` need not run."""
@@ -225,13 +230,15 @@ class LeaseMachine:
             ValueError: The lease is too short for a round trip to the cluster.
             TimeoutError: The only request was granted too late.
         """
-        requests, is_once = self._requests, timeout_s == 0
+        requests = self._requests
+        is_once = timeout_s == 0
         until_s = math.inf if is_once else self._now_s() + timeout_s
         late_replies = 0
         if self.accept_first_answer():
             return True
         while sent := (yield from self._call(requests.ask, until_s, self._asks, is_once=is_once)):
-            (sent_s, reply), self.last_error = sent, None
+            (sent_s, reply) = sent
+            self.last_error = None
             if (answer := requests.read_answer(reply)) is not None:
                 late_replies = 0 if self._is_in_time(sent_s, answer) else late_replies + 1
                 if late_replies >= LATE_REPLIES_MAX:
@@ -358,7 +365,8 @@ class LeaseMachine:
         """Tell the cluster that the lease has ended. Return once it has answered, or at ``until_s``."""
         if not self.is_owed or self._outcome is None:
             return
-        closing, receipt = partial(self._requests.give_back, self._outcome), None
+        closing = partial(self._requests.give_back, self._outcome)
+        receipt = None
         try:
             while receipt is None:
                 if (sent := (yield from self._call(closing, until_s, self._closings))) is None:
@@ -419,7 +427,8 @@ class LeaseMachine:
         if self._warn_at_s is None:
             self._warn_at_s = now_s + (WARN_AFTER_S if isinstance(error, (Unavailable, *_IN_DOUBT)) else 0)
         if now_s >= self._warn_at_s:
-            self._warn_at_s, self._has_warned = now_s + WARN_EVERY_S, True
+            self._warn_at_s = now_s + WARN_EVERY_S
+            self._has_warned = True
             self._log_refusal(error)
 
     def _log_refusal(self, error: ReplogError) -> None:

@@ -68,7 +68,11 @@ class LockRequests:
         may_wait: bool,
         waiting_ttl_max: timedelta = WAITING_TTL_MAX,
     ) -> None:
-        self._locks, self._name, self._owner, self._label, self._may_wait = locks, name, owner, label, may_wait
+        self._locks = locks
+        self._name = name
+        self._owner = owner
+        self._label = label
+        self._may_wait = may_wait
         self.subject: str = locks._replog_path.rstrip(".")
         self._ttl = min(ttl, DURATION_MAX)
         self._waiting_ttl = min(ttl, waiting_ttl_max)
@@ -165,7 +169,10 @@ class JobRequests:
     value: Any
 
     def __init__(self, queue: QueueInterface, worker: Worker, taker: str, log: Logger) -> None:
-        self._queue, self._worker, self._taker, self._log = queue, worker, taker, log
+        self._queue = queue
+        self._worker = worker
+        self._taker = taker
+        self._log = log
         self.subject = queue.name
         self._is_old = worker.is_cluster_old
         """Whether the current request has the form for an old cluster."""
@@ -200,7 +207,8 @@ class JobRequests:
 
     def _batched(self, encode: Callable[[], bytes], takers: list[str], finished: Grant | None = None) -> Request:
         """Return a request that may share a command with those of other workers. See ``JobCall``."""
-        worker, since = self._worker, self._result_options().get("result_since", 0)
+        worker = self._worker
+        since = self._result_options().get("result_since", 0)
         if worker.batcher is None or worker.is_cluster_old:
             return encode()
         attempt = None if finished is None else (finished.id, finished.attempt)
@@ -246,7 +254,8 @@ class JobRequests:
         self._may_have_job = True
         if grant is None:
             return None
-        self.grant, self._has_fallen_back = grant, False
+        self.grant = grant
+        self._has_fallen_back = False
         try:
             self.value = self._queue.decode_job(grant.row).value
         except Exception as error:
@@ -358,7 +367,8 @@ class JobRequests:
         try:
             is_ended, grants = reply if isinstance(reply, BatchReply) else _decode(self._queue.exchange, reply)
         except Rejected:  # the plain commands show which of its two halves was refused
-            is_ended, grants = None, []
+            is_ended = None
+            grants = []
         self._taken_ahead = dict(zip(self._taken_ahead, grants, strict=False))
         return is_ended
 
@@ -389,7 +399,8 @@ def grant_of(queue: QueueInterface, reply: bytes) -> Grant | None:
     """Convert the encoded reply to ``take``, without decoding the job's value."""
     if is_rejection(reply):
         _decode(queue.take, reply)
-    job, version = unpack(reply)[1], queue.row_version
+    job = unpack(reply)[1]
+    version = queue.row_version
     return None if job is None else Grant(job["id"], job["attempt"], LeasePeriod(queue.lease), pack((version, job)))
 
 

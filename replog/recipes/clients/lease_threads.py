@@ -50,7 +50,8 @@ class ThreadDriver:
 
     def acquire(self, machine: LeaseMachine, timeout_s: float = math.inf, stop: Stop | None = None) -> bool:
         """Acquire a lease. After a timeout, a stop or an exception, give up any lease or place in the queue."""
-        is_granted, self._process = False, os.getpid()
+        is_granted = False
+        self._process = os.getpid()
         try:
             is_granted = bool(self._run(machine.acquire(timeout_s), stop)) and not (stop and stop.is_set)
         finally:

@@ -37,7 +37,10 @@ class Lease:
         if not timeout >= 0:
             raise ValueError(f"timeout must be at least 0 seconds, not {timeout}")
         seconds_of("ttl", ttl)
-        self._link, self._name, self._timeout_s, self._is_quiet = link, name, timeout, is_quiet
+        self._link = link
+        self._name = name
+        self._timeout_s = timeout
+        self._is_quiet = is_quiet
         self._owner = secrets.token_hex(8)
         self._requests = LockRequests(locks, name, self._owner, ttl, label, may_wait=timeout > 0)
         self._machine = LeaseMachine(self._requests, link.now_s, log, has_result=False)

@@ -34,9 +34,12 @@ class Deliveries(Generic[T, R]):
         if type(ahead) is not int or not 0 <= ahead <= AHEAD_MAX:
             raise ValueError(f"ahead must be an int from 0 to {AHEAD_MAX}, not {ahead!r}")
         name = f"{socket.gethostname()}:{os.getpid()}" if name is None else name
-        self._queue, self._link = queue._replog_interface(), link
-        self._worker, self._stop = Worker(name.encode(errors="replace").decode()), Stop()
-        self._ahead_count, self._ahead = ahead, JobsAhead()
+        self._queue = queue._replog_interface()
+        self._link = link
+        self._worker = Worker(name.encode(errors="replace").decode())
+        self._stop = Stop()
+        self._ahead_count = ahead
+        self._ahead = JobsAhead()
         self._is_between_jobs = False
         """Whether the loop has delivered a job, and has neither asked for the next one nor been left."""
         self._exchanging = threading.Lock()
@@ -58,7 +61,8 @@ class Deliveries(Generic[T, R]):
         return _Loop(self) if self._ahead_count else self
 
     def __next__(self) -> Delivery[T, R]:
-        driver, lease = self._link.threads(), self._next_lease()
+        driver = self._link.threads()
+        lease = self._next_lease()
         if lease is None or not driver.acquire(lease[1], stop=self._stop):
             for unused in self._ahead.give_up():
                 driver.give_back(unused)
@@ -66,7 +70,8 @@ class Deliveries(Generic[T, R]):
         return self._deliver(*lease)
 
     async def __anext__(self) -> Delivery[T, R]:
-        driver, lease = self._link.tasks(), self._next_lease()
+        driver = self._link.tasks()
+        lease = self._next_lease()
         if lease is None or not await driver.acquire(lease[1], stop=self._stop):
             for unused in self._ahead.give_up():
                 await driver.give_back(unused)
@@ -173,13 +178,17 @@ class Delivery(Generic[T, R]):
     def __init__(
         self, queue: str, link: Link, job: JobRequests, renewal: LeaseMachine, withdraw: Callable[[], None]
     ) -> None:
-        self.id, self.attempt = job.grant.id, job.grant.attempt
+        self.id = job.grant.id
+        self.attempt = job.grant.attempt
         self.value: T = job.value
         self.result: R | None = None
         self._requests = job
         self._reporting: Callable[[], AbstractContextManager[None]] = nullcontext
         """Surrounds the command that ends the attempt."""
-        self._queue, self._link, self._machine, self._withdraw = queue, link, renewal, withdraw
+        self._queue = queue
+        self._link = link
+        self._machine = renewal
+        self._withdraw = withdraw
         self._is_used = False
         self._block: AbstractContextManager[None]
 

@@ -42,8 +42,10 @@ class StoreHealth:
     """
 
     def __init__(self, log_name: str, kind: str) -> None:
-        self.log_name, self._kind = log_name, kind
-        self.state, self.is_replaying = StoreState.STARTING, True
+        self.log_name = log_name
+        self._kind = kind
+        self.state = StoreState.STARTING
+        self.is_replaying = True
         self.obstacle = self.loss = self._checkpoint_failure = ""
         self._oldest_s: float | None = None
         """When the oldest pending record was appended, on the monotonic clock. None while the store is idle."""
@@ -58,7 +60,8 @@ class StoreHealth:
 
     def on_work(self, age_s: float | None = None) -> None:
         """Note that the store has something to do. Pass the age of its next record, if that is known."""
-        now_s, is_idle = monotonic(), self._oldest_s is None
+        now_s = monotonic()
+        is_idle = self._oldest_s is None
         if self.is_replaying or (is_idle and now_s - self._idle_since_s >= IDLE_S_MIN):
             self._busy_since_s = now_s
         if is_idle or age_s is not None:
@@ -70,7 +73,8 @@ class StoreHealth:
         self._warn_if_behind()  # ``watch`` gets no turn while ``apply`` blocks the event loop
         if is_at_end:
             self._held_lag_s = self.lag_s if self.state is StoreState.FOLLOWING and self._is_behind() else 0.0
-            self._idle_since_s, self._oldest_s = monotonic(), None
+            self._idle_since_s = monotonic()
+            self._oldest_s = None
 
     def on_checkpoint(self, error: BaseException | None = None) -> None:
         """Note why a checkpoint has failed. Without an error, note that the log needs no further one."""
@@ -119,5 +123,6 @@ class StoreHealth:
     def _warn_if_behind(self) -> None:
         if self._is_behind() and self.state is not StoreState.PAUSED and monotonic() >= self._next_warning_s:
             self._next_warning_s = monotonic() + LAG_WARNING_INTERVAL_S
-            state, lag_s = self.state.name.lower(), round(self.lag_s)
+            state = self.state.name.lower()
+            lag_s = round(self.lag_s)
             log.warning("store_fell_behind", log=self.log_name, kind=self._kind, state=state, lag_s=lag_s)

@@ -101,7 +101,8 @@ class Checkpoints(Part):
 
     def finish(self, upload: int, size: int, checksum: int) -> Checkpoint:
         """Make an upload the current checkpoint, unless that is newer. Return the checkpoint that is current now."""
-        header, current = self._uploading(upload), self.current()
+        header = self._uploading(upload)
+        current = self.current()
         allow_on_full_disk()
         self.of_kind(header.kind)
         if (header.size, header.checksum) != (size, checksum):

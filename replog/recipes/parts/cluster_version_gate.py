@@ -40,9 +40,11 @@ def added_in(cluster_version: int, keyword: str = "") -> Callable[[_F], _F]:
         @functools.wraps(function)
         def gated(*args: Any, **kwargs: Any) -> Any:
             if (not keyword or keyword in kwargs) and not has_cluster_version(cluster_version):
-                state, error = current_frame(what).state, (TypeError if keyword else LookupError)(not_finalized(what))
+                state = current_frame(what).state
+                error = (TypeError if keyword else LookupError)(not_finalized(what))
                 if state.method.endswith(f".{function.__name__}") and function.__name__.startswith("_"):
-                    state.method, vars(error)[EXPECTED_ATTRIBUTE] = "", True
+                    state.method = ""
+                    vars(error)[EXPECTED_ATTRIBUTE] = True
                 raise error
             return function(*args, **kwargs)
 

@@ -93,7 +93,9 @@ class Cron:
                 + ", ".join(_SHORTHANDS).lower()
             )
         minutes, hours, days, months, weekdays = (field.split(",") for field in fields)
-        self._minutes, self._hours, self._months = _MINUTE.values(minutes), _HOUR.values(hours), _MONTH.values(months)
+        self._minutes = _MINUTE.values(minutes)
+        self._hours = _HOUR.values(hours)
+        self._months = _MONTH.values(months)
         self._days = {_LAST} if "L" in days else set()
         self._days.update(_DAY.values([item for item in days if item != "L"]))
         self._weekdays = {pair for item in weekdays for pair in _weekdays(item)}

@@ -48,7 +48,8 @@ def run_isolated(call: Callable[[], object], method: str, **arguments: object) -
         frame.staged.report_failure(method, pack((method, arguments)), error)
         return error
     finally:
-        frame.loans, frame.refused_write = outer_loans, outer_refusal
+        frame.loans = outer_loans
+        frame.refused_write = outer_refusal
         if frame.upgraded_rows and has_cluster_version(CHECKED_DOWN_WRITES):
             frame.upgraded_rows = outer_rows  # the calling command cannot copy what ``call`` has read
     return None

@@ -182,15 +182,18 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         name: str = "",
         row_version: int = 1,
     ) -> None:
-        self._replog_name, self._replog_row_version = part_name_checked(name), row_version_checked(row_version)
+        self._replog_name = part_name_checked(name)
+        self._replog_row_version = row_version_checked(row_version)
         for setting, duration in (("lease", lease), ("backoff", backoff), ("backoff_max", backoff_max)):
             seconds_of(setting, duration)
         if time_limit is not None:
             seconds_of("time_limit", time_limit)
         if type(attempts_max) is not int or attempts_max < 1:
             raise ValueError(f"attempts_max must be an int of at least 1, not {attempts_max!r}")
-        self._lease, self._attempts_max = min(lease, DURATION_MAX), attempts_max
-        self._backoff, self._backoff_max = backoff, min(backoff_max, DURATION_MAX)
+        self._lease = min(lease, DURATION_MAX)
+        self._attempts_max = attempts_max
+        self._backoff = backoff
+        self._backoff_max = min(backoff_max, DURATION_MAX)
         self._time_limit = None if time_limit is None else min(time_limit, DURATION_MAX)
 
     @overload
@@ -603,7 +606,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     def _finish_each(self, finished: list[tuple[int, int]], results: list[R], result_since: int) -> list[bool]:
         """Call ``ack`` or ``complete`` for the first jobs, until they have written as much as a batch may."""
-        frame, ended = current_frame("a queue"), list[bool]()
+        frame = current_frame("a queue")
+        ended = list[bool]()
         sent = decode_request(frame.request).arguments["results"] if frame.request else []
         for position, (id, attempt) in enumerate(finished):
             if len(frame.staged.staged) >= BATCH_WRITES_MAX or frame.staged.large_bytes >= BATCH_BYTES_MAX:
@@ -631,7 +635,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """
         frame = current_frame("a queue")
         method = frame.layout.form(f"{self._replog_path}_exchange", frame.version)
-        frame.request, frame.upgraded_rows = pack((method.name, arguments)), None
+        frame.request = pack((method.name, arguments))
+        frame.upgraded_rows = None
         frame.find_lossy_argument = partial(lossy_argument, method, frame.request, frame.version)
 
     def _update_idle(self, taker: str, *, has_job: bool) -> None:
@@ -667,14 +672,16 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def _grant_ordinary_jobs(self, takers: list[tuple[str, str]], idle_count: int) -> list[Grant]:
         """Lease the first ready jobs with one scan and one update of the counts. Stop at one that needs more care."""
         rows = self._by_state._rows(*self._by_state._range(_MOVED_BACK, "taken", None), False)
-        until, size = self._lease_end(started := self.now), 0
+        until = self._lease_end(started := self.now)
+        size = 0
         begun = partial(attrs.evolve, state="taken", until=until, started=started)
         grants: list[Grant] = []
         for (taker, worker), (_, job) in list(zip(takers, rows, strict=False)):
             is_unreadable = type(job.value) is Undecodable or (self._replog_migrations and self._jobs.is_lossy(job.id))
             if is_unreadable or job._place is not None or job.error in SUSPECT_ERRORS or size >= BATCH_BYTES_MAX:
                 break
-            name, since_ms = worker[:WORKER_LENGTH_MAX], _time_ms() if len(grants) >= idle_count else 0
+            name = worker[:WORKER_LENGTH_MAX]
+            since_ms = _time_ms() if len(grants) >= idle_count else 0
             taken = begun(job, attempt=job.attempt + 1, taker=taker, worker=name, since_ms=since_ms)
             self._store(job, taken, recounts=False)
             term = grants[0].term if grants else self._term(taken)
@@ -764,7 +771,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             if not isinstance(form, ConvertedMethod) or form.until != kept.version + 1:
                 raise TypeError(f"the result has the type of version {kept.version}; deploy code that converts it")
             return cast("R", form.converting.parameters["result"].structure(kept.plain))
-        shape, newest = self._kept_result_shape(), self._replog_result_shape()
+        shape = self._kept_result_shape()
+        newest = self._replog_result_shape()
         if (known := _without_mark(plain)) is not plain or shape is newest:
             return cast("R", shape.structure(known))
         encoded = pack(plain)
@@ -792,7 +800,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return pack(msgspec.msgpack.Ext(_ACTIVE_RESULT, encoded)) if is_marked else encoded
 
     def _in_kept_type(self, result: R) -> bytes:
-        frame, shape = current_frame("a queue"), self._kept_result_shape()
+        frame = current_frame("a queue")
+        shape = self._kept_result_shape()
         if not frame.request or shape is self._replog_result_shape():
             return pack(shape.unstructure(result))
         # What the worker has sent comes first, because ``down`` may not restore it.
@@ -827,7 +836,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             self._refuse_without_result()
             return
         frame = current_frame("a queue")
-        name, served = f"{self._replog_path}complete", frame.version
+        name = f"{self._replog_path}complete"
+        served = frame.version
         if 0 < frame.caller < served and has_cluster_version(RESULTS_OF_OLDER_WORKERS):
             form = frame.layout.form(name, served, frame.caller)
             served = min(served, form.until - 1) if isinstance(form, ConvertedMethod) else served
@@ -891,7 +901,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def _repeat_handler(self, job: Job[T]) -> bool:
         if job.failed_handler != "on_done":
             return self._end_dead(job, failed_handler="", error=_own_error(job))
-        frame, result = current_frame("a queue"), self._unhandled_results[job.id]
+        frame = current_frame("a queue")
+        result = self._unhandled_results[job.id]
         of_command = frame.find_lossy_argument
         frame.find_lossy_argument = lambda: self._lossy_result(result) or (of_command() if of_command else "")
         try:
@@ -927,14 +938,17 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         A job that has died after the log time ``until_ms`` is left alone, because the caller has not seen it.
         """
         allow_on_full_disk()
-        state, done, seen = current_frame("a queue").staged, 0, 0
+        state = current_frame("a queue").staged
+        done = 0
+        seen = 0
 
         def act(id: int) -> None:
             nonlocal done
             with suppress(Rejected), savepoint():
                 done += bool(getattr(self, action)(id))
 
-        writes_max, bytes_max = len(state.staged) + BATCH_WRITES_MAX, state.large_bytes + BATCH_BYTES_MAX
+        writes_max = len(state.staged) + BATCH_WRITES_MAX
+        bytes_max = state.large_bytes + BATCH_BYTES_MAX
         for id, job in self._in_state("dead", after + 1):
             if seen == BATCH_JOBS_MAX or len(state.staged) >= writes_max or state.large_bytes >= bytes_max:
                 self.after(BATCH_PAUSE, self._continue_batches, action, id - 1, until_ms)
@@ -968,7 +982,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     def _begin_attempt(self, job: Job[T], taker: str, worker: str, since_ms: int = 0) -> Job[T]:
         started = self.now if has_cluster_version(JOB_TIME_LIMITS) else None
-        until, attempt = self._lease_end(started), job.attempt + 1
+        until = self._lease_end(started)
+        attempt = job.attempt + 1
         return self._change(
             job, "taken", until, attempt=attempt, taker=taker, worker=worker, started=started, since_ms=since_ms
         )
@@ -1134,7 +1149,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             del self._moved_back[old._place]
         if new is not None and new._place is not None:
             self._moved_back[new._place] = job.id
-        before, after = None if old is None else old.state, None if new is None else new.state
+        before = None if old is None else old.state
+        after = None if new is None else new.state
         if before != after:
             if recounts:
                 self._recount(before, after)

@@ -38,7 +38,10 @@ class Cluster:
     """
 
     def __init__(self, portal: BlockingPortal, local: LocalCluster, client: blocking.Client) -> None:
-        self._portal, self.local, self.client, self.endpoints = portal, local, client, local.endpoints
+        self._portal = portal
+        self.local = local
+        self.client = client
+        self.endpoints = local.endpoints
 
     def leader(self) -> str:
         """Wait until a node is the leader, and return its name, such as ``"n1"``."""
@@ -110,7 +113,8 @@ def replog_sim(pytestconfig: pytest.Config) -> Callable[..., SimulationReport]:
         run = partial(run_seeds, state_machine=name, processes=1, violations_max=1)
         report = run(range(seeds) if isinstance(seeds, int) else seeds, **options)
         for seed, checker, sentence in report.violations:
-            replicas, steps = options.get("replicas"), options.get("steps", STEPS_DEFAULT)
+            replicas = options.get("replicas")
+            steps = options.get("steps", STEPS_DEFAULT)
             command = replay_command(
                 replicas, name, steps, changes=options.get("changes"), deploy=options.get("deploy")
             )

@@ -187,9 +187,11 @@ class Sandbox(blocking.Client):
         if not isinstance(now, datetime) or now.utcoffset() is None or now < _EPOCH + _MILLISECOND:
             raise ValueError(f"now must be a datetime with a time zone, after 1970, not {now!r:.100}")
         self.timer_failures: list[BaseException] = []
-        self._store, self._time_ms = MemoryStateStore(), (now - _EPOCH) // _MILLISECOND
+        self._store = MemoryStateStore()
+        self._time_ms = (now - _EPOCH) // _MILLISECOND
         self._session = self._sequence = 0
-        self._command_bytes_max, self._timer_chain_max = command_bytes_max, timer_chain_max
+        self._command_bytes_max = command_bytes_max
+        self._timer_chain_max = timer_chain_max
         self._pending_before_chain = 0
         self._activity = Activity()
         self._start(machine)
@@ -199,7 +201,8 @@ class Sandbox(blocking.Client):
         if not isinstance(machine, StateMachine):
             raise TypeError(f"machine must be an instance of a state machine, as in Flags(), not {machine!r:.100}")
         observed = _Observed(machine, self._new_detector(machine))
-        self._applier, self._observed = Applier(observed, self._store), observed
+        self._applier = Applier(observed, self._store)
+        self._observed = observed
         self._attributes = AttributeCheck(machine)
 
     def _new_detector(self, machine: StateMachine) -> Detector:
@@ -223,7 +226,8 @@ class Sandbox(blocking.Client):
         size_checked(payload, "a command", self._command_bytes_max)
         for _, opened, _ in self._apply(OpenSession(_SESSION_KEY)):  # the last session may have expired
             if isinstance(opened, SessionOpened) and opened.session != self._session:
-                self._session, self._sequence = opened.session, 0
+                self._session = opened.session
+                self._sequence = 0
         self._sequence += 1
         if is_checked := self._sequence <= _ATTRIBUTE_CHECKS or not self._sequence % _ATTRIBUTE_CHECKS:
             self._attributes.forget_changes()  # the test may have set some
@@ -232,7 +236,9 @@ class Sandbox(blocking.Client):
             self._check_attributes()
         replies = next(message for key, message, _ in outcomes if key == _SESSION_KEY)
         assert isinstance(replies, Replies), replies
-        slot, offset, reply = replies.slot, replies.first_offset, replies.replies[0]
+        slot = replies.slot
+        offset = replies.first_offset
+        reply = replies.replies[0]
         if replies.failed:
             text = reply.decode(errors="replace")
             failed = CommandFailed(
@@ -364,7 +370,8 @@ class Sandbox(blocking.Client):
         stored = self._store.scan(*scan_range(prefix, None, None))
         if isinstance(table, bytes):
             return dict(stored)
-        machine, name = self._observed.machine, prefix.partition(b"/")[0].decode(errors="replace")
+        machine = self._observed.machine
+        name = prefix.partition(b"/")[0].decode(errors="replace")
         if (
             isinstance(machine, Service)
             and name not in machine._replog_layout.at(self._applier.versions.machine).tables
@@ -450,7 +457,8 @@ class Sandbox(blocking.Client):
 
     def _try_version(self, version: int) -> str:
         """Run the trial that a leader runs before an activation. Return its warning, or raise ``CommandFailed``."""
-        versions, begin_trial = self._applier.versions, self._observed._replog_hooks().begin_trial
+        versions = self._applier.versions
+        begin_trial = self._observed._replog_hooks().begin_trial
         if begin_trial is None or version <= versions.machine or versions.cluster < FULL_PREPARATIONS:
             return ""
         trial = begin_trial(versions.machine, version, False)
@@ -478,7 +486,8 @@ class Sandbox(blocking.Client):
         self._observed.failures.clear()
         self._observed.reported.clear()
         batch = Batch(self._time_ms, [msgspec.msgpack.encode(submission) for submission in submissions])
-        applier, checked = self._applier, self._applier.timers_fired
+        applier = self._applier
+        checked = self._applier.timers_fired
         if not self._observed.chained:
             self._pending_before_chain = applier.timers_pending
         applier.begin(Slot(applier.applied_through + 1), encode_value(batch))
@@ -514,7 +523,8 @@ class Sandbox(blocking.Client):
         warnings.warn_explicit(finding.message, NondeterminismWarning, site.path, site.line, site.module, registry)
 
     def _check_timer_chain(self) -> None:
-        observed, due_ms = self._observed, self._applier.next_timer_ms
+        observed = self._observed
+        due_ms = self._applier.next_timer_ms
         if due_ms is None or due_ms > self._time_ms:
             observed.chained = 0
         elif observed.chained > self._timer_chain_max + self._pending_before_chain:

@@ -290,7 +290,9 @@ def _decoded(
     chunks: Iterator[bytes], splitter: LineSplitter, on_windows_1252: Callable[[str], object] | None
 ) -> Generator[str, None, None]:
     """Decode the lines strictly. The first line that is not ASCII decides between UTF-8 and Windows-1252."""
-    number, decided_at, is_utf8 = 0, 0, True
+    number = 0
+    decided_at = 0
+    is_utf8 = True
     for chunk in chunks:
         for lines in splitter.feed(chunk):
             for line in lines:

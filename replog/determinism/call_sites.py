@@ -67,9 +67,11 @@ def call_site(stack: Sequence[FrameType], source: Source) -> CallSite | None:
         return None
     is_zone_file = any(_package(frame) == "zoneinfo" for frame in called)
     if is_zone_file:
-        action, kind = "calls ZoneInfo()", Kind.TIME_ZONE
+        action = "calls ZoneInfo()"
+        kind = Kind.TIME_ZONE
     else:
-        action, kind = _action(called, source), source.kind
+        action = _action(called, source)
+        kind = source.kind
     return CallSite(own.f_code.co_filename, own.f_lineno or 0, _module(own), action, kind)
 
 

@@ -189,7 +189,8 @@ class Detector:
         self._record(caller, built_in_source(function, caller))
 
     def _on_python_function(self, frame: FrameType, result: object) -> None:
-        name, module = frame.f_code.co_qualname, frame.f_globals.get("__name__")
+        name = frame.f_code.co_qualname
+        module = frame.f_globals.get("__name__")
         if name not in MODEL_CONSTRUCTORS:
             home, source = PYTHON_FUNCTIONS[name]
             self._record(frame, source if module == home else None)

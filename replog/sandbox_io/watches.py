@@ -37,7 +37,8 @@ class SandboxWatch(Watch[K_co, V_co]):
         query: Callable[..., Awaitable[bytes]],
     ) -> None:
         super().__init__(cast("Any", None), lambda: None, source, after, ClientOptions().timeout_s, query)
-        self._applier, self._activity = applier, activity
+        self._applier = applier
+        self._activity = activity
 
     @property
     def slot(self) -> int:
@@ -67,8 +68,10 @@ class SandboxWatch(Watch[K_co, V_co]):
 
     def _has_news(self) -> bool:
         """Fetch the next message unless one is waiting. Return whether there is one now, or the watch is closed."""
-        state, applier = self._state, self._applier()
-        feed, through = applier.feed, applier.applied_through
+        state = self._state
+        applier = self._applier()
+        feed = applier.feed
+        through = applier.applied_through
         while not self._is_closed and state.batch is None:
             found = feed.changes(Position(Slot(state.slot), state.digest), through, [state.prefix])
             if found is None:
@@ -106,7 +109,8 @@ class BlockingSandboxWatch(blocking.Watch[K_co, V_co]):
     """A blocking watch of a sandbox."""
 
     def __init__(self, watch: SandboxWatch[K_co, V_co], query: Callable[[bytes], bytes]) -> None:
-        self._watch, self._query = watch, query
+        self._watch = watch
+        self._query = query
 
     def __next__(self) -> WatchBatch[K_co, V_co]:
         watch = self._watch

@@ -32,7 +32,9 @@ class FlowControl:
     """
 
     def __init__(self, piece_bytes: int, round_trip_s: float = math.inf, width_max: int = BULK_PIECES_MAX) -> None:
-        self.piece_bytes, self.round_trip_s, self._width_max = piece_bytes, round_trip_s, width_max
+        self.piece_bytes = piece_bytes
+        self.round_trip_s = round_trip_s
+        self._width_max = width_max
         self.width = self._width_min = 1
 
     def on_answered(self, pieces: float, took_s: float) -> None:

@@ -28,7 +28,8 @@ Digest = Annotated[bytes, Meta(max_length=16)]
 
 def common_prefix(prefixes: tuple[bytes, ...]) -> bytes:
     """Return the longest prefix of all these prefixes."""
-    shared, last = min(prefixes, default=b""), max(prefixes, default=b"")
+    shared = min(prefixes, default=b"")
+    last = max(prefixes, default=b"")
     while not last.startswith(shared):
         shared = shared[:-1]
     return shared

@@ -95,7 +95,8 @@ class _Pager(msgspec.Struct):
             if size >= page_bytes:
                 break
             if size >= check_at:
-                self.taken_bytes, check_at = size, size + _BYTES_PER_CLOCK_CHECK
+                self.taken_bytes = size
+                check_at = size + _BYTES_PER_CLOCK_CHECK
                 if is_late():
                     return None
         self.taken = []
@@ -235,7 +236,8 @@ class ChangeFeed:
         the last one, the caller must discard it and use ``open_snapshot``.
         """
         if FIRST_PAGE not in self._snapshots:
-            undo, closer = self._undo_logs.open(), ExitStack()
+            undo = self._undo_logs.open()
+            closer = ExitStack()
             closer.callback(self._undo_logs.close, undo)
             rows = chain.from_iterable(scan_by_windows(undo.window, *one, is_reverse=False) for one in _ranges(prefix))
             self._snapshots[FIRST_PAGE] = _OpenSnapshot(closer, _Pager(self._position(applied_through), rows), undo)
@@ -289,8 +291,11 @@ def _select(writes: list[Write], prefixes: Sequence[bytes]) -> dict[int, list[Wr
     keys.sort()
     selected: dict[int, list[Write]] = {}
     at = 0
-    while at < len(prefixes) and (first := bisect_left(keys, prefixes[at])) < len(keys):
+    while at < len(prefixes):
         prefix = prefixes[at]
+        first = bisect_left(keys, prefix)
+        if first == len(keys):
+            break
         key = keys[first]
         if key.startswith(prefix):
             stop = scan_range(prefix, None, None)[1]

@@ -72,7 +72,8 @@ class Upkeep:
         if self._status.is_stateless or self._status.is_refuted:
             return SpaceEstimate()
         slot = Slot(self._status.applied_through + 1)
-        time_ms, version = self._status.log_time_ms, self._status.versions.machine
+        time_ms = self._status.log_time_ms
+        version = self._status.versions.machine
         commands = (
             Command(payload, slot, offset, submission.session, time_ms, version)
             for offset, payload in enumerate(submission.payloads)
@@ -132,7 +133,8 @@ class Upkeep:
         status = self._status
         versions = self._status.versions
         if self._scrubbed_versions != (versions.machine, versions.reindexes):
-            self._scrub_cursor, self._scrubbed_versions = ScrubCursor(), (versions.machine, versions.reindexes)
+            self._scrub_cursor = ScrubCursor()
+            self._scrubbed_versions = (versions.machine, versions.reindexes)
         is_usable = status.log_time_ms and not (status.is_stateless or status.is_refuted or status.has_failed)
         # A running preparation needs the CPU time, and the comparison starts again after the activation anyway.
         is_migrating = versions.migration and not (versions.is_preparing and versions.migration.is_stopped)

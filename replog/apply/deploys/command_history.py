@@ -127,7 +127,12 @@ def describe_difference(own: CommandResult, theirs: CommandResult, name_of: Call
         here = own.writes.get(keys[0])
         there = theirs.writes.get(keys[0])
         how = "has another value" if here and there else f"is {_action(here)} here and {_action(there)} there"
-        more = f" ({len(keys) - 1} more keys differ)" if len(keys) > 2 else " (1 more key differs)" * (len(keys) - 1)
+        if len(keys) > 2:
+            more = f" ({len(keys) - 1} more keys differ)"
+        elif len(keys) == 2:
+            more = " (1 more key differs)"
+        else:
+            more = ""
         found.append(f"{name_of(keys[0])} {how}{more}")
     if not found and list(own.writes) != list(theirs.writes):
         return "it writes the same keys in another order"
@@ -135,4 +140,6 @@ def describe_difference(own: CommandResult, theirs: CommandResult, name_of: Call
 
 
 def _action(value_hash: bytes | None) -> str:
-    return "not written" if value_hash is None else "written" if value_hash else "deleted"
+    if value_hash is None:
+        return "not written"
+    return "written" if value_hash else "deleted"

@@ -173,7 +173,8 @@ class VerifiedResults:
         before = self.state
         if before is None:
             before = self.state = CodeState()
-            self._has_unchecked_past, self.is_checking = not is_first, self._needs_check()
+            self._has_unchecked_past = not is_first
+            self.is_checking = self._needs_check()
         is_guarded = before.is_guarded
         if self.entries:
             is_guarded = is_guarded or Guard() in self.entries

@@ -305,7 +305,9 @@ class Versions(msgspec.Struct, array_like=True, frozen=True, dict=True):
             return ""
         if self.migration.is_aborting:
             return "aborting"
-        return "passed" if self.migration.has_passed else "dry_run" if self.migration.is_dry_run else "preparing"
+        if self.migration.has_passed:
+            return "passed"
+        return "dry_run" if self.migration.is_dry_run else "preparing"
 
 
 class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
@@ -362,7 +364,8 @@ def commands_after(entry: ListCommands, listed: CommandTable | None, membership_
 
 def waiting_commands(local: LocalVersions, versions: Versions) -> tuple[str, ...]:
     """Return the commands of a node's code that the cluster still refuses, now or at a later version of that code."""
-    own, listed = local.commands, versions.commands
+    own = local.commands
+    listed = versions.commands
     if own is None or listed is None:
         return ()
     later = (first for first, _ in own + listed if versions.machine < first <= local.machine_max)

@@ -58,12 +58,15 @@ class JoinedRuns:
             self.fast_path.count_miss()
             return 0
         yield from self.fast_path.apply([submission.payloads[0] for submission in joined.values()], run, time_ms)
-        replies, run.replies, run.weight = run.replies, [], 0
+        replies = run.replies
+        run.replies = []
+        run.weight = 0
         for submission, reply in zip(joined.values(), replies, strict=False):
             session = self._handler.resolve_session(submission, run)
             if session is None or not self._handler.new_payloads(submission, session, run):
                 raise AssertionError(f"the session rules refuse a command of slot {run.slot} that has already run")
-            run.replies, run.weight = [reply], len(reply)
+            run.replies = [reply]
+            run.weight = len(reply)
             self._loop.finish(session, run)
             self._sessions.touch(session, run.slot, time_ms)
         self.runs_applied += len(replies) > 1

@@ -173,4 +173,5 @@ class LongQueries:
         reads = self._reads
         query.close()
         self._snapshots.close(query.snapshot)
-        reads.failure, reads.misuse = reads.failure or query.view.failure, reads.misuse or query.view.misuse
+        reads.failure = reads.failure or query.view.failure
+        reads.misuse = reads.misuse or query.view.misuse

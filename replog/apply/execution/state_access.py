@@ -479,7 +479,9 @@ class StagedState(Reader):
         """Invalidate this object, which a command has kept a reference to, and return its replacement."""
         successor = StagedState(self._store, self.timers)
         successor.has_met_lossy_down = self.has_met_lossy_down
-        successor.failure, successor.misuse, successor._versions = self.failure, self.misuse, self._versions
+        successor.failure = self.failure
+        successor.misuse = self.misuse
+        successor._versions = self._versions
         successor.staged, self.staged = self.staged, _CLOSED
         return successor
 
@@ -523,7 +525,8 @@ class StagedState(Reader):
         """Mark the running command's writes and timers so far, for ``roll_back``."""
         writes = len(self.staged)
         self.needs_cleanup = True
-        self._overwritten, self._usual_writes = self._overwritten or [], 0
+        self._overwritten = self._overwritten or []
+        self._usual_writes = 0
         overwritten = len(self._overwritten), len(self._overwritten_timers)
         return Savepoint(
             writes, len(self.timer_writes), *overwritten, self.large_bytes, len(self.row_errors), frozenset(self._scans)
@@ -659,7 +662,8 @@ class StagedState(Reader):
                     break
             else:
                 return self._store.window
-        self._own, self._usual_writes = self._own or Generation(self.staged), 0
+        self._own = self._own or Generation(self.staged)
+        self._usual_writes = 0
         return partial(merge_buffered, self._store.window, (self._own.open_generation_view(),))
 
     def _window(self, read: _Window, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> Window:

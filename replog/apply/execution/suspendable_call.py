@@ -126,7 +126,8 @@ class SuspendableCall(Generic[_T]):
         except BaseException as error:
             self._error = error
         if self._is_overdue:  # this also drops the traceback, whose frames may hold a generator that has a lock
-            self._result, self._error = None, RuntimeError(_OVERDUE)
+            self._result = None
+            self._error = RuntimeError(_OVERDUE)
             self._resumed.acquire()
         set_limit(self._owner_limit)
         if os.getpid() != process:

@@ -40,7 +40,9 @@ class TimeSlice:
 
     def expect_slow_work(self) -> None:
         """Take single steps for a while. Otherwise a few cheap commands would let several slow ones share a step."""
-        self._single_steps_left, self.step, self.left = SINGLE_STEPS, 1, min(self.left, 1)
+        self._single_steps_left = SINGLE_STEPS
+        self.step = 1
+        self.left = min(self.left, 1)
 
     def should_yield(self) -> bool:
         """Return whether the time slice has ended, so that the applier must yield to the event loop.

@@ -66,7 +66,8 @@ class CachedReplies(msgspec.Struct, array_like=True, gc=False):
         return self.first_sequence + len(self.replies) - 1
 
 
-_FIRST_SEQUENCE, _LAST_SEQUENCE = attrgetter("first_sequence"), attrgetter("last_sequence")
+_FIRST_SEQUENCE = attrgetter("first_sequence")
+_LAST_SEQUENCE = attrgetter("last_sequence")
 
 
 class _Record(msgspec.Struct, array_like=True):

@@ -78,7 +78,8 @@ def answer_query(store: StateStore, checkpoint: Callable[[], object] = bool, cou
     recent = []
     for number in range(max(0, count - KEPT_MAX), count):
         checkpoint()
-        if failure_count(store) <= number + KEPT_MAX and (data := store.get_record(_key(number))):
+        is_in_ring = failure_count(store) <= number + KEPT_MAX
+        if is_in_ring and (data := store.get_record(_key(number))):
             recent.append(msgspec.msgpack.decode(data, type=FailedTimer))
     return msgspec.msgpack.encode(FailedTimers(count, recent))
 

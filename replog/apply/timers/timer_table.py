@@ -84,7 +84,8 @@ class TimerTable:
         start = b""
         while count and (timer := next(self.scan(start, 1), None)) and timer.at_ms <= time_ms:
             yield timer
-            start, count = timer.position + b"\0", count - 1
+            start = timer.position + b"\0"
+            count = count - 1
 
     def scan(self, start: bytes, count: int) -> Iterator[Timer]:
         """Yield up to ``count`` timers in firing order, from the position ``start`` on. Change none meanwhile."""

@@ -52,7 +52,9 @@ def _program_start_ns() -> int:
     with suppress(OSError, AttributeError):
         while True:
             fields = Path("/proc", process, "stat").read_bytes().rpartition(b")")[2].split()
-            parent, flags, start_ticks = fields[1].decode(), int(fields[6]), int(fields[19])
+            parent = fields[1].decode()
+            flags = int(fields[6])
+            start_ticks = int(fields[19])
             if not flags & _FORKED_WITHOUT_EXEC:
                 boot_ns = time.time_ns() - time.clock_gettime_ns(getattr(time, "CLOCK_BOOTTIME"))  # noqa: B009 - Linux only
                 # Rounding up is safe, because Python takes longer than a tick to start.
@@ -85,7 +87,8 @@ class ChangeCheck:
 
 def may_have_moved(path: str, since_ns: int) -> bool:
     """Return whether a directory above the file may have been moved. A later new entry in it hides the move."""
-    return any(step.parent.stat().st_mtime_ns > since_ns for step, _ in _touched(Path(outer_file(path)), since_ns))
+    touched = _touched(Path(outer_file(path)), since_ns)
+    return any(step.parent.stat().st_mtime_ns > since_ns for step, _ in touched)
 
 
 def _touched(path: Path, since_ns: int) -> Iterator[tuple[Path, os.stat_result]]:
@@ -109,9 +112,8 @@ def _was_moved(directory: Path, status: os.stat_result, since_ns: int) -> bool:
 def _is_overlay(device: int) -> bool:
     """Return whether a device is a container's overlay. There, the first write below a directory looks like a move."""
     number = f" {os.major(device)}:{os.minor(device)} ".encode()
-    return any(
-        number in line and b" - overlay " in line for line in Path("/proc/self/mountinfo").read_bytes().splitlines()
-    )
+    mounts = Path("/proc/self/mountinfo").read_bytes().splitlines()
+    return any(number in line and b" - overlay " in line for line in mounts)
 
 
 IMPORT_TIMES: Final = ImportTimes()

@@ -76,7 +76,8 @@ class Distributions:
         return self._installed[directory]
 
     def _read(self, path: str) -> Distribution:
-        name, version, *_ = *os.path.basename(path).rpartition(".")[0].split("-"), ""
+        stem = os.path.basename(path).rpartition(".")[0]
+        name, version, *_ = [*stem.split("-"), ""]  # the version may be missing
         listed = _RECORDED_PACKAGE.findall("\n" + self._text(path, "RECORD"))
         packages = set(listed or self._text(path, "top_level.txt").split()) - {"__pycache__"}
         return Distribution(_normalized(name), version.lower(), frozenset(packages or [_normalized(name)]), path)

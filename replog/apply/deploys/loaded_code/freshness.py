@@ -39,8 +39,10 @@ def doubts_about(survey: Survey, reader: FileReader) -> Iterator[str]:
     """Yield each reason why the files of ``survey`` may differ from the code that runs, with its remedy."""
     changes = ChangeCheck()
     for name, module in sys.modules.copy().items():
+        if module is None:
+            continue
         top = name.partition(".")[0]
-        if module is not None and (top in survey.packages or (name in survey.reached and survey.is_own(top))):
+        if top in survey.packages or (name in survey.reached and survey.is_own(top)):
             yield from _module_doubts(survey, reader, changes, name, module)
     for file in survey.all_files():
         if file.is_own and file.module in survey.reached and file.module not in sys.modules:
@@ -92,7 +94,9 @@ def _module_doubts(
     if running and running == code_of(file.path, reader.read(file.path) or b""):
         return
     if changes.has_changed(file.path, since_ns):
-        advice = f"{_RESTART} and any that it was forked from" + (", or import replog first" * (name in EARLY_MODULES))
+        advice = f"{_RESTART} and any that it was forked from"
+        if name in EARLY_MODULES:
+            advice += ", or import replog first"
         yield f"{shown_path(file.path)} may have changed after it was imported; {advice}"
 
     if file.is_own and name in survey.reached and file.content is not None:
@@ -112,7 +116,8 @@ def _uncovered_doubts(survey: Survey, name: str, namespace: dict[str, Any], path
     """Yield the doubts about a loaded module whose file the survey did not find. Libraries generate many of those."""
     is_own = survey.is_own(name.partition(".")[0])
     real_name = str(namespace.get("__name__"))
-    is_alias = real_name != name and (name not in survey.reached or real_name.partition(".")[0] in survey.packages)
+    real_package = real_name.partition(".")[0]
+    is_alias = real_name != name and (name not in survey.reached or real_package in survey.packages)
     if path is None:
         if is_own and name in survey.reached and "__path__" not in namespace:
             yield f"the module {name:.100} has no file; set code_fingerprint"
@@ -128,9 +133,11 @@ def _cache_doubts(file: CodeFile, reader: FileReader, code: CodeType | None = No
         return
     path = importlib.util.cache_from_source(file.path)
     cached = reader.read(path) or b""
-    flags, key = int.from_bytes(cached[4:8], "little"), cached[8:16]  # PEP 552
+    flags = int.from_bytes(cached[4:8], "little")  # PEP 552
+    key = cached[8:16]
     _, size, modified_ns, _ = file.stamp
-    expected = b"".join((number % 2**32).to_bytes(4, "little") for number in (modified_ns // 10**9, size))
+    modified_s = modified_ns // 10**9
+    expected = b"".join((number % 2**32).to_bytes(4, "little") for number in (modified_s, size))
     is_accepted = flags == 0b01 or key == (importlib.util.source_hash(file.content) if flags else expected)
     if is_accepted and (used := code_of(path, cached)) and used != (code or code_of(file.path, file.content)):
         yield f"{shown_path(path)} is stale; delete it and {_RESTART}"

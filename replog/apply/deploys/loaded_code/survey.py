@@ -171,12 +171,10 @@ def _locations(name: str) -> list[tuple[str, bool]]:
     if name not in sys.modules:
         with suppress(ImportError, ValueError):
             # For a standard name, other finders have side effects: asked for ``distutils``, one imports setuptools.
-            if (
-                spec := PathFinder.find_spec(name)
-                if name in sys.stdlib_module_names
-                else importlib.util.find_spec(name)
-            ):
-                directories, file = spec.submodule_search_locations, spec.origin if spec.has_location else None
+            spec = PathFinder.find_spec(name) if name in sys.stdlib_module_names else importlib.util.find_spec(name)
+            if spec:
+                directories = spec.submodule_search_locations
+                file = spec.origin if spec.has_location else None
     if isinstance(directories, Iterable) and directories:
         return [(os.path.abspath(directory), True) for directory in directories]
     return [(os.path.abspath(file), False)] if isinstance(file, str) and not file.startswith("<") else []

@@ -71,11 +71,16 @@ def parse_ballot(text: str) -> Ballot:
     """Parse the output of ``str(ballot)``. Raise ``ValueError`` for any other text."""
     version, slash, number = text.rpartition("/")
     round_, _, node = number.partition(".n")
-    digits = (version.removeprefix("v") if slash else "1", round_, node)
-    is_whole = all(one.isascii() and one.isdigit() and len(one) < 20 for one in digits)
+    version_digits = version.removeprefix("v") if slash else "1"
+    is_whole = all(_is_number(one, digits_max=19) for one in (version_digits, round_, node))
     if not is_whole or version.startswith("v") != bool(slash):
         raise ValueError(f"{text!r} is not a ballot; write it like 17.n1 or v3/17.n1")
-    return Ballot((int(digits[0]) - 1) * ERA_ROUNDS + int(round_), NodeId(int(node)))
+    era_start = (int(version_digits) - 1) * ERA_ROUNDS
+    return Ballot(era_start + int(round_), NodeId(int(node)))
+
+
+def _is_number(text: str, *, digits_max: int) -> bool:
+    return text.isascii() and text.isdigit() and len(text) <= digits_max
 
 
 def node_name(node: NodeId) -> str:
@@ -86,7 +91,7 @@ def node_name(node: NodeId) -> str:
 def parse_node(text: str) -> NodeId:
     """Parse a node name such as ``n3`` or ``3``. Raise ``ValueError`` for any other text."""
     digits = text.strip().removeprefix("n")
-    is_number = digits.isascii() and digits.isdigit() and len(digits) <= len(str(NODE_MAX))
+    is_number = _is_number(digits, digits_max=len(str(NODE_MAX)))
     if not is_number or not 0 < int(digits) < NODE_MAX:  # leave room for the next unused id
         raise ValueError(f"{text!r:.100} is not a node id; write n1, n2, ...")
     return NodeId(int(digits))

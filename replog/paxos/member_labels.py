@@ -24,7 +24,8 @@ LABEL_CHARACTERS_MAX: Final = 63
 
 def is_label(text: str) -> bool:
     """Return whether ``text`` is a valid label. A node id such as ``n1`` is not."""
-    is_word = text.isascii() and text[:1].isalnum() and text.replace("-", "").replace("_", "").isalnum()
+    without_separators = text.replace("-", "").replace("_", "")
+    is_word = text.isascii() and text[:1].isalnum() and without_separators.isalnum()
     return is_word and len(text) <= LABEL_CHARACTERS_MAX and not text.removeprefix("n").isdigit()
 
 

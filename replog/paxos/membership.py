@@ -58,7 +58,7 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
             raise ValueError(f"membership version must be at least 1, not {self.version}")
         if not self.voters:
             raise ValueError("a membership needs at least one voter")
-        if list(self.voters) != sorted(set(self.voters)) or list(self.learners) != sorted(set(self.learners)):
+        if not _is_strictly_ascending(self.voters) or not _is_strictly_ascending(self.learners):
             raise ValueError(
                 f"voters {self.voters} and learners {self.learners} must each be ascending and distinct node ids"
             )
@@ -72,7 +72,7 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
 
     def _check_described(self) -> None:
         nodes = [member.node for member in self.described]
-        if nodes != sorted(set(nodes)) or not set(nodes) <= set(self.members):
+        if not _is_strictly_ascending(nodes) or not set(nodes) <= set(self.members):
             raise ValueError(
                 f"invalid membership: the node ids in `described`, {nodes}, must be distinct members in ascending order"
             )
@@ -149,6 +149,10 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
         return missing <= 0
 
 
+def _is_strictly_ascending(nodes: Collection[NodeId]) -> bool:
+    return list(nodes) == sorted(set(nodes))
+
+
 def merge_member_info(
     current: Iterable[Member], updates: Iterable[Member], members: Collection[NodeId]
 ) -> tuple[Member, ...]:
@@ -162,7 +166,8 @@ def merge_member_info(
             member.incarnation or known.incarnation,
             member.is_witness or known.is_witness,
         )
-    return tuple(found[node] for node in sorted(found) if node in members and found[node] != Member(node))
+    records = [found[node] for node in sorted(found) if node in members]
+    return tuple(record for record in records if record != Member(record.node))  # an empty record says nothing
 
 
 def newest(known: Membership, other: Membership | None) -> Membership:

@@ -81,7 +81,11 @@ def stamp_of(data: bytes) -> int:
     """Return the ``time_ms`` of an encoded batch without decoding it, or 0 for any other value."""
     if len(data) < 3 or data[1] != 1:
         return 0
-    return data[2] if data[2] < 0x80 else int.from_bytes(data[3 : 3 + _INTEGER_BYTES.get(data[2], 0)], "big")
+    marker = data[2]
+    if marker < 0x80:  # MessagePack stores a small integer in the marker itself
+        return marker
+    end = 3 + _INTEGER_BYTES.get(marker, 0)
+    return int.from_bytes(data[3:end], "big")
 
 
 def genesis_of(value: bytes) -> bytes:

@@ -102,7 +102,8 @@ class CatchUpResponder:
     def on_slots_read(self, peer: Peer, slots: Sequence[AcceptedSlot]) -> None:
         """Send a peer the slots that were read for it; ``slots`` is empty if none was readable."""
         assert not slots or slots[-1].slot <= self._local_state.chosen_through, slots[-1]  # P8
-        peer.has_pending_read, window = False, peer.window
+        peer.has_pending_read = False
+        window = peer.window
         if window is None or window.snapshot is not None:
             return
         if not slots:

@@ -116,8 +116,10 @@ class FailureDetector:
         A follower waits for the proposer of ``promise`` while values keep arriving from it, or while a leader's own
         heartbeat says that a quorum follows it. A candidate waits for the voters that still have to promise.
         """
-        has_accepted, self._accepted_through = accepted_through > self._accepted_through, accepted_through
-        is_busy, self._had_accepted = has_accepted and self._had_accepted, has_accepted
+        has_accepted = accepted_through > self._accepted_through
+        self._accepted_through = accepted_through
+        is_busy = has_accepted and self._had_accepted
+        self._had_accepted = has_accepted
         rounds_max = _ROUNDS_MAX
         if is_candidate:
             is_coming = self._is_quorum_coming(promise)

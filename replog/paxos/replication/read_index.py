@@ -115,7 +115,9 @@ class ReadIndex:
     def refuse_all(self) -> None:
         """Refuse all pending reads, because this node is no longer the leader."""
         self._outbox.reads_refused += self._rounds.clear()
-        self._followers_waiting, self.is_waiting, self.due_s = {}, False, math.inf
+        self._followers_waiting = {}
+        self.is_waiting = False
+        self.due_s = math.inf
 
     def _ask(self, voters: Collection[NodeId]) -> None:
         confirm = Confirm(self._ballot, self._rounds.number, self._local_state.is_watched)

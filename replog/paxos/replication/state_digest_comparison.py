@@ -129,10 +129,10 @@ class StateDigestComparison:
         found = self.contradiction
         if found is not None and found != self._told:
             differences = {node: self._difference(self._peers[node]) for node in found.against}
-            said = [
-                f"{node_name(node)} {theirs.hex()}{f' at slot {slot}' * (slot != found.slot)}"
-                for node, (slot, _, theirs) in differences.items()
-            ]
+            said = []
+            for node, (slot, _, theirs) in differences.items():
+                where = "" if slot == found.slot else f" at slot {slot}"
+                said.append(f"{node_name(node)} {theirs.hex()}{where}")
             _, own, _ = min(differences.values())
             self._outbox.notice(NoticeKind.STATE_CONTRADICTED, slot=found.slot, digest=own.hex(), against=said)
         self._told = found

@@ -46,7 +46,9 @@ class LinkQuality:
         return self._losing_periods >= 2 and max(self.round_trips_s) >= _QUEUED_S
 
     def on_reply(self, reply: HeartbeatReply, round_heard: int, round_trip_s: float) -> None:
-        self.answered_round, self.heard_round, self.reaches = reply.round, round_heard, reply.reaches
+        self.answered_round = reply.round
+        self.heard_round = round_heard
+        self.reaches = reply.reaches
         self.round_trips_s.append(round_trip_s)
         self.shortest_s = min(self.shortest_s, round_trip_s)
 

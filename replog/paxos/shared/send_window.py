@@ -116,4 +116,6 @@ class SendWindow:
         self._unloaded_s = min(self._unloaded_s, link.distance_s)
         round_trip_s = max(link.round_trips_s[-1], (heartbeat_round - link.answered_round - 1) * interval_s)
         queued_s = round_trip_s - self._unloaded_s
-        return 1.0 if queued_s < target_s / 4 else max(-0.5, (target_s - queued_s) / (round_trip_s + target_s))
+        if queued_s < target_s / 4:
+            return 1.0
+        return max(-0.5, (target_s - queued_s) / (round_trip_s + target_s))

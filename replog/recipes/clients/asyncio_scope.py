@@ -46,11 +46,15 @@ class AsyncioScope:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool:
-        self._is_left, self._barrier.shield = True, self._is_cancelled
+        self._is_left = True
+        self._barrier.shield = self._is_cancelled
         return asyncio.current_task() is self._task and self._unwind(error)
 
     def _push(self) -> None:
-        self._scope, self._barrier = anyio.CancelScope().__enter__(), anyio.CancelScope().__enter__()
+        scope = anyio.CancelScope().__enter__()
+        barrier = anyio.CancelScope().__enter__()
+        self._scope = scope
+        self._barrier = barrier
         self._stack.append(self)
         if self._is_cancelled:
             self._scope.cancel()

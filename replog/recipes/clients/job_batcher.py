@@ -159,7 +159,8 @@ class JobBatcher:
             self._waiting[call] = None
         while True:
             with self._lock:
-                now_s, is_unsent = self._now_s(), call in self._waiting
+                now_s = self._now_s()
+                is_unsent = call in self._waiting
                 if call.has_ended:
                     return False
                 if now_s >= until_s:
@@ -174,7 +175,8 @@ class JobBatcher:
                     self._collector = call
                     self._add_sender(call.kind, call)
                     return True
-                call.flag, wake_at_s = Stop(), min(until_s, self._quarantine_until_s or math.inf)
+                call.flag = Stop()
+                wake_at_s = min(until_s, self._quarantine_until_s or math.inf)
             yield Wait(call.flag, wake_at_s)
 
     def _may_send(self, call: JobCall, sender: JobCall | None = None) -> bool:
@@ -220,7 +222,8 @@ class JobBatcher:
         """Send the calls as one command, and set the ``outcome`` of each."""
         method = method_of(self._queue.finish_and_take)
         since = batch[0].result_since
-        asking, finishing = [one for one in batch if not one.finished], [one for one in batch if one.finished]
+        asking = [one for one in batch if not one.finished]
+        finishing = [one for one in batch if one.finished]
         idle, ahead = ([(taker, one.worker) for one in some for taker in one.takers] for some in (asking, finishing))
         results = [one.result for one in finishing] if since else []
         finished = [one.finished for one in finishing]

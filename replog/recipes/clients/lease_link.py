@@ -29,7 +29,8 @@ class Link:
             self._driver = SandboxTaskDriver(sandbox) if isinstance(client, Client) else SandboxThreadDriver(sandbox)
         else:
             self._driver = TaskDriver(client) if isinstance(client, Client) else ThreadDriver(client)
-        self.now_s, self.give_back_at = self._driver.now_s, self._driver.give_back_at
+        self.now_s = self._driver.now_s
+        self.give_back_at = self._driver.give_back_at
         self._client = client
         self._is_sandbox = sandbox is not None
 

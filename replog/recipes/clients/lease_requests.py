@@ -327,8 +327,10 @@ class JobRequests:
         takers, self._takers_ahead = self._takers_ahead, []
         self._is_exchanging = bool(takers) and outcome is Outcome.FINISHED
         if self._is_exchanging:
-            self._taken_ahead, options = dict.fromkeys(takers), self._result_options()
-            options |= {"result": self._result} if options else {}
+            options = self._result_options()
+            self._taken_ahead = dict.fromkeys(takers)
+            if options:
+                options["result"] = self._result
             job = self.grant
             encode = partial(_encode, self._queue.exchange, job.id, job.attempt, takers, self._worker.name, **options)
             return self._batched(encode, takers, job)
@@ -401,7 +403,9 @@ def grant_of(queue: QueueInterface, reply: bytes) -> Grant | None:
         _decode(queue.take, reply)
     job = unpack(reply)[1]
     version = queue.row_version
-    return None if job is None else Grant(job["id"], job["attempt"], LeasePeriod(queue.lease), pack((version, job)))
+    if job is None:
+        return None
+    return Grant(job["id"], job["attempt"], LeasePeriod(queue.lease), pack((version, job)))
 
 
 def _granted(term: LeasePeriod) -> Granted:

@@ -117,7 +117,8 @@ class SandboxThreadDriver(ThreadDriver):
 
     def __init__(self, sandbox: Any) -> None:
         self._books = _Bookkeeping(sandbox)
-        self.now_s, self.give_back_at = self._books.now_s, self._books.give_back_at  # type: ignore[method-assign]
+        self.now_s = self._books.now_s  # type: ignore[method-assign]
+        self.give_back_at = self._books.give_back_at  # type: ignore[method-assign]
         self._until_s = math.inf
 
     def acquire(self, machine: LeaseMachine, timeout_s: float = math.inf, stop: Stop | None = None) -> bool:
@@ -152,7 +153,8 @@ class SandboxTaskDriver(TaskDriver):
 
     def __init__(self, sandbox: Any) -> None:
         self._books = _Bookkeeping(sandbox)
-        self.now_s, self.give_back_at = self._books.now_s, self._books.give_back_at  # type: ignore[method-assign]
+        self.now_s = self._books.now_s  # type: ignore[method-assign]
+        self.give_back_at = self._books.give_back_at  # type: ignore[method-assign]
 
     async def acquire(self, machine: LeaseMachine, timeout_s: float = math.inf, stop: Stop | None = None) -> bool:
         books = self._books

@@ -71,7 +71,8 @@ class ThreadDriver:
                 if not stop.is_set:
                     machine.lose()
 
-        stop, timer = Stop(), _Timer(machine.renew_at_s, renew)
+        stop = Stop()
+        timer = _Timer(machine.renew_at_s, renew)
         try:
             _timers.add(timer)
             yield

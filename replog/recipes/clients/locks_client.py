@@ -94,7 +94,8 @@ class Lease:
             message = f"the lock {self._name!r} was not acquired within {self._timeout_s:g} seconds"
             cause = self._machine.last_error
             raise TimeoutError(f"{message}; the last request failed: {cause}" if cause else message) from cause
-        self.token, self._block = self._requests.token, self._held(renewing)
+        self.token = self._requests.token
+        self._block = self._held(renewing)
         self._block.__enter__()
         return self
 

@@ -82,7 +82,8 @@ class Deliveries(Generic[T, R]):
         withdraw = partial(machine.end, Outcome.UNUSED)
         delivery: Delivery[T, R] = Delivery(requests.subject, self._link, requests, machine, withdraw)
         if self._ahead_count:
-            self._is_between_jobs, delivery._reporting = True, partial(self._taking_ahead, requests)
+            self._is_between_jobs = True
+            delivery._reporting = partial(self._taking_ahead, requests)
         return delivery
 
     def _next_lease(self) -> JobLease | None:

@@ -48,7 +48,12 @@ class _Field(NamedTuple):
             raise ValueError(f"the {self.title} must be *, a value, a range or a step such as */5, not {item!r}")
         start, end, step = match.groups()
         first = self.number(start) if start else self.first
-        last = self.number(end) if end else self.last if step or not start else first
+        if end:
+            last = self.number(end)
+        elif start and not step:  # a single value
+            last = first
+        else:
+            last = self.last
         if end == "SUN" and first:
             last = 7
         if first > last:

@@ -31,7 +31,9 @@ def run_isolated(call: Callable[[], object], method: str, **arguments: object) -
     """
     frame = current_frame("a recipe")
     outer_loans, frame.loans = frame.loans, {}  # the calling command may still store the rows that it has changed
-    outer_refusal, outer_rows, frame.refused_write = frame.refused_write, frame.upgraded_rows, ""
+    outer_refusal = frame.refused_write
+    outer_rows = frame.upgraded_rows
+    frame.refused_write = ""
     frame.upgraded_rows = outer_rows.copy() if outer_rows else None
     try:
         with savepoint():

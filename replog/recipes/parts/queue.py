@@ -695,7 +695,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         self, taker: str, worker: str, *, is_new: bool = False, first: Job[T] | None = None, is_ahead: bool = False
     ) -> Grant | None:
         """Lease a job like ``_take``. A caller whose taker is new may pass the ``first`` ready job."""
-        worker, since_ms = worker[:WORKER_LENGTH_MAX], _time_ms() if is_ahead else 0
+        worker = worker[:WORKER_LENGTH_MAX]
+        since_ms = _time_ms() if is_ahead else 0
         if type(self).take is not Queue.take:  # a subclass decides what its workers get
             if job := self.take(taker):
                 job = self._jobs[job.id]
@@ -805,7 +806,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         if not frame.request or shape is self._replog_result_shape():
             return pack(shape.unstructure(result))
         # What the worker has sent comes first, because ``down`` may not restore it.
-        sent, newest = decode_request(frame.request).arguments.get("result"), self._replog_result_shape()
+        sent = decode_request(frame.request).arguments.get("result")
+        newest = self._replog_result_shape()
         if sent is not None and reads_back(newest, result, lambda: shape.structure(sent)):
             return pack(sent)
         encoded = pack(shape.unstructure(result))
@@ -817,8 +819,13 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         """Raise ``TypeError`` if the handler called ``name`` has the wrong parameters."""
         has_result = handler.event == "on_done" and self._replog_result_shape() is not NONE
         if not (handler.accepts(1) or (has_result and handler.accepts(2))):
-            hint = "; to get a result, declare its type: Queue[Value, Result]" * (handler.event == "on_done")
-            raise TypeError(f"{name} must take (self, job{', result)' if has_result else ')' + hint}")
+            if has_result:
+                expected = "(self, job, result)"
+            elif handler.event == "on_done":
+                expected = "(self, job); to get a result, declare its type: Queue[Value, Result]"
+            else:
+                expected = "(self, job)"
+            raise TypeError(f"{name} must take {expected}")
 
     def _replog_takes_result(self, handler: Handler) -> bool:
         return handler.event == "on_done" and self._replog_result_shape() is not NONE and handler.accepts(2)
@@ -1043,7 +1050,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     def _backoff_of(self, job: Job[T]) -> timedelta:
         unit = timedelta.resolution  # count microseconds, because the product can exceed the range of timedelta
-        return min(self._backoff // unit * (1 << min(job.failures, 64)), self._backoff_max // unit) * unit
+        doubled_us = self._backoff // unit * (1 << min(job.failures, 64))
+        return min(doubled_us, self._backoff_max // unit) * unit
 
     def _count_failure(
         self, job: Job[T], error: str, delay: timedelta | None, *, may_retry: bool = True, **changes: Any

@@ -14,7 +14,7 @@ def _running_modules() -> dict[str, object]:
     try:
         raise RuntimeError
     except RuntimeError as error:  # ``inspect.currentframe`` takes too long to import
-        frame = error.__traceback__ and error.__traceback__.tb_frame
+        frame = None if error.__traceback__ is None else error.__traceback__.tb_frame
     running: dict[str, object] = {}
     while frame is not None:
         if frame.f_code.co_name == "<module>":

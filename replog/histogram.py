@@ -64,7 +64,8 @@ class Histogram:
 
     def add(self, value: int) -> None:
         """Record one non-negative value."""
-        self._counts[_BUCKET_OF[value] if value < _LISTED else min(_bucket(value), BUCKETS - 1)] += 1
+        bucket = _BUCKET_OF[value] if value < _LISTED else min(_bucket(value), BUCKETS - 1)
+        self._counts[bucket] += 1
         self.total += value
 
     def quantiles(self) -> Quantiles:

@@ -110,7 +110,8 @@ class _Observed(MachineWrapper):
             self.reported.append((reported, reported.__traceback__))
             self.failed_timers.setdefault(method, reported)
         if not command.session and any(one and one.at_ms <= command.time_ms for one in state.timer_writes.values()):
-            self.chained, self.last_chained = self.chained + 1, command.payload
+            self.chained += 1
+            self.last_chained = command.payload
         return reply
 
     def check_state(self, view: StateView, description: bytes | None) -> bytes | None:
@@ -314,7 +315,8 @@ class Sandbox(blocking.Client):
             duration: How far log time moves during the block. Whenever the workers are idle, it moves to the next
                 timer, so delayed jobs and retries run at their own times.
         """
-        end_ms, activity = self._end_of(duration), self._activity
+        end_ms = self._end_of(duration)
+        activity = self._activity
 
         def move_on() -> bool:
             due_ms = self._applier.next_timer_ms
@@ -550,7 +552,9 @@ class Sandbox(blocking.Client):
 
     def _failure(self, session: int, offset: int) -> BaseException | None:
         error, traceback = self._observed.failures.get((session, offset), (None, None))
-        return error and error.with_traceback(traceback)
+        if error:
+            error = error.with_traceback(traceback)
+        return error
 
     def _check_invariants(self) -> None:
         if found := self._applier.violations():

@@ -139,7 +139,8 @@ class LineSplitter:
             self._head += chunk
             if chunk and not self._has_first_line(self._head):
                 return
-            pending, self._head = bytes(self._head), None
+            pending = bytes(self._head)
+            self._head = None
             self._detect(pending)
         for start in range(0, len(pending), READ_CHUNK_BYTES):
             yield from self._batches(pending[start : start + READ_CHUNK_BYTES], is_last=False)
@@ -153,7 +154,8 @@ class LineSplitter:
         if len(block) > self._line_bytes_max:
             long_at = next((at for at, line in enumerate(lines) if self._is_too_long(line)), None)
         yield from self._without_blank_end(lines[:long_at])
-        if long_at is not None or len(self._partial) > self._line_bytes_max + len(codecs.BOM_UTF8 + b"\r"):
+        partial_bytes_max = self._line_bytes_max + len(codecs.BOM_UTF8 + b"\r")
+        if long_at is not None or len(self._partial) > partial_bytes_max:
             raise TextError(
                 f"line {self._line_count + 1:,} of {self.name} is longer than the limit of {self._line_bytes_max:,} "
                 "bytes; check that it is the right file, and that it has line breaks."
@@ -251,7 +253,8 @@ class LineSplitter:
         if end:
             yield lines[:end]
         for line, run in groupby(lines[end:]):
-            earlier = self._blank_runs.pop()[1] if self._blank_runs and self._blank_runs[-1][0] == line else 0
+            continues_last_run = bool(self._blank_runs) and self._blank_runs[-1][0] == line
+            earlier = self._blank_runs.pop()[1] if continues_last_run else 0
             self._blank_runs.append((line, earlier + len(list(run))))
 
 

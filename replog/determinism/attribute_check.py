@@ -102,7 +102,8 @@ def _outline(root: object, machine: StateMachine) -> list[object]:
     outline: list[object] = []
     objects: list[Any] = [root]
     for value in objects:
-        cls, limit = type(value), OBJECTS_MAX - len(objects)
+        cls = type(value)
+        limit = OBJECTS_MAX - len(objects)
         if type(cls) is type and cls in _SCALARS:
             outline.append(str(value) if cls is Decimal else value)  # comparing a signalling NaN would raise
         elif value is machine or issubclass(cls, enum.Enum):

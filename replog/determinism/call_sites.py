@@ -62,8 +62,11 @@ def call_site(stack: Sequence[FrameType], source: Source) -> CallSite | None:
     own = _application_frame(frames)
     if own is None:
         return None
-    called, callers = frames[: frames.index(own)], stack[frames.index(own) :]
-    if any(map(_is_harmless, called)) or any(_is_harmless(frame) and not _is_decorator(frame) for frame in callers):
+    called = frames[: frames.index(own)]
+    callers = stack[frames.index(own) :]
+    if any(map(_is_harmless, called)):
+        return None
+    if any(_is_harmless(frame) and not _is_decorator(frame) for frame in callers):
         return None
     is_zone_file = any(_package(frame) == "zoneinfo" for frame in called)
     if is_zone_file:

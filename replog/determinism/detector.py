@@ -115,7 +115,8 @@ class Detector:
             set_limit(limit + 1)  # for this frame
             try:
                 if sys.getprofile() is None:
-                    self._step, self._calls_left = step, self._calls_max
+                    self._step = step
+                    self._calls_left = self._calls_max
                     self._unseeded.clear()
                     try:
                         sys.setprofile(hook)

@@ -28,7 +28,9 @@ class BudgetExceeded(BaseException):
 
 def run_with_line_budget(function: Callable[..., _T], *arguments: Any) -> _T:
     """Call a function, and raise ``BudgetExceeded`` in it if it runs too long. An import is never interrupted."""
-    left, entry, previous = _EVENTS_MAX, inspect.currentframe(), sys.gettrace()
+    left = _EVENTS_MAX
+    entry = inspect.currentframe()
+    previous = sys.gettrace()
 
     def on_call(frame: FrameType, _event: str, _argument: object) -> Any:
         nonlocal left

@@ -137,7 +137,8 @@ MODEL_CONSTRUCTORS: Final = frozenset(
 
 def built_in_source(function: BuiltinFunctionType, caller: FrameType) -> Source | None:
     """Return the source that ``caller`` uses by calling this C function, if any."""
-    by_owner, bound = BUILT_INS.get(function.__name__, {}), function.__self__
+    by_owner = BUILT_INS.get(function.__name__, {})
+    bound = function.__self__
     if issubclass(type(bound), ModuleType):
         owners = [vars(bound)["__name__"]]
     else:

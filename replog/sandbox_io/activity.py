@@ -88,7 +88,8 @@ class Activity:
         with self._listening(wake):
             await anyio.lowlevel.checkpoint()
             while not _locked(is_over):
-                is_settling, changes = is_worker and self.on_idle is not None, self._changes
+                is_settling = is_worker and self.on_idle is not None
+                changes = self._changes
                 if is_settling and _locked(self._is_idle):
                     await self._settle_if_quiet(changes)
                 with anyio.move_on_after(RECHECK_S if is_settling else math.inf):

@@ -80,13 +80,15 @@ class SandboxWatch(Watch[K_co, V_co]):
                 feed.close_snapshot(FIRST_PAGE)  # Ctrl-C may have interrupted an earlier call
                 while (page := feed.first_page(state.parts or state.prefix, through, sys.maxsize)) is None:
                     pass
-                state.slot, state.digest = page.position.slot, page.position.digest
+                state.slot = page.position.slot
+                state.digest = page.position.digest
                 state.batch = WatchChanges(0, page.rows, state.slot, state.digest, is_reset=True)
             elif found.position.slot == state.slot:
                 state.current_slot = state.slot
                 return False
             else:
-                state.slot, state.digest = found.position.slot, found.position.digest
+                state.slot = found.position.slot
+                state.digest = found.position.digest
                 if writes := feed.select(found.by_prefix.get(0, []), state.parts or state.prefix):
                     state.batch = WatchChanges(0, writes, state.slot, state.digest)
         return True
@@ -128,13 +130,16 @@ class BlockingSandboxWatch(blocking.Watch[K_co, V_co]):
         return self._watch.slot
 
     def _needs_batch(self, slot: int) -> bool:
-        watch, slot = self._watch, slot_checked(slot)
+        watch = self._watch
+        slot = slot_checked(slot)
         with watch._stepping():
             watch._activity.wait(lambda: watch._is_closed or watch._is_decided(slot))
         return watch._is_before(slot)
 
     def wait_for(self, slot: int, *, timeout: float | None = None) -> None:
-        watch, slot, caller = self._watch, slot_checked(slot), threading.current_thread()
+        watch = self._watch
+        slot = slot_checked(slot)
+        caller = threading.current_thread()
         end_s = time.monotonic() + (watch._timeout_s if timeout is None else timeout_checked(timeout))
         with watch._listening():
             watch._activity.wait(lambda: watch._is_closed or watch._has_applied(slot, caller), end_s)

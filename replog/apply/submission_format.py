@@ -241,7 +241,8 @@ class Certificate(ControlEntry, frozen=True, tag=14):
     """A log entry that declares the correct state digest after an earlier slot, and so confirms all results up to it.
 
     Attributes:
-        previous_digest: The digest of the certificate that this one extends. It is void unless that is the newest.
+        previous_digest: The digest in the digest certificate that this one extends. This one is void unless that is
+            the newest.
         code: The fingerprint of the nodes that computed the digest; empty if they had several.
         basis: A ``deploys.verified_results.Basis``.
     """

@@ -85,7 +85,7 @@ class RevealedRecord:
             self._write()
 
     def hold(self, through: Slot, chosen_through: Slot) -> Revealed:
-        """Promise to reveal no new result up to slot ``through`` without a certificate, and return the record.
+        """Promise to reveal no new result up to slot ``through`` without a digest certificate. Return the record.
 
         Args:
             chosen_through: The commit position of a leader that knows this node as a member.

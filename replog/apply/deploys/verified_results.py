@@ -1,4 +1,4 @@
-"""Decides which of a node's results are verified, from the certificates and guard entries in the log.
+"""Decides which of a node's results are verified, from the digest certificates and guard entries in the log.
 
 A result is *verified* if it is certain to stay true, whatever code the other nodes run. That is the case if the code in
 force computed it in an unguarded slot, or if a certificate covers it. docs/internals/safe-deploys.md has the rules
@@ -40,7 +40,7 @@ REPORTED_DIGESTS: Final = 16
 
 
 class Basis(enum.IntEnum):
-    """How many nodes agreed on a state digest that the leader logged as correct (a certificate)."""
+    """How many nodes agreed on a state digest that the leader logged as correct (a digest certificate)."""
 
     QUORUM = 0
     """A quorum of voters computed the digest."""
@@ -62,7 +62,7 @@ class CodeState(msgspec.Struct, array_like=True, frozen=True):
 
     Attributes:
         in_force: The fingerprint of the code in force. It is empty until the first leader names one.
-        is_guarded: Whether results wait for a certificate.
+        is_guarded: Whether results wait for a digest certificate.
         certified_slot, certified_digest, basis: The newest certificate.
     """
 
@@ -136,7 +136,7 @@ class VerifiedResults:
         self.state = None if stored is None else stored.state
         """None before cluster version 10. The object is replaced when it changes."""
         self.is_checking = self._needs_check()
-        """Whether the results of the next slot will need a certificate."""
+        """Whether the results of the next slot will need a digest certificate."""
         self.refutation: Refutation | None = None
         self.entries: list[VerificationEntry] = []
         """The entries of the current slot. They take effect when the slot ends."""
@@ -151,7 +151,7 @@ class VerifiedResults:
         can come later in the log, so a restarted node applies them again, although it has lost the older digests.
         """
         self._unverified: deque[Slot] = deque()
-        """The effective slots that need a certificate."""
+        """The effective slots that need a digest certificate."""
         self._foreign: deque[tuple[Slot, Slot]] = deque()
         """Those of them that were unguarded and written for other code, each with the effective slot before it."""
         self._departed: dict[NodeId, Slot] = {}

@@ -26,7 +26,7 @@ class LocalState:
         self.node = node
         self.incarnation = recovered.incarnation
         self._damaged_reason = recovered.damaged_reason
-        self._is_doubted = False
+        self._is_rollback_suspected = False
         self.awaited_peers: tuple[NodeId, ...] = ()
         """The peers that this node must ask whether it was reformatted before it votes (P9)."""
         self._follow(recovered.membership)
@@ -80,7 +80,7 @@ class LocalState:
 
     @property
     def _may_vote(self) -> bool:
-        is_trusted = not (self.abstain_reason or self._is_doubted or self.awaited_peers)
+        is_trusted = not (self.abstain_reason or self._is_rollback_suspected or self.awaited_peers)
         return self.node in self.membership.voters and is_trusted
 
     @property
@@ -99,7 +99,7 @@ class LocalState:
 
     def on_rollback_suspected(self, *, is_doubted: bool) -> None:
         """Suspend voting while this node's disk is suspected of a rollback, or resume when the suspicion ends (P9)."""
-        self._is_doubted = is_doubted
+        self._is_rollback_suspected = is_doubted
         self.is_voting = self._may_vote
 
     def on_peers_awaited(self, peers: Sequence[NodeId]) -> None:

@@ -5,8 +5,9 @@ the *sender*: it sends one command for all workers that wait, and hands out the 
 job and finishing one, so two workers that take turns never wait for each other. The longer the round trip, the more
 commands of a kind may be in flight, so a distant worker does not wait for another's round trip.
 
-Each worker still has its own lease and its own retries. If a batch is in doubt, or its sender is cancelled, each worker
-gets the error that its own command would have had. If the cluster refuses a batch, each sends its own command.
+Each worker still has its own lease and its own retries. If a batch's outcome is unknown, or its sender is cancelled,
+each worker gets the error that its own command would have had. If the cluster refuses a batch, each sends its own
+command.
 
 A node sends no heartbeat during a command, so the handlers of one batch must not take long. The batcher allows two at
 first, and more while the replies are quick, like TCP's slow start. The remaining jobs get their own commands.

@@ -47,8 +47,8 @@ GIVE_BACK_TIMEOUT_S: Final = 2.0
 WARN_AFTER_S: Final = 10.0
 """How long requests must fail before a warning is logged. A failover takes less."""
 WARN_EVERY_S: Final = 60.0
-_IN_DOUBT: Final = (OutcomeUnknown, SessionExpired)
-_TRANSIENT: Final = (Unavailable, Overloaded, StorageFull, *_IN_DOUBT)
+_UNKNOWN_OUTCOME: Final = (OutcomeUnknown, SessionExpired)
+_TRANSIENT: Final = (Unavailable, Overloaded, StorageFull, *_UNKNOWN_OUTCOME)
 
 
 class Send(NamedTuple):
@@ -405,7 +405,7 @@ class LeaseMachine:
             try:
                 reply = (yield Send(command, until_s)) if isinstance(command, bytes) else (yield from command(until_s))
             except ReplogError as error:
-                if not isinstance(error, _IN_DOUBT):
+                if not isinstance(error, _UNKNOWN_OUTCOME):
                     copies.count -= 1
                 if self._requests.falls_back(error):
                     continue
@@ -425,7 +425,7 @@ class LeaseMachine:
         """Log a failed request, unless a failover can explain it or a warning was logged recently."""
         now_s = self._now_s()
         if self._warn_at_s is None:
-            self._warn_at_s = now_s + (WARN_AFTER_S if isinstance(error, (Unavailable, *_IN_DOUBT)) else 0)
+            self._warn_at_s = now_s + (WARN_AFTER_S if isinstance(error, (Unavailable, *_UNKNOWN_OUTCOME)) else 0)
         if now_s >= self._warn_at_s:
             self._warn_at_s = now_s + WARN_EVERY_S
             self._has_warned = True

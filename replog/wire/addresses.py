@@ -48,7 +48,8 @@ def split_address(address: str) -> tuple[str, int]:
         if set(host.partition("%")[0]) <= _IPV6_CHARACTERS:
             raise ValueError(f"{address!r:.300}: write an IPv6 address in brackets, like [::1]:7101.")
         raise ValueError(f"{address!r:.300} is more than one host:port; separate them with commas, like a:7101,b:7101.")
-    is_number = port.isascii() and port.isdigit() and len(port) <= len(str(PORT_MAX))
+    digits_max = len(str(PORT_MAX))
+    is_number = port.isascii() and port.isdigit() and len(port) <= digits_max
     is_port = is_number and 0 < int(port) <= PORT_MAX
     if not host or not is_port:
         raise ValueError(f"{address!r:.300} is not host:port, like 127.0.0.1:7101; ports are 1 to {PORT_MAX}.")

@@ -39,9 +39,9 @@ def doubts_about(survey: Survey, reader: FileReader) -> Iterator[str]:
     """Yield each reason why the files of ``survey`` may differ from the code that runs, with its remedy."""
     changes = ChangeCheck()
     for name, module in sys.modules.copy().items():
+        top = name.partition(".")[0]
         if module is None:
             continue
-        top = name.partition(".")[0]
         if top in survey.packages or (name in survey.reached and survey.is_own(top)):
             yield from _module_doubts(survey, reader, changes, name, module)
     for file in survey.all_files():
@@ -82,8 +82,7 @@ def _module_doubts(
     survey: Survey, reader: FileReader, changes: ChangeCheck, name: str, module: object
 ) -> Iterator[str]:
     namespace = namespace_of(module)
-    origin = namespace.get("__file__")
-    path = os.path.abspath(origin) if isinstance(origin, str) and not origin.startswith("<") else None
+    path = _path_of(namespace)
     file = next((file for file in survey.files.get(name, ()) if file.path == path), None)
     if file is None:
         yield from _uncovered_doubts(survey, name, namespace, path)
@@ -110,6 +109,14 @@ def _module_doubts(
             is_same = _has_constants(namespace, code)
         if not is_same:
             yield f"{shown_path(file.path)} differs from the code in memory; {_RESTART_OR_SET}"
+
+
+def _path_of(namespace: dict[str, Any]) -> str | None:
+    """Return the absolute path of a module's file. None if it has no file, or a placeholder such as ``<stdin>``."""
+    origin = namespace.get("__file__")
+    if isinstance(origin, str) and not origin.startswith("<"):
+        return os.path.abspath(origin)
+    return None
 
 
 def _uncovered_doubts(survey: Survey, name: str, namespace: dict[str, Any], path: str | None) -> Iterator[str]:

@@ -27,6 +27,8 @@ READ_CHUNK_BYTES: Final = 65_536
 LINE_BYTES_MAX: Final = 2**20
 FILE_BYTES_MAX: Final = 16 * 2**20
 
+_LINE_OVERHEAD_BYTES: Final = len(codecs.BOM_UTF8 + b"\r")
+"""The bytes of an unfinished line that may turn out not to count towards its length."""
 _MARKS: Final = (
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # begins with the mark of UTF-16-LE, so it comes first
     (codecs.BOM_UTF32_BE, "utf-32-be"),
@@ -154,8 +156,7 @@ class LineSplitter:
         if len(block) > self._line_bytes_max:
             long_at = next((at for at, line in enumerate(lines) if self._is_too_long(line)), None)
         yield from self._without_blank_end(lines[:long_at])
-        partial_bytes_max = self._line_bytes_max + len(codecs.BOM_UTF8 + b"\r")
-        if long_at is not None or len(self._partial) > partial_bytes_max:
+        if long_at is not None or len(self._partial) > self._line_bytes_max + _LINE_OVERHEAD_BYTES:
             raise TextError(
                 f"line {self._line_count + 1:,} of {self.name} is longer than the limit of {self._line_bytes_max:,} "
                 "bytes; check that it is the right file, and that it has line breaks."

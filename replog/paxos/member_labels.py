@@ -24,8 +24,9 @@ LABEL_CHARACTERS_MAX: Final = 63
 
 def is_label(text: str) -> bool:
     """Return whether ``text`` is a valid label. A node id such as ``n1`` is not."""
-    without_separators = text.replace("-", "").replace("_", "")
-    is_word = text.isascii() and text[:1].isalnum() and without_separators.isalnum()
+    if not text.isascii() or not text[:1].isalnum():
+        return False
+    is_word = text.replace("-", "").replace("_", "").isalnum()
     return is_word and len(text) <= LABEL_CHARACTERS_MAX and not text.removeprefix("n").isdigit()
 
 

@@ -6,6 +6,7 @@ import ipaddress
 
 PORT_MAX = 2**16 - 1
 _WILDCARD_HOSTS = ("0.0.0.0", "::")
+_PORT_DIGITS_MAX = len(str(PORT_MAX))
 _IPV6_CHARACTERS = frozenset("0123456789abcdefABCDEF:.")
 
 
@@ -48,8 +49,7 @@ def split_address(address: str) -> tuple[str, int]:
         if set(host.partition("%")[0]) <= _IPV6_CHARACTERS:
             raise ValueError(f"{address!r:.300}: write an IPv6 address in brackets, like [::1]:7101.")
         raise ValueError(f"{address!r:.300} is more than one host:port; separate them with commas, like a:7101,b:7101.")
-    digits_max = len(str(PORT_MAX))
-    is_number = port.isascii() and port.isdigit() and len(port) <= digits_max
+    is_number = port.isascii() and port.isdigit() and len(port) <= _PORT_DIGITS_MAX
     is_port = is_number and 0 < int(port) <= PORT_MAX
     if not host or not is_port:
         raise ValueError(f"{address!r:.300} is not host:port, like 127.0.0.1:7101; ports are 1 to {PORT_MAX}.")

@@ -117,7 +117,7 @@ class SandboxThreadDriver(ThreadDriver):
 
     def __init__(self, sandbox: Any) -> None:
         self._books = _Bookkeeping(sandbox)
-        self.now_s = self._books.now_s  # type: ignore[method-assign]
+        self.now_s = self._books.now_s
         self.give_back_at = self._books.give_back_at  # type: ignore[method-assign]
         self._until_s = math.inf
 

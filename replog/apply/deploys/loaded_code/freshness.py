@@ -123,8 +123,8 @@ def _uncovered_doubts(survey: Survey, name: str, namespace: dict[str, Any], path
     """Yield the doubts about a loaded module whose file the survey did not find. Libraries generate many of those."""
     is_own = survey.is_own(name.partition(".")[0])
     real_name = str(namespace.get("__name__"))
-    real_package = real_name.partition(".")[0]
-    is_alias = real_name != name and (name not in survey.reached or real_package in survey.packages)
+    has_other_name = real_name != name
+    is_alias = has_other_name and (name not in survey.reached or real_name.partition(".")[0] in survey.packages)
     if path is None:
         if is_own and name in survey.reached and "__path__" not in namespace:
             yield f"the module {name:.100} has no file; set code_fingerprint"

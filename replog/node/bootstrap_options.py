@@ -119,7 +119,8 @@ class BootstrapOptions:
     @property
     def own_address(self) -> str:
         """This node's address, with the default applied. It is empty if there is no default."""
-        founders, own = self.founder_addresses, self.own_label
+        founders = self.founder_addresses
+        own = self.own_label
         if self.address or own in founders:
             return self.address or founders[own]
         suffixes = {at.removeprefix(label) if host_label(at) == label else "" for label, at in founders.items()}

@@ -16,7 +16,9 @@ class ChangeRetention:
     due_s = -math.inf
 
     def __init__(self, replica: Replica, position: NodePosition, options: NodeOptions) -> None:
-        self._replica, self._position, self._options = replica, position, options
+        self._replica = replica
+        self._position = position
+        self._options = options
         self._until_s = -math.inf
         self.is_retaining = False
 

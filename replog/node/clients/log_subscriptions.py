@@ -71,13 +71,15 @@ class LogSubscriptions:
         self._subscriptions.pop(link, None)
         self._behind.pop(link, None)
         if not self._subscriptions:
-            self.are_any, self._leaderless_since_s = False, None
+            self.are_any = False
+            self._leaderless_since_s = None
 
     def follow(self, caller: ConnectedClient, message: Follow, credit_max: int) -> None:
         """Start streaming the log to a client, or add flow-control credit to its existing subscription."""
         subscription = self._subscriptions.get(caller.link)
         if subscription is None:
-            first, credit = Slot(max(1, message.from_slot)), min(message.credit, credit_max)
+            first = Slot(max(1, message.from_slot))
+            credit = min(message.credit, credit_max)
             subscription = self._subscriptions[caller.link] = _Subscription(caller.tenant, first, credit)
             self.are_any = True
         else:
@@ -103,7 +105,8 @@ class LogSubscriptions:
             elif not (subscription.is_due or link.unsent_bytes):
                 subscription.is_due = True
                 due.put(subscription.tenant, link, TURN_COST)
-        is_more, fed_bytes = False, 0
+        is_more = False
+        fed_bytes = 0
         while due.count and fed_bytes < FED_A_TURN_BYTES:
             link = due.take()
             if (fed := self._subscriptions.get(link)) is None:

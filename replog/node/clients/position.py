@@ -54,7 +54,8 @@ class NodePosition:
 
         Either this node leads and can certify nothing, or its state is refuted and no other voter is able to lead.
         """
-        replica, is_refuted = self._replica, self.applier.refutation is not None
+        replica = self._replica
+        is_refuted = self.applier.refutation is not None
         return self.is_leading_a_halt or (is_refuted and replica.leader is None and not replica.has_fit_peer)
 
     @property

@@ -61,7 +61,9 @@ class _Outbox:
         """Remove and return the oldest messages, up to about ``REPLY_FRAME_BYTES``."""
         frame = self.messages
         if self.waiting_bytes <= REPLY_FRAME_BYTES:
-            self.messages, self.weights, self.waiting_bytes = [], [], 0
+            self.messages = []
+            self.weights = []
+            self.waiting_bytes = 0
             return frame
         count = frame_bytes = 0
         while frame_bytes < REPLY_FRAME_BYTES:
@@ -242,7 +244,8 @@ class Clients:
     def on_submit(self, link: ClientLink, message: Submit, submission: Submission, refusal: Refusal | None) -> None:
         """Remember which connection gets the reply to an accepted submission, or send ``refusal`` to the client."""
         if refusal is None:
-            routed, keys = self._routes.get(submission.key), self._keys.get(link)
+            routed = self._routes.get(submission.key)
+            keys = self._keys.get(link)
             if keys is not None and (routed is None or routed.number <= link.number):
                 self._routes[submission.key] = link
                 keys[submission.key] = session_of(submission)
@@ -261,7 +264,8 @@ class Clients:
 
     def on_outcomes(self, outcomes: Sequence[Outcome], timing: SlotTiming | None = None) -> None:
         """Send an applied slot's outcomes to the clients that are connected to this node, and skip the others."""
-        routes, timed = self._routes, self.timed
+        routes = self._routes
+        timed = self.timed
         if self.audit.proposed_repairs:
             self.audit.on_outcomes(outcomes)
         if not routes:

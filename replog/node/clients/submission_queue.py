@@ -139,4 +139,5 @@ class SubmissionQueue:
             cost = self._round_cost // 2 if is_long else self._round_cost + growth
             self._round_cost = min(max(cost, _ROUND_COST_MIN), _ROUND_COST_MAX)
             self._held_since_s = None
-        self._left, self._began_s = self._round_cost, now_s
+        self._left = self._round_cost
+        self._began_s = now_s

@@ -176,7 +176,8 @@ class Watchers:
         self._send = send
         self._send_now = send_now
         self._redirect = redirect
-        self._is_over, self._is_state_full = is_over, is_state_full
+        self._is_over = is_over
+        self._is_state_full = is_state_full
         self._by_link: dict[ClientLink, dict[int, _Watcher]] = {}
         self._in_phase: dict[_Phase, dict[_Watcher, None]] = {phase: {} for phase in _Phase}
         """The watchers in each phase, in order of arrival."""
@@ -346,7 +347,8 @@ class Watchers:
 
         Watches that arrived later need another linearizable read. Returns whether such a read was begun.
         """
-        unconfirmed, confirmation = self._in_phase[_Phase.UNCONFIRMED], self._confirmation
+        unconfirmed = self._in_phase[_Phase.UNCONFIRMED]
+        confirmation = self._confirmation
         if confirmation is not None:
             if confirmation.slot is None or confirmation.slot > through:
                 return False
@@ -378,7 +380,8 @@ class Watchers:
 
     def step(self, now_s: float) -> bool:
         """Answer the watchers' open requests, and return whether there is more to do immediately."""
-        through, is_state_full = self._position.verified_through, self._is_state_full()
+        through = self._position.verified_through
+        is_state_full = self._is_state_full()
         if not self._replica.is_leading:
             self.send_all_away()
             return False
@@ -432,7 +435,8 @@ class Watchers:
 
     def _next_round_s(self) -> float:
         """Return when the next round may begin. Each further command postpones it, up to a limit."""
-        commands, cost_s = self._position.applier.commands_applied - self._commands_at_round, self._round_cost_s
+        commands = self._position.applier.commands_applied - self._commands_at_round
+        cost_s = self._round_cost_s
         pause_s = cost_s * max(1, min(commands, PAUSE_FACTOR_MAX))
         return self._round_began_s + min(pause_s, max(PAUSE_MAX_S, 2 * cost_s))
 
@@ -459,7 +463,9 @@ class Watchers:
             for watcher in [watcher for watchers in group.by_prefix.values() for watcher in watchers]:
                 self._move(watcher, _Phase.SNAPSHOT_WANTED)
             return 0
-        position, count, bytes_end = found.position, found.scanned, self._turn_bytes + TURN_BYTES
+        position = found.position
+        count = found.scanned
+        bytes_end = self._turn_bytes + TURN_BYTES
         changed = [
             (watcher, writes)
             for at, writes in found.by_prefix.items()
@@ -552,7 +558,8 @@ class Watchers:
                 continue
             if is_spent:
                 return True
-            is_first, was_large = watcher.phase is _Phase.SNAPSHOT_WANTED, watcher.is_large
+            is_first = watcher.phase is _Phase.SNAPSHOT_WANTED
+            was_large = watcher.is_large
             page = self._begin_snapshot(watcher, now_s, may_open) if is_first else self._next_page(watcher)
             if page is not None:
                 if watcher.is_export and watcher in self._snapshot_deadlines:
@@ -569,7 +576,8 @@ class Watchers:
 
     def _begin_snapshot(self, watcher: _Watcher, now_s: float, may_open: bool) -> FeedPage | None:
         """Return a snapshot of one page, which needs no LMDB reader. Open any other snapshot, unless it must wait."""
-        applied_through, prefix = self._position.applied_through, watcher.parts or watcher.prefix
+        applied_through = self._position.applied_through
+        prefix = watcher.parts or watcher.prefix
         page = None
         if not watcher.is_large:
             page = self._feed.first_page(prefix, applied_through, self._options.watch_page_bytes)
@@ -587,7 +595,8 @@ class Watchers:
             self._snapshot_deadlines[watcher] = now_s + self._options.watch_snapshot_timeout_s
             self._move(watcher, _Phase.PAGE_WANTED)
         self.snapshots_begun += 1
-        watcher.is_large, watcher.is_first_page = False, True
+        watcher.is_large = False
+        watcher.is_first_page = True
         return page
 
     def _has_readers_for(self, watcher: _Watcher) -> bool:

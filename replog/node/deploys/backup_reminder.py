@@ -25,7 +25,8 @@ class BackupReminder:
 
     def follow(self, applier: ApplierPort, before: Versions) -> None:
         """Renew the request if necessary. ``before`` has the versions at the previous call."""
-        safe, versions = applier.safe, applier.versions
+        safe = applier.safe
+        versions = applier.versions
         has_ended = versions.oldest_machine > before.oldest_machine
         if has_ended or versions.migration is not None:
             is_asking = safe.lossy_down_at_ms > safe.backup_log_time_ms

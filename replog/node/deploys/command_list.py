@@ -47,7 +47,9 @@ class CommandList:
     """
 
     def __init__(self, replica: Replica, position: NodePosition, profiles: Mapping[NodeId, Profile]) -> None:
-        self._replica, self._position, self._profiles = replica, position, profiles
+        self._replica = replica
+        self._position = position
+        self._profiles = profiles
         self._table = position.applier.local_versions.commands
         self._hash = hash_of_commands(self._table)
         self._proposed: tuple[Ballot, ListCommands] | None = None
@@ -57,7 +59,8 @@ class CommandList:
 
     def follow(self) -> None:
         """Make ``step`` due if the list differs from this node's commands. Call this when the versions change."""
-        versions, is_witness = self._position.applier.versions, self._position.applier.is_stateless
+        versions = self._position.applier.versions
+        is_witness = self._position.applier.is_stateless
         has_list = versions.cluster >= COMMAND_LISTS and not is_witness
         self.due_s = -math.inf if has_list and versions.commands != self._table else math.inf
         if self.due_s == math.inf:
@@ -69,7 +72,9 @@ class CommandList:
         A candidate does so too, because it already accepts submissions. Its state may be out of date, so the entry
         states only what the profiles show, and ``apply`` works out the list.
         """
-        replica, applier, membership = self._replica, self._position.applier, self._replica.membership
+        replica = self._replica
+        applier = self._position.applier
+        membership = self._replica.membership
         listed = applier.versions.commands
         if replica.role is Role.FOLLOWING:
             return False

@@ -53,7 +53,8 @@ class ConversionHasher:
 
     def step(self, peers: Iterable[Profile]) -> bool:
         """Work for the peer that asks, or forget the work if none does. Return whether more can be done at once."""
-        asking, applier = (one for one in peers if one.wanted_sample), self._position.applier
+        asking = (one for one in peers if one.wanted_sample)
+        applier = self._position.applier
         leader = max(asking, key=lambda one: one.wanted_trial.slot if one.wanted_trial else 0, default=BASE_PROFILE)
         if (leader.wanted_sample, leader.wanted_trial) != (self.wanted, self._trial):
             applier.upkeep.end_trial(_TRIAL_NUMBER)
@@ -90,20 +91,26 @@ class ConversionComparison:
     """
 
     def __init__(self, trial: TrialId, version: int) -> None:
-        self.trial, self._version = trial, version
+        self.trial = trial
+        self._version = version
         self._results: dict[bytes, bytearray] = defaultdict(bytearray)
         """By the first two bytes of an input's hash: its other bytes, the result's hash, and the sender's number."""
-        self._senders, self._finished = {_LEADER: 0}, set[str]()
+        self._senders = {_LEADER: 0}
+        self._finished = set[str]()
         self.compared_pages: dict[str, int] = {}
         self.awaited: list[str] = []
-        self.count, self.problem, self.warning = 0, "", ""
+        self.count = 0
+        self.problem = ""
+        self.warning = ""
 
     def add(self, page: HashPage | TrialPage, name: str = _LEADER) -> None:
         """Compare a page with all earlier ones."""
-        sender, size = self._senders.setdefault(name, len(self._senders)), INPUT_HASH_BYTES + RESULT_HASH_BYTES
+        sender = self._senders.setdefault(name, len(self._senders))
+        size = INPUT_HASH_BYTES + RESULT_HASH_BYTES
         for end in range(size, len(page.hashes) + 1, size):
             pair = page.hashes[end - size : end]
-            bucket, rest = self._results[pair[:2]], pair[2:]
+            bucket = self._results[pair[:2]]
+            rest = pair[2:]
             if (at := bucket.find(rest[:-RESULT_HASH_BYTES])) < 0 or at % (len(rest) + 1):
                 bucket.extend([*rest, sender % 256])
             elif not bucket.startswith(rest, at):

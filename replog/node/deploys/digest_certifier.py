@@ -101,7 +101,10 @@ class DigestCertifier:
     """
 
     def __init__(self, replica: Replica, options: NodeOptions, code: str, send: Send, now_s: float) -> None:
-        self._replica, self._options, self._code, self._send = replica, options, code, send
+        self._replica = replica
+        self._options = options
+        self._code = code
+        self._send = send
         self.ballot = replica.promise
         self._patience_s = 2 * replica.options.election_timeout_s
         """How long a tie may last, and the least time for which a silent member counts as running."""
@@ -319,11 +322,15 @@ class DigestCertifier:
         A voter whose state was found wrong is expected to recover, so it still counts unless a reply is waiting
         (``is_urgent``).
         """
-        replica, membership = self._replica, self._replica.membership
+        replica = self._replica
+        membership = self._replica.membership
         chains: dict[NodeId, DigestChain] = {}
         records: dict[NodeId, Revealed] = {}
         codes = {replica.node: self._code}
-        running, stateless, is_complete, is_permanent = 1, 0, True, self._options.verify_always
+        running = 1
+        stateless = 0
+        is_complete = True
+        is_permanent = self._options.verify_always
         silence_s_max = self._patience_s + replica.failure_detector.pauses.extra_wait_s
         if applier.code_state is not None and applier.code_state.is_guarded:
             silence_s_max = max(silence_s_max, GUARDED_SILENCE_S)
@@ -359,7 +366,9 @@ class DigestCertifier:
 
     def _certify(self, census: _Census, applier: ApplierPort, base: Point, now_s: float, *, is_urgent: bool) -> None:
         """Queue a log entry that declares a state digest correct, if enough voters report it or the wait times out."""
-        replica, state, own = self._replica, applier.code_state, census.chains[self._replica.node]
+        replica = self._replica
+        state = applier.code_state
+        own = census.chains[self._replica.node]
         assert state is not None
         newest = self.newest_effective = max(own.digests, default=BEFORE_LOG)
         self.halt = None
@@ -370,7 +379,8 @@ class DigestCertifier:
             self._awaited_slot, self._wait = newest, _Wait(now_s)
         if census.needed is None or newest <= base.slot:
             return
-        found, basis = agreed(base, census.chains, replica.membership.voters, census.needed), Basis.FEWER
+        found = agreed(base, census.chains, replica.membership.voters, census.needed)
+        basis = Basis.FEWER
         if found is None and is_urgent and self._proposed is None:
             found, basis = self._decide_alone(census, state, base, self._wait.waited_s(now_s))
         if found is None:
@@ -393,7 +403,8 @@ class DigestCertifier:
         A digest from a trusted node, which ran the code in force, is preferred (V7). If there is none, the leader takes
         its own, as far as the members' records allow (V8).
         """
-        replica, chains = self._replica, census.chains
+        replica = self._replica
+        chains = census.chains
         if waited_s < self._patience_s:
             return None, Basis.FEWER
         has_waited_long = waited_s >= self._options.verify_wait_s
@@ -484,7 +495,8 @@ class DigestCertifier:
 
         Returns False if the core's queue is full.
         """
-        replica, is_due = self._replica, now_s >= self._send_at_s
+        replica = self._replica
+        is_due = now_s >= self._send_at_s
         if not (self._unsent and (is_due or replica.submissions_waiting)):
             return True
         while self._unsent:

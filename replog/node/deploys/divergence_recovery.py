@@ -33,7 +33,11 @@ class DivergenceRecovery:
     """
 
     def __init__(self, replica: Replica, options: NodeOptions, code: str, send: Send, log: EventLog) -> None:
-        self._replica, self._options, self._code, self._send, self._log = replica, options, code, send, log
+        self._replica = replica
+        self._options = options
+        self._code = code
+        self._send = send
+        self._log = log
         self.finding = ""
         """Where this node's results differed from the certified ones, while it is unready for that reason."""
         self.times_refuted = 0
@@ -59,7 +63,8 @@ class DivergenceRecovery:
         self._replica.discard_state(applier.applied_through)
         self._refutation = refutation
         if refutation.is_outdated:
-            versions, machine_max = applier.versions, applier.local_versions.machine_max
+            versions = applier.versions
+            machine_max = applier.local_versions.machine_max
             lacking = versions.newest_machine if versions.newest_machine > machine_max else versions.oldest_machine
             self._log.info("state_outdated", slot=refutation.first_slot, machine_version=lacking)
             self._fetch_at_s = now_s + self._replica.options.heartbeat_interval_s  # a peer's next flush may be needed
@@ -85,7 +90,9 @@ class DivergenceRecovery:
         self.finding = f"its code {self._code} computed other results than the cluster in {refutation.slots}"
         self._request = CompareRequest(applier.command_hashes(refutation.first_slot, refutation.last_slot))
         if self._request.hashes:
-            self._refuted, self._attempts, self._compare_at_s = applier, 0, now_s
+            self._refuted = applier
+            self._attempts = 0
+            self._compare_at_s = now_s
 
     def step(self, now_s: float, *, is_needed: bool, is_newer_state_known: bool) -> bool:
         """Ask the peers which command's result differs, or for a snapshot, if due. Return whether it asked for one.
@@ -108,7 +115,8 @@ class DivergenceRecovery:
         if self._refutation is not None and self._refutation.is_outdated:
             is_due = now_s >= self._fetch_at_s
             if is_due and not is_newer_state_known:
-                self._fetch_at_s, is_due = now_s + replica.options.heartbeat_interval_s, False
+                self._fetch_at_s = now_s + replica.options.heartbeat_interval_s
+                is_due = False
         else:
             is_due = self._fetch_at_s < math.inf and (now_s >= self._fetch_at_s or is_needed or replica.leader is None)
         if is_due:
@@ -119,7 +127,8 @@ class DivergenceRecovery:
 
     def on_reply(self, sender: NodeId, reply: CompareReply) -> None:
         """Report the first command whose results differ from those of a peer with a verified state."""
-        theirs, applier = reply.result, self._refuted
+        theirs = reply.result
+        applier = self._refuted
         if applier is None or (own := applier.command_result(theirs.slot, theirs.offset)) is None:
             return
         difference = describe_difference(own, theirs, applier.key_name)
@@ -156,11 +165,13 @@ class DivergenceRecovery:
         """Raise the alert if the snapshot replaces results that this node revealed and could not reproduce."""
         refutation, self._refutation, self._fetch_at_s = self._refutation, None, math.inf
         if refutation is not None and refutation.is_by_record:
-            first, last = refutation.first_slot, refutation.last_slot
+            first = refutation.first_slot
+            last = refutation.last_slot
             self._log.warning("slots_unverified", first_slot=first, last_slot=last, code_in_force=self._code)
 
     def on_code_in_force(self) -> None:
         """Make the node ready again, because its state is valid and the log names its code as the one in force."""
         if self.finding:
-            self.finding, self._is_located = "", False
+            self.finding = ""
+            self._is_located = False
             self._replica.avoid_leading(is_avoided=False)

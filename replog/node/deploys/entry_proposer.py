@@ -22,7 +22,8 @@ class EntryProposer:
     """
 
     def __init__(self, replica: Replica, position: NodePosition) -> None:
-        self._replica, self._position = replica, position
+        self._replica = replica
+        self._position = position
         self._proposed: ControlEntry | None = None
         self.repeat_at_s = 0.0
 

@@ -29,11 +29,14 @@ class IndexScrubber:
     """Runs a step now and then, in a turn that the driver takes anyway. Only an erasure makes it wake the node."""
 
     def __init__(self, position: NodePosition, log: EventLog, is_over: Callable[[], bool], now_s: float) -> None:
-        self._position, self._log, self._is_over = position, log, is_over
+        self._position = position
+        self._log = log
+        self._is_over = is_over
         self.due_s = now_s + IDLE_INTERVAL_S
         self.steps = 0
         """How many steps have found no problem."""
-        self._problem, self._reindexes = "", 0
+        self._problem = ""
+        self._reindexes = 0
         self._hurries_until_s = now_s
         self._began_after = 0
         """A slot that was applied before the current comparison began."""
@@ -60,7 +63,8 @@ class IndexScrubber:
         applier = self._position.applier
         if applier.is_inside_slot:
             return False
-        is_busy, before_s = self._is_over(), applier.upkeep.index_check_s
+        is_busy = self._is_over()
+        before_s = applier.upkeep.index_check_s
         found = applier.upkeep.scrub_indexes()
         if now_s < self._hurries_until_s:
             before, self._counted_keys = self._counted_keys, applier.unflushed_keys

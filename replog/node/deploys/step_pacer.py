@@ -49,7 +49,8 @@ class StepPacer:
         if not self._proposer.propose(_step_entry(applier, done), now_s):
             return False
         if done >= self._next_step:  # otherwise that was a repetition
-            count, due = 1, self._steps_due()
+            count = 1
+            due = self._steps_due()
             while count < due and self._proposer.propose(_step_entry(applier, done + count), now_s):
                 count += 1
             self._next_step = done + count
@@ -62,7 +63,8 @@ class StepPacer:
 
 
 def _step_entry(applier: ApplierPort, number: int) -> MigrateStep:
-    versions, state = applier.versions, applier.code_state
+    versions = applier.versions
+    state = applier.code_state
     if not versions.has_restartable_steps:
         return MigrateStep(versions.newest_machine, number)
     return RestartableStep(versions.newest_machine, number, applier.code, state.in_force if state else "")

@@ -42,9 +42,14 @@ class FileCompaction:
         index_scrubber: IndexScrubber,
         forget_findings: Callable[[], None],
     ) -> None:
-        self._replica, self._position, self._jobs, self._log = replica, position, jobs, log
-        self._compactable_through, self._is_paused = compactable_through, is_paused
-        self._index_scrubber, self._forget_findings = index_scrubber, forget_findings
+        self._replica = replica
+        self._position = position
+        self._jobs = jobs
+        self._log = log
+        self._compactable_through = compactable_through
+        self._is_paused = is_paused
+        self._index_scrubber = index_scrubber
+        self._forget_findings = forget_findings
 
     def shrink_log(self, now_s: float, erase_through: Slot = BEFORE_LOG) -> None:
         """Return the log's space to the disk, but retain the slots that the state, peers or the archive still need.

@@ -154,15 +154,18 @@ class StageLatency:
             self._open.clear()
             self._writes.clear()
             return
-        now_s, decisive = self._stopwatch(), replica.peers.decisive
+        now_s = self._stopwatch()
+        decisive = replica.peers.decisive
         for record in records:
             slot = self._open.get(record.slot)
             if slot is not None:
-                slot.chosen_s, slot.decisive = now_s, decisive
+                slot.chosen_s = now_s
+                slot.decisive = decisive
 
     def on_applied(self, number: Slot, outcomes: Sequence[Outcome]) -> None:
         """Record that a slot is applied and verified, and send its outcomes to the clients, with any timings."""
-        timing, clients = None, self._clients
+        timing = None
+        clients = self._clients
         if self._open:
             slot = self._open.pop(number, None)
             if slot is not None and slot.proposed_s <= slot.durable_s <= slot.chosen_s:  # else it was deposed meanwhile
@@ -180,7 +183,8 @@ class StageLatency:
 
     def _count(self) -> None:
         """Add the finished slots to the histograms. Batching keeps the code and the buckets in the CPU cache."""
-        add_whole, adds = self._whole.add, [stage.add for stage in self._stages.values()]
+        add_whole = self._whole.add
+        adds = [stage.add for stage in self._stages.values()]
         for slot in self._uncounted:
             stages_us = slot.stages_us()
             add_whole(sum(stages_us))

@@ -23,8 +23,11 @@ class SubscriptionFeed:
         read_log: ReadLog,
         is_over: Callable[[], bool],
     ) -> None:
-        self._subscriptions, self._replica, self._position = subscriptions, replica, position
-        self._read_log, self._is_over = read_log, is_over
+        self._subscriptions = subscriptions
+        self._replica = replica
+        self._position = position
+        self._read_log = read_log
+        self._is_over = is_over
 
     def step(self, now_s: float) -> bool:
         """Send each subscriber a batch, except between installing a snapshot and dropping the slots that it covers."""

@@ -35,13 +35,17 @@ class TimerTicks:
     due_s = -math.inf
 
     def __init__(self, replica: Replica, position: NodePosition, verifier: ReplyVerifier, jobs: StateJobs) -> None:
-        self._replica, self._position, self._verifier = replica, position, verifier
-        self._jobs, self._next_trial_s = jobs, -math.inf
+        self._replica = replica
+        self._position = position
+        self._verifier = verifier
+        self._jobs = jobs
+        self._next_trial_s = -math.inf
         self.deadline_s = math.inf
 
     def step(self, now_s: float) -> bool:
         """Propose a tick if one is due. Return whether it was proposed, or its trial run needs another time slice."""
-        replica, due_ms = self._replica, self._position.applier.next_timer_ms
+        replica = self._replica
+        due_ms = self._position.applier.next_timer_ms
         self.deadline_s = math.inf
         if due_ms is None or self._verifier.is_paused or not replica.is_idle_leader:
             return False

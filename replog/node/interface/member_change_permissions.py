@@ -26,7 +26,8 @@ def label_refusal(
     described = {member.node: member for member in merge_member_info(current.described, request.described, after)}
     votes = 0
     for node in sorted({*current.members, *after}):
-        was, will_be = current.described_as(node), described.get(node, Member(node))
+        was = current.described_as(node)
+        will_be = described.get(node, Member(node))
         if node in current.members:
             is_own = has_label(label, was.incarnation, [addresses.get(node, "")])
         else:

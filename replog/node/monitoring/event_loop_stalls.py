@@ -64,7 +64,8 @@ class EventLoopStalls:
             if (untold := self._admit("pause", stall)) is not None:
                 self._log.warning("process_paused", seconds=stall.seconds, advice=stall.advice, untold=untold)
         if now_s - self._counted_at_s >= LONG_S:  # too costly for every iteration
-            self._collections, self._counted_at_s = _full_collections(), now_s
+            self._collections = _full_collections()
+            self._counted_at_s = now_s
 
     def on_turn(self, seconds: float, now_s: float, applied_through: int) -> None:
         """Warn about an event-loop iteration that started at ``now_s`` if it took ``LONG_S`` seconds or more."""
@@ -76,7 +77,8 @@ class EventLoopStalls:
 
     def warning(self, now_s: float) -> str:
         """Describe the last harmful stall and what to do, or return "" if none is recent."""
-        stall, age_s = self._shown, now_s - self._shown.ended_s
+        stall = self._shown
+        age_s = now_s - self._shown.ended_s
         if age_s >= STALL_SHOWN_S:
             return ""
         return (

@@ -45,7 +45,9 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
     With ``is_strict``, the leader must also have reached a quorum in the last heartbeat round, and this node's
     proposals must be getting votes: a peer that answers heartbeats may still have a full or hung disk.
     """
-    driver, replica, behind_s = node.driver, node.replica.status(), node.sampler.behind_s
+    driver = node.driver
+    replica = node.replica.status()
+    behind_s = node.sampler.behind_s
     cut = replica.unreached_leader and f"it cannot reach the leader {node_name(replica.unreached_leader)}"
     yield Check("leader", "" if replica.leader else cut or "it knows of no leader")
     is_silent = replica.membership.is_voter(node.node) and not replica.is_voting
@@ -80,7 +82,8 @@ def _unverified(node: NodeView, replica: ReplicaStatus) -> str:
     The text is empty otherwise. This happens only after a restart with new code. The node must not pass its first
     readiness probe before its digests are compared with the other replicas'.
     """
-    applier, state = node.applier, node.applier.code_state
+    applier = node.applier
+    state = node.applier.code_state
     if state is None or applier.is_stateless or not replica.membership.is_voter(node.node):
         return ""
     chain = applier.digest_chain(())

@@ -26,7 +26,8 @@ class MethodStatistics:
     """
 
     def __init__(self, take: Callable[[], CountsByKind], clock: Callable[[], float]) -> None:
-        self._take, self._clock = take, clock
+        self._take = take
+        self._clock = clock
         self._totals: _Counts = defaultdict(MethodCounts)
         self._spans: deque[tuple[float, _Counts]] = deque(maxlen=RECENT_SPANS)
         """The start and the counts of each recent interval. The last one is still open."""

@@ -118,7 +118,8 @@ class Sampler:
             if self.activity.commits:
                 commits = counts.commits.since(before.commits)
                 self._syncs_ms.append((commits.at(0.5) / 1000, self.activity.sync_p99_ms))
-            before, self._late_s = counts, 0.0
+            before = counts
+            self._late_s = 0.0
             events = self._driver.events_received.copy()
             since = {kind.__name__: count - self._events_before.get(kind, 0) for kind, count in events.items()}
             self._events.append({name: count for name, count in since.items() if count})
@@ -131,7 +132,8 @@ class Sampler:
             self._behind_since_s = None
         elif self._behind_since_s is None:
             self._behind_since_s = self._goal_at_s
-        self._goal, self._goal_at_s = replica.goal, now_s
+        self._goal = replica.goal
+        self._goal_at_s = now_s
         # A restarted node gets no tolerance until it has been current once. A deploy stops the next node when this one
         # has caught up, and every reply then waits for this node's result.
         if replica.leader and (self._catch_up.has_observed or not self._replica.is_lagging):
@@ -142,7 +144,8 @@ class Sampler:
 
         The driver cannot add them: its calls of the applier are recorded, so they must not depend on a stopwatch.
         """
-        times, methods_of = self._driver.times, self._driver.applier.slowest_methods
+        times = self._driver.times
+        methods_of = self._driver.applier.slowest_methods
         self._slow = {
             one.slot: self._slow.get(one.slot) or attrs.evolve(one, methods=methods_of(Slot(one.slot)))
             for one in times.slowest.slots(times.time_ms)
@@ -168,7 +171,8 @@ class Sampler:
         with suppress(StorageError):  # the code that needs these slots reports the error
             stamps = [stamp_of(record.value) for record in await in_thread(read, limiter=self._limiter)]
             if begins_ms := next(filter(None, stamps), 0):
-                self._first_slot, self.log_begins_ms = first, begins_ms
+                self._first_slot = first
+                self.log_begins_ms = begins_ms
 
     @property
     def behind_s(self) -> float:
@@ -196,7 +200,8 @@ class Sampler:
         return list(self._events)
 
     def _counts(self) -> _Counts:
-        dispatcher, times = self._driver.dispatcher, self._driver.times
+        dispatcher = self._driver.dispatcher
+        times = self._driver.times
         return _Counts(
             now_s=trio.current_time(),
             commands=self._driver.position.counts()["commands_applied"],
@@ -208,8 +213,10 @@ class Sampler:
         )
 
     def _between(self, before: _Counts, after: _Counts) -> Activity:
-        whole, commits = after.whole.since(before.whole), after.commits.since(before.commits)
-        seconds, slots = after.now_s - before.now_s, whole.count
+        whole = after.whole.since(before.whole)
+        commits = after.commits.since(before.commits)
+        seconds = after.now_s - before.now_s
+        slots = whole.count
         queue_ms, log_write_ms, quorum_ms, apply_ms = (
             round((later - earlier) / 1000 / max(slots, 1), 3)
             for earlier, later in zip(before.stages_us, after.stages_us, strict=True)

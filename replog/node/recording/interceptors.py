@@ -75,7 +75,8 @@ class _Log:
     inner: LogPort
 
     def write(self, ticket: int, write: LogWrite, *, may_wait: bool) -> bool:
-        redactor, manner = self.tape.redactor, "and may wait" if may_wait else "and goes on"
+        redactor = self.tape.redactor
+        manner = "and may wait" if may_wait else "and goes on"
         text = f"{describe_write(self.tape.node, write)}, as {ticket}, {manner}"
         line = f"{text} {redactor.fingerprint(redactor.write(write))}"
         return self.tape.call(line, bool, lambda: self.inner.write(ticket, write, may_wait=may_wait))

@@ -153,14 +153,16 @@ class Recorder:
             case ClientClosed(client):
                 self._names.pop(client, None)
             case ClientMessages(client, asked):
-                name, hide = self._names.get(client, ""), self.redactor.client_message
+                name = self._names.get(client, "")
+                hide = self.redactor.client_message
                 return ClientMessages(client, [hide(message, name) for message in asked])
         return _recorded(event, self.redactor)
 
     def turn(self, now_s: float, time_ms: int) -> None:
         """Run one driver iteration and append it to the recording, even if it raises."""
         driver = self._driver
-        self._is_inside, self._entries = True, []
+        self._is_inside = True
+        self._entries = []
         self._readings = self._over_at = 0
         events, self._events = self._events, []
         first_event = self._events_before + 1

@@ -43,7 +43,8 @@ def taped(tape: Tape, name: str, interface: Callable[..., _T], inner: _T | None,
     hiders = dict(rules)
     members: dict[str, object] = {}
     for member, kind in member_types(interface).items():
-        declared, label = vars(interface).get(member), f"{name}.{member}"
+        declared = vars(interface).get(member)
+        label = f"{name}.{member}"
         hide = hiders.get(declared, unchanged)
         if inspect.isfunction(declared):
             members[member] = _method(tape, label, kind, functools.partial(getattr, inner, member), hide)

@@ -57,9 +57,12 @@ class SpaceGuard:
         self._store = store
         self._replica = replica
         self._position = position
-        self._log, self._interval_s, self._is_state_full = log, interval_s, is_state_full
+        self._log = log
+        self._interval_s = interval_s
+        self._is_state_full = is_state_full
         self.is_log_full = False
-        self._available_bytes, self._reserve_bytes = UNLIMITED_BYTES, 0
+        self._available_bytes = UNLIMITED_BYTES
+        self._reserve_bytes = 0
         self._admitted: deque[tuple[int, int]] = deque()
         """The slot and the estimated writes of each admitted submission that is not flushed yet."""
         self._admitted_bytes = 0
@@ -95,7 +98,8 @@ class SpaceGuard:
         self.flush_keys_max = max(_FLUSH_KEYS_MIN, available_bytes // _FLUSH_BYTES_PER_KEY)
         self.is_low = available_bytes < (reserve_bytes * 5 // 4 if self.is_low else reserve_bytes)
         self.is_short = available_bytes < reserve_bytes + SHORT_BYTES
-        admitted, replica = self._admitted, self._replica
+        admitted = self._admitted
+        replica = self._replica
         if admitted:
             durable_through = self._position.applier.durable_through
             while admitted and (admitted[0][0] <= durable_through or not replica.is_leading):
@@ -120,7 +124,9 @@ class SpaceGuard:
 
     def submit_if_fits(self, encoded: bytes, estimate: SpaceEstimate) -> Refusal | None:
         """Pass a submission with the effect ``estimate`` to the Paxos core, or return why it is refused."""
-        replica, written_bytes, is_shrinking = self._replica, estimate.written_bytes, estimate.growth_bytes < 0
+        replica = self._replica
+        written_bytes = estimate.written_bytes
+        is_shrinking = estimate.growth_bytes < 0
         margin_bytes = min(self._reserve_bytes // 8, _LAST_MARGIN_BYTES)
         if not is_shrinking:  # it must leave room for those that are
             margin_bytes = 2 * margin_bytes if estimate.leads_to_space else self._reserve_bytes // 2

@@ -170,7 +170,8 @@ def _has_state(path: Path) -> bool:
 
 def _log_report(log: PinnedLog, slots: range | None) -> LogReport:
     problems: list[str] = []
-    position, chosen_through = log.position(), log.chosen_through
+    position = log.position()
+    chosen_through = log.chosen_through
     promise: Ballot | None = None
     distrust = ""
     membership: Membership | None = None

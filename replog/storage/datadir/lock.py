@@ -112,7 +112,8 @@ def _directory_holder(path: Path) -> str:
     Such a holder has the directory open and has locked an earlier lock file. If ``/proc`` shows no lock on the
     directory, the present lock file decides. Only a holder writes it, so it is empty if it replaces a deleted one.
     """
-    directory, is_wrapped = path.stat(), False
+    directory = path.stat()
+    is_wrapped = False
     try:
         present = (path / LOCK_FILE).stat()
     except FileNotFoundError:

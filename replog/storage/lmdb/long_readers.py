@@ -68,7 +68,8 @@ class ReaderWatch:
             env.reader_check()  # the process may have died
         oldest = oldest_reader(env)
         if oldest != self._oldest:
-            self._oldest, self._first_bytes = oldest, used_bytes
+            self._oldest = oldest
+            self._first_bytes = used_bytes
         grown_bytes = used_bytes - self._first_bytes
         if oldest is None or not grown_bytes or oldest[0] + _LAG_TRANSACTIONS >= env.info()["last_txnid"]:
             self.reader = None

@@ -88,7 +88,9 @@ class LeafShapes:
         if len(starts) < 2 or self._records >= _RECORDS_MAX:
             return
         self._records += len(starts)
-        layout, end, places = ["<Q"], _SHAPE_AT, dict[int, int]()
+        layout = ["<Q"]
+        end = _SHAPE_AT
+        places = dict[int, int]()
         for start, key in sorted(zip(starts, keys, strict=True)):
             places[start] = 2 * len(layout)
             layout.append(f"{start - end}x{NODE_HEADER_BYTES}s{len(key)}s")
@@ -185,7 +187,9 @@ def _plain_keys(page: bytes, starts: Sequence[int]) -> list[bytes] | None:
 
     Each record ends after its start. So if the ends equal the starts, the records form one chain without gaps.
     """
-    keys, ends, unpack = [], [PAGE_HEADER.unpack_from(page)[-1]], _LEAF_NODE.unpack_from
+    keys = []
+    ends = [PAGE_HEADER.unpack_from(page)[-1]]
+    unpack = _LEAF_NODE.unpack_from
     for start in starts:
         value_size, flags, key_size = unpack(page, start)
         if flags:
@@ -207,7 +211,8 @@ class _Check:
         progress: RecordProgress = no_progress,
         expect: Expect | None = None,
     ) -> None:
-        self._read, self._progress = read, progress
+        self._read = read
+        self._progress = progress
         self._layout = layout
         self._size = size
         self._newest, self._older = read_roots(read, size)
@@ -385,7 +390,9 @@ class _KeyWalk(TreeWalk):
         This is the hot loop. A leaf costs a single call if its keys are in order and an already validated leaf had the
         same record offsets, sizes and flags.
         """
-        keys_of, is_before, size = self._shapes.keys_of, operator.lt, self._pages.page_size
+        keys_of = self._shapes.keys_of
+        is_before = operator.lt
+        size = self._pages.page_size
         for children, bounds in self.leaf_groups():
             between = pairwise(bounds)
             for _key, run in self._pages.ahead((b"", run) for run in page_runs(children, RUN_BYTES_MAX // size)):

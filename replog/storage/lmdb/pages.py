@@ -71,7 +71,9 @@ class PageReader:
     """Reads the pages of one LMDB file, and records which ones are in use. No page may be used twice."""
 
     def __init__(self, read: Read, size: int, page_size: int, expect: Expect | None = None) -> None:
-        self._read, self._size, self._expect = read, size, expect
+        self._read = read
+        self._size = size
+        self._expect = expect
         self.page_size = page_size
         self.used = bytearray()
         """One byte for each valid page number. It is 1 if the page was found in use since ``reset``."""
@@ -146,7 +148,8 @@ class PageReader:
         itself, LMDB keeps the pages if the new value fits (``mdb_cursor_put``). It also does so with its own free list
         records (``mdb_freelist_save``). ``TreeWalk.check_counts`` detects a count that is too high.
         """
-        number, needed = pages.start, len(pages)
+        number = pages.start
+        needed = len(pages)
         self.mark_used(number, needed, f"the {name} tree")
         header = self._read(number * self.page_size, PAGE_HEADER.size)
         found, _pad, flags, low, high = PAGE_HEADER.unpack(header)
@@ -243,7 +246,8 @@ class TreeWalk:
 
     def check_counts(self) -> None:
         """Raise ``Damaged`` if the page and record counts of a full traversal differ from those that LMDB stored."""
-        tree, counted = self._tree, (self._branch_pages, self._leaf_pages, self._overflow_pages, self._entries)
+        tree = self._tree
+        counted = (self._branch_pages, self._leaf_pages, self._overflow_pages, self._entries)
         expected = (tree.branch_pages, tree.leaf_pages, tree.overflow_pages, tree.entries)
         if counted != expected:
             raise Damaged(
@@ -272,8 +276,11 @@ class TreeWalk:
 
         The records must exactly fill the page from the end of its free space (LMDB's ``upper``) to its last byte.
         """
-        size, offsets = len(page), self._offsets(number, page, kind)
-        unpack_node, node_bytes, is_leaf = _NODE.unpack_from, _NODE.size, kind == LEAF
+        size = len(page)
+        offsets = self._offsets(number, page, kind)
+        unpack_node = _NODE.unpack_from
+        node_bytes = _NODE.size
+        is_leaf = kind == LEAF
         nodes: dict[int, tuple[bytes, int, bytes]] = {}
         expected = PAGE_HEADER.unpack_from(page)[-1]
         for offset in sorted(offsets):

@@ -363,7 +363,8 @@ class GroupCommit:
 
     def _shrink(self) -> None:
         erase_through, self._erase_through = self._erase_through, BEFORE_LOG
-        self._shrink_through, self.shrink_problem = None, ""
+        self._shrink_through = None
+        self.shrink_problem = ""
         try:
             if self._compacted_through < erase_through:  # ``_compact`` has given up
                 raise StorageFull(
@@ -396,7 +397,8 @@ class GroupCommit:
 
     def _count(self, writes: list[LogWrite], seconds: float) -> None:
         sizes = [len(record.value) for write in writes for record in write.slots]
-        count, record_bytes = len(sizes), sum(sizes)
+        count = len(sizes)
+        record_bytes = sum(sizes)
         self._commits += 1
         self._writes += len(writes)
         self._records += count

@@ -420,7 +420,8 @@ class LmdbLogStore:
             StorageError: The outcome is unknown, and the store refuses further writes.
         """
         self.failure.refuse()
-        data_path, live_bytes = self.path / DATA_FILE, self._space.used_and_free_bytes()[0]
+        data_path = self.path / DATA_FILE
+        live_bytes = self._space.used_and_free_bytes()[0]
         if not is_erasing and self.file_bytes - live_bytes < max(MIB, live_bytes // 4):
             return False
         if live_bytes > COPY_BYTES_MAX:

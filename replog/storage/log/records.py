@@ -87,7 +87,9 @@ def seal_slots(records: list[AcceptedSlot]) -> tuple[list[int], list[tuple[bytes
     """
     checksums: list[int] = []
     pairs: list[tuple[bytes, bytes]] = []
-    pack_slot, pack_key, pack_crc = _SLOT.pack, _CHUNK_KEY.pack, _CRC.pack
+    pack_slot = _SLOT.pack
+    pack_key = _CHUNK_KEY.pack
+    pack_crc = _CRC.pack
     ballot: Ballot | None = None
     header = suffix = b""
     for record in records:
@@ -95,7 +97,8 @@ def seal_slots(records: list[AcceptedSlot]) -> tuple[list[int], list[tuple[bytes
             ballot = record.ballot
             header = _BALLOT.pack(*ballot)
             suffix = _SLOT_KIND + header
-        slot, value = record.slot, record.value
+        slot = record.slot
+        value = record.value
         checksum = crc32c(pack_slot(slot) + suffix, record.crc)
         checksums.append(checksum)
         pairs.append((pack_key(slot, 0), b"".join((header, pack_crc(checksum), value[:_FIRST_CHUNK_BYTES]))))

@@ -138,7 +138,8 @@ def read_slots(cursor: Any, first: Slot, last: Slot, bytes_max: int) -> list[Acc
 def verify_slots(cursor: Any, first: Slot, last: Slot, bytes_max: int) -> tuple[Slot, list[Slot]]:
     """Verify ``first..last``, up to the slot that reaches ``bytes_max``. Return the next one, and the damaged ones."""
     damaged: list[Slot] = []
-    expected, size = first, 0
+    expected = first
+    size = 0
     for slot, data in slots_from(cursor, first):
         if slot > last:
             break
@@ -177,7 +178,8 @@ def slots_backwards(cursor: Any) -> Iterator[tuple[Slot, Record]]:
 def _chunks(cursor: Any, is_there: bool, step: Callable[[], bool]) -> Iterator[tuple[Slot, list[memoryview]]]:
     """Yield each slot with the list of its chunks, in the direction in which ``step`` moves the cursor."""
     while is_there:
-        slot, chunks = slot_of_key(cursor.key()), [cursor.value()]
+        slot = slot_of_key(cursor.key())
+        chunks = [cursor.value()]
         while (is_there := step()) and slot_of_key(cursor.key()) == slot:
             chunks.append(cursor.value())
         yield slot, chunks

@@ -57,7 +57,8 @@ class LogTransaction(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         """Apply these changes in ``transaction``. ``tree`` is the sub-database of slots."""
         if self.pairs:
             self._put_slots(transaction.cursor(tree))
-        compacted_through, is_left = self.position.compacted_through, None
+        compacted_through = self.position.compacted_through
+        is_left = None
         if self.drop_slots_max:
             floor, is_left = self._drop_slots(transaction.cursor(tree))
             compacted_through = max(compacted_through, floor)
@@ -84,7 +85,8 @@ class LogTransaction(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         An overwritten slot is deleted first, because its old record may have had more chunks.
         """
         new_from = bisect_left(self.pairs, (slot_key(self.append_above + 1),))
-        replacing, appended = self.pairs[:new_from], self.pairs[new_from:]
+        replacing = self.pairs[:new_from]
+        appended = self.pairs[new_from:]
         if replacing:
             for slot in self.slots[: bisect_right(self.slots, self.append_above)]:
                 _delete_slot(cursor, slot)

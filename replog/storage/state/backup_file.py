@@ -260,7 +260,9 @@ class BackupFile:
 
     def _damaged_place(self, size: int) -> str:
         """Describe where the backup is corrupt, by finding the first invalid frame."""
-        position, previous, body = 0, bytes.fromhex(self.facts.snapshot), None
+        position = 0
+        previous = bytes.fromhex(self.facts.snapshot)
+        body = None
         while position < size:
             try:
                 body, length, previous = self._frame(position, previous)

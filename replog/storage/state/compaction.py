@@ -127,7 +127,8 @@ class StateCompaction:
         first_rows, _has_more = source.stored_rows(RECORDS, BARE_KEY, 1, STEP_BYTES)
         self._is_bare = BARE_KEY in dict(first_rows)
         """Whether this is a witness's state. It keeps the data of a former full member, which nothing updates."""
-        self._tree, self._start = RECORDS if self._is_bare else DATA, b""
+        self._tree = RECORDS if self._is_bare else DATA
+        self._start = b""
         """The cursor: every row before this key of this tree is in the copy."""
         self.copied_bytes = 0
         space = source.space

@@ -121,9 +121,12 @@ class MemoryStateStore:
         self.installed_through = BEFORE_LOG
         self._receiving = b""
         self._received = bytearray()
-        self.available_bytes, self.reserve_bytes, self.is_bloated_by_reader = UNLIMITED_BYTES, 0, False
+        self.available_bytes = UNLIMITED_BYTES
+        self.reserve_bytes = 0
+        self.is_bloated_by_reader = False
         """A simulation sets these to imitate a small disk and a stalled reader."""
-        self.long_reader, self.live_bytes = None, 0
+        self.long_reader = None
+        self.live_bytes = 0
         self._restore()
 
     def _restore(self) -> None:
@@ -135,7 +138,8 @@ class MemoryStateStore:
         self._flushing_records: dict[bytes, bytes | None] = {}
         self._flushing_through: Slot | None = None
         self._is_flushed = False
-        self._compacted_rows, self._compacting_from = 0, BEFORE_LOG
+        self._compacted_rows = 0
+        self._compacting_from = BEFORE_LOG
 
     def crash(self) -> None:
         """Simulate a crash by discarding all changes since the last completed flush."""
@@ -252,7 +256,8 @@ class MemoryStateStore:
         self._compacted_rows = rows = 2 * self._compacted_rows + 1
         if rows <= len(self._durable.data):
             return CompactionProgress(rows)
-        self._compacted_rows, self.is_bloated_by_reader = 0, False
+        self._compacted_rows = 0
+        self.is_bloated_by_reader = False
         return CompactionProgress(rows, is_done=True, erased_through=self._compacting_from)
 
     def end_flush(self) -> None:
@@ -307,9 +312,12 @@ class MemoryStateStore:
         self.installed_through = applied_through
         self._receiving = b""
         self._received = bytearray()
-        self.available_bytes, self.reserve_bytes, self.is_bloated_by_reader = UNLIMITED_BYTES, 0, False
+        self.available_bytes = UNLIMITED_BYTES
+        self.reserve_bytes = 0
+        self.is_bloated_by_reader = False
         """A simulation sets these to imitate a small disk and a stalled reader."""
-        self.long_reader, self.live_bytes = None, 0
+        self.long_reader = None
+        self.live_bytes = 0
         self._restore()
 
     def _whole_snapshot(self, applied_through: Slot) -> _Durable:

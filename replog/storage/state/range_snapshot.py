@@ -22,7 +22,8 @@ class LmdbRangeSnapshot:
         on_close: Callable[[LmdbRangeSnapshot], None],
     ) -> None:
         self._environment = environment
-        self._start, self._stop = start, stop
+        self._start = start
+        self._stop = stop
         self._on_close = on_close
         self._transaction: lmdb.Transaction[bytes] | None = None
         self._buffered = Generation()

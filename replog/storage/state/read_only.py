@@ -135,9 +135,11 @@ class _Pinned(StateFile):
         self, path: Path, transaction: lmdb.Transaction[bytes], trees: Sequence[Any], prefetcher: Prefetcher
     ) -> None:
         super().__init__(path)
-        self.trees, self.prefetcher = trees, prefetcher
+        self.trees = trees
+        self.prefetcher = prefetcher
         self._transaction = transaction
-        self._is_warming, self.closed = False, threading.Event()
+        self._is_warming = False
+        self.closed = threading.Event()
 
     def begin_snapshot(self, _snapshot: object, _ahead_bytes: int) -> lmdb.Transaction[bytes]:
         return self._transaction

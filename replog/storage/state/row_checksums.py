@@ -70,7 +70,8 @@ def first_damaged(tree: int, rows: list[Row]) -> bytes | None:
 
 def damaged_keys(tree: int, rows: Iterable[Row]) -> Iterator[bytes]:
     """Yield the key of each row that fails its checksum. The rows may be views of LMDB's map."""
-    seeds, join = SEEDS[tree], b"".join
+    seeds = SEEDS[tree]
+    join = b"".join
     for row in rows:
         if (length := len(row[0])) > ROW_KEY_BYTES_MAX or crc32c(join(row), seeds[length]) != SOUND:
             yield bytes(row[0])

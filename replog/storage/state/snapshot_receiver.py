@@ -211,7 +211,8 @@ class ReceivedSnapshot:
         """Durably commit the pending rows. With ``finish_at``, mark the state complete at that slot."""
         if self._damage:
             return
-        environment, receiving = self._environment, self._receiving
+        environment = self._environment
+        receiving = self._receiving
         trees = environment.trees
         store = environment.position.store
 

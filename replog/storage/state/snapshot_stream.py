@@ -239,7 +239,8 @@ class LmdbStateSnapshot:
         """Return the body of the frame at ``place``, and the tree, key and row counts at which the next one starts."""
         if place.is_begin:
             return Begin(STREAM_VERSION, self.name, self.applied_through), 0, b"", (0, 0)
-        tree, start = place.tree, place.start
+        tree = place.tree
+        start = place.start
         while tree < len(TREE_NAMES):
             pairs = self._pairs(tree, start)
             if pairs:

@@ -84,7 +84,8 @@ class EmptyRanges:
     def add(self, start: bytes, end: bytes | None) -> None:
         """Record that ``start <= key < end`` has no rows (None: unbounded), merging with adjacent ranges."""
         edges, end = self._edges, _AFTER_ALL_KEYS if end is None else end
-        first, last = bisect_left(edges, start), bisect_right(edges, end)
+        first = bisect_left(edges, start)
+        last = bisect_right(edges, end)
         edges[first:last] = [start] * (first % 2 == 0) + [end] * (last % 2 == 0)
 
     def put(self, key: bytes) -> None:
@@ -127,7 +128,8 @@ class Generation:
 
     def open_generation_view(self) -> GenerationView:
         """Return a view of the buffer as it is now, unaffected by later writes."""
-        view, last = GenerationView(self), self._view()
+        view = GenerationView(self)
+        last = self._view()
         if last is not None:
             last.next = view
         self._view = ref(view)

@@ -108,7 +108,8 @@ class Ring:
 
     def with_blank_stamps(self, sectors: bytes) -> bytes:
         """Return whole ``sectors`` with a blank stamp in each one that has none."""
-        stamp, zeros = self.blank_stamp, bytes(STAMP.size)
+        stamp = self.blank_stamp
+        zeros = bytes(STAMP.size)
         stamped = bytearray(sectors)
         for offset in range(0, len(sectors), SECTOR_BYTES):
             if sectors.startswith(zeros, offset):

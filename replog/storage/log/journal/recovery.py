@@ -151,7 +151,8 @@ class _JournalScan:
         self._highest = highest_stamp(ring, data, mark.covered)
         self._stamped_blocks = _stamped_blocks(ring, data)
         self._sequence = mark.covered + 1
-        self._last, self._end = mark.last, mark.end
+        self._last = mark.last
+        self._end = mark.end
 
     def run(self) -> JournalContents:
         bodies: list[bytes] = []
@@ -185,7 +186,8 @@ class _JournalScan:
 
     def _damage(self, *, is_readable: bool) -> str:
         """Describe the corruption of the record that ended the scan. Return ``""`` if nothing acknowledged is lost."""
-        place, name = self._ring.place_after(self._end), f"record {self._sequence} of the journal"
+        place = self._ring.place_after(self._end)
+        name = f"record {self._sequence} of the journal"
         if self._highest > self._sequence:
             return f"{name} is corrupt, and record {self._highest} follows it"
         if is_readable:

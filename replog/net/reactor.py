@@ -65,7 +65,9 @@ class _SelectorPoller:
     """Gives another selector that has a descriptor, such as kqueue, the interface of ``select.epoll``."""
 
     def __init__(self, selector: selectors.BaseSelector, fileno: Callable[[], int]) -> None:
-        self._selector, self.fileno, self.close = selector, fileno, selector.close
+        self._selector = selector
+        self.fileno = fileno
+        self.close = selector.close
 
     def register(self, descriptor: int, events: int) -> None:
         self._selector.register(descriptor, events)
@@ -144,7 +146,9 @@ class TrioReactor:
         Input often arrives during that work, such as a follower's reply during the leader's fsync. Reading it at once
         saves a pass through trio's scheduler and two system calls.
         """
-        readers, own_descriptor, polls = self._readers, poller.fileno(), 0
+        readers = self._readers
+        own_descriptor = poller.fileno()
+        polls = 0
         try:
             while self._poller is not None:
                 after_poll: list[Callback] = []

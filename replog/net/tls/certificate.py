@@ -179,7 +179,8 @@ def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the tag and content of each consecutive DER element."""
     at = 0
     while at < len(der):
-        tag, length = der[at], der[at + 1]
+        tag = der[at]
+        length = der[at + 1]
         at += 2
         if length & 0x80:
             width = length & 0x7F

@@ -31,7 +31,8 @@ class ExpiryLog:
 
     def warn_if_overdue(self, holder: str, chain: Chain, **facts: str) -> None:
         """Log the overdue certificate of ``chain`` with the further ``facts``, unless it was logged within a day."""
-        now, now_s = datetime.now(UTC), self._clock()
+        now = datetime.now(UTC)
+        now_s = self._clock()
         link = chain.overdue(now)
         if link is None or now_s < self._quiet_until_s.get((holder, link.valid_until), -math.inf):
             return

@@ -51,7 +51,8 @@ class HandshakeScheduler:
                 self._pass_on()
 
     async def _wait(self, link: HandshakingLink) -> None:
-        host, is_next = link.peer_address.rpartition(":")[0], anyio.Event()
+        host = link.peer_address.rpartition(":")[0]
+        is_next = anyio.Event()
         self._waiting.setdefault(host, deque()).append((link, is_next))
         try:
             await is_next.wait()

@@ -29,7 +29,8 @@ def for_openssl(path: str) -> Iterator[str]:
         ConfigError: The file needs converting, and the system has no in-memory files (only Linux has).
         OSError: The file cannot be read.
     """
-    content, stored = pem_in(path), Path(path).read_bytes()
+    content = pem_in(path)
+    stored = Path(path).read_bytes()
     if content == stored or content.strip() == stored.replace(b"\r\n", b"\n").strip():
         yield path
         return

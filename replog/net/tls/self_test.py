@@ -28,7 +28,8 @@ _VERIFY_ADVICE: Final = {
 
 def rejection(dialling: ssl.SSLContext, serving: ssl.SSLContext) -> str:
     """Run a handshake between two contexts that present the same certificate. Return why it fails, or ""."""
-    client, server = TlsChannel(dialling, is_server=False), TlsChannel(serving, is_server=True)
+    client = TlsChannel(dialling, is_server=False)
+    server = TlsChannel(serving, is_server=True)
     for _ in range(_ROUNDS_MAX):
         for verifier, other, role in ((client, server, "server"), (server, client, "client")):
             verifier.put(other.take())

@@ -160,7 +160,8 @@ class SimDisk(SimLogStore):
 
     def emptied(self, incarnation: bytes) -> SimDisk:
         """Return an empty disk of the same size for the same node, with ``incarnation`` as its data directory id."""
-        cluster, membership = self.identity.cluster, self.identity.membership
+        cluster = self.identity.cluster
+        membership = self.identity.membership
         size = self.file.size_bytes
         return SimDisk(cluster, self.identity.node, incarnation, membership, random=self.random, journal_bytes=size)
 

@@ -110,7 +110,8 @@ class Network:
 
     def delays(self, sender: NodeId, target: NodeId, message: Message) -> list[float]:
         """Return the delay of each delivered copy of ``message``. The list is empty if the message is lost."""
-        faults, random = self.faults, self._random.random
+        faults = self.faults
+        random = self._random.random
         if (self._cut or self._swallowing) and self.is_cut(sender, target):
             return []
         if faults.loss and random() < faults.loss:
@@ -135,7 +136,8 @@ class Network:
 
     def _downlink_wait_s(self, target: NodeId, message: Message) -> float:
         """Reserve a remote site's downlink for the values in ``message``, and return how long they wait for it."""
-        site, now_s = self.remote_sites.get(target), self._scheduler.now_s
+        site = self.remote_sites.get(target)
+        now_s = self._scheduler.now_s
         if site is None or not (size := _value_bytes(message)):
             return 0.0
         wait_s = max(0.0, site.busy_until_s - now_s)
@@ -149,7 +151,8 @@ class Network:
         return _value_bytes(message) / rate if rate and self.faults.is_ordered else 0.0
 
     def _ordered_delay_s(self, sender: NodeId, target: NodeId, delay_s: float, carried_s: float) -> float:
-        now_s, queue_s = self._scheduler.now_s, self.faults.queue_s + carried_s
+        now_s = self._scheduler.now_s
+        queue_s = self.faults.queue_s + carried_s
         free_s = self._last_arrival_s.get((sender, target), 0.0) + (queue_s or 1e-9)
         if queue_s:
             self.count["message_queued"] += free_s > now_s + delay_s

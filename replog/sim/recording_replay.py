@@ -142,7 +142,8 @@ class _ReadingTape:
     def begin(self, entries: Iterable[Entry], over_at: int) -> None:
         """Start replaying one driver iteration, given the calls that were recorded for it."""
         self._entries = deque(entries)
-        self._readings, self._over_at = 0, over_at
+        self._readings = 0
+        self._over_at = over_at
 
     def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = unchanged) -> _T:
         call = self._next_call()
@@ -249,7 +250,8 @@ class _ReplayedNode:
         return None
 
     def _take(self, turn: Turn) -> None:
-        tape, driver = self.tape, self._driver
+        tape = self.tape
+        driver = self._driver
         tape.begin(turn.entries, turn.over_at)
         ended = summary = text = ""
         try:

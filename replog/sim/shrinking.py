@@ -176,7 +176,9 @@ class _StepSandbox(testing.Sandbox):
         self, new_service: Callable[[], Service], start: datetime, chain_max: int, findings: Findings, is_watched: bool
     ) -> None:
         self._is_watched = is_watched
-        self._new_service, self._findings, self._last_slot_ms = new_service, findings, 0
+        self._new_service = new_service
+        self._findings = findings
+        self._last_slot_ms = 0
         self.timers_fired = 0
         super().__init__(new_service(), now=start, command_bytes_max=COMMAND_BYTES_MAX, timer_chain_max=chain_max)
 
@@ -265,7 +267,8 @@ def _is_name(text: str) -> bool:
 
 def _literal(value: Any, records: Mapping[type, Record]) -> str:
     """Return an expression for ``value`` that needs only the names of classes. ``repr`` often is not one."""
-    name, inner = _class_name(value), partial(_literal, records=records)
+    name = _class_name(value)
+    inner = partial(_literal, records=records)
     if record := records.get(type(value)):
         return f"{name}({', '.join(f'{one.alias}={inner(getattr(value, one.name))}' for one in record.fields)})"
     match value:
@@ -302,7 +305,8 @@ def _arguments(method: Method, given: dict[str, Any]) -> list[str]:
     if any(parameters[name].kind not in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY) for name in given):
         bound = BoundArguments(method.signature, given)
         bound.apply_defaults()
-        positional, named = bound.args, bound.kwargs
+        positional = bound.args
+        named = bound.kwargs
     return [_literal(value, records) for value in positional] + [
         f"{name}={_literal(value, records)}" if _is_name(name) else f"**{_literal({name: value}, records)}"
         for name, value in named.items()
@@ -323,9 +327,12 @@ class _Shrinker:
     """Runs steps in sandboxes whose log time begins at ``start``."""
 
     def __init__(self, new_service: Callable[[], Service], start: datetime, findings: Findings | None = None) -> None:
-        self._new_service, self._start, self._findings = new_service, start, findings or Findings()
+        self._new_service = new_service
+        self._start = start
+        self._findings = findings or Findings()
         self._class = type(new_service())
-        self._steps_run, self._chain_max = 0, SHRINKING_CHAIN_MAX
+        self._steps_run = 0
+        self._chain_max = SHRINKING_CHAIN_MAX
 
     def sandbox(self, is_watched: bool = False) -> _StepSandbox:
         return _StepSandbox(self._new_service, self._start, self._chain_max, self._findings, is_watched)

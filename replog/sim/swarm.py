@@ -89,7 +89,8 @@ def draw(
     first_spare = len(membership.members) + 1
     spares = range(first_spare, max(first_spare, NODES_WITH_CHANGES) + 1) if are_members_changed else ()
     nodes = (*membership.members, *map(NodeId, spares))
-    paxos, sessions = _draw_paxos(scheduler, are_commands_long), _draw_sessions(scheduler.stream("sessions"))
+    paxos = _draw_paxos(scheduler, are_commands_long)
+    sessions = _draw_sessions(scheduler.stream("sessions"))
     changes = scheduler.stream("sessions later")
     later = _draw_sessions(changes) if changes.random() < 0.3 else sessions
     later = attrs.evolve(later, digest_interval_slots=sessions.digest_interval_slots)
@@ -165,8 +166,10 @@ def _draw_host(
     are_commands_long: bool,
 ) -> HostOptions:
     """Choose options for one node independently, so that no node can rely on another's settings or speed."""
-    draw, journal = scheduler.stream(f"options {node}"), scheduler.stream(f"journal {node}")
-    memory, verification = scheduler.stream(f"memory {node}"), scheduler.stream(f"verification {node}")
+    draw = scheduler.stream(f"options {node}")
+    journal = scheduler.stream(f"journal {node}")
+    memory = scheduler.stream(f"memory {node}")
+    verification = scheduler.stream(f"verification {node}")
     watches = scheduler.stream(f"watches {node}")
     return HostOptions(
         paxos=paxos,
@@ -241,7 +244,8 @@ def _draw_network(scheduler: Scheduler, are_commands_long: bool) -> NetworkFault
 
 
 def _draw_clients(scheduler: Scheduler, paxos: PaxosOptions, are_commands_long: bool) -> ClientParameters:
-    draw, reads = scheduler.stream("client weather"), scheduler.stream("read options")
+    draw = scheduler.stream("client weather")
+    reads = scheduler.stream("read options")
     follower_reads = reads.random() < 0.6
     submission_bytes_max = draw.choice((2**20 if are_commands_long else 100, 2**20, 2**20))
     return ClientParameters(

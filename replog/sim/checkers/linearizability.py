@@ -138,14 +138,16 @@ class History:
                 case Receipt(reply, slot, offset):
                     is_failed = False
                 case CommandFailed(text=text, slot=slot, offset=offset):
-                    is_failed, reply = True, text.encode()
+                    is_failed = True
+                    reply = text.encode()
                 case None:
                     continue
             place = (slot, offset)
             if place <= before:
                 raise ViolationFound(Violation("real time order", f"{call.payloads} ran at {place} after {before}"))
             before = place
-            sequence, payload = call.first_sequence + index, call.payloads[index]
+            sequence = call.first_sequence + index
+            payload = call.payloads[index]
             self.on_acknowledged(Acknowledged(session, sequence, payload, place, reply, is_failed), floor)
 
     def on_read_ended(self, read: Read, floor: Place, now_s: float) -> None:
@@ -285,9 +287,11 @@ def judge(
     that computed its verified digest. A read is valid if any version gives its answer.
     """
     history.take_late()
-    deploys, machines = protocol.deploys, {behaviour: behaviour() for behaviour in behaviours}
+    deploys = protocol.deploys
+    machines = {behaviour: behaviour() for behaviour in behaviours}
     found: list[Violation] = []
-    machine, store = _Counting(workload.machine()), WriteRecorder()
+    machine = _Counting(workload.machine())
+    store = WriteRecorder()
     applier = Applier(machine, store, options)
     sessions = SessionModel(machine.ran)
     replies: dict[Place, tuple[bytes, bool]] = {}
@@ -304,7 +308,8 @@ def judge(
             break
         if (behaviour := deploys.behaviour_at(slot)) in machines:
             machine.machine = machines[behaviour]
-        batch, outcomes = decode_value(value), _replay_slot(applier, machine.timers, slot, value)
+        batch = decode_value(value)
+        outcomes = _replay_slot(applier, machine.timers, slot, value)
         store.end_slot(applier.digest)
         if isinstance(batch, Batch):
             taken.subtract(batch.submissions)

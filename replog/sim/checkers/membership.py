@@ -50,7 +50,8 @@ class MembershipChecker:
         """Count the committed membership changes by kind."""
         count: Counter[str] = Counter()
         for old, new in pairwise(self.released):
-            added, promoted = set(new.members) - set(old.members), set(new.voters) - set(old.voters)
+            added = set(new.members) - set(old.members)
+            promoted = set(new.voters) - set(old.voters)
             count["member_added"] += len(added)
             count["member_promoted"] += len(promoted)
             count["member_removed"] += len(set(old.members) - set(new.members))
@@ -83,7 +84,8 @@ class MembershipChecker:
 
     def on_accept_sent(self, message: Accept) -> None:
         """Check that a leader proposes nothing after its own membership change at the same ballot (M1)."""
-        ballot, slot = message.ballot, message.slot
+        ballot = message.ballot
+        slot = message.slot
         highest = self._highest[ballot] = max(self._highest.get(ballot, BEFORE_LOG), slot)
         membership = decode_membership(message.value)
         if membership is not None and _follows(membership, self.of(ballot)):

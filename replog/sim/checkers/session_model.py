@@ -67,7 +67,8 @@ class SessionModel:
 
     def __init__(self, ran: Mapping[Place, Ran]) -> None:
         usual = SessionOptions()
-        self._sessions_max, self._idle_max_s = usual.sessions_max, usual.session_idle_max_s
+        self._sessions_max = usual.sessions_max
+        self._idle_max_s = usual.session_idle_max_s
         """The default session limits, which apply until a log entry changes them."""
         self._ran = ran
         self._time_ms = 0
@@ -135,7 +136,8 @@ class SessionModel:
                         del self._open[number]
                     yield key, SessionGone(number)
                 case SessionSettings(sessions_max, idle_max_s):
-                    self._sessions_max, self._idle_max_s = sessions_max, idle_max_s
+                    self._sessions_max = sessions_max
+                    self._idle_max_s = idle_max_s
 
     def _find(self, number: int, key: bytes) -> _Session | None:
         session = self._open.get(number)

@@ -171,7 +171,8 @@ class SimulatedClient:
     def _think(self) -> None:
         if not self.is_active:
             return
-        random, parameters = self._random, self._parameters
+        random = self._random
+        parameters = self._parameters
         think_s = READER_THINK_S if self._is_reader else parameters.think_s
         self._scheduler.after(random.expovariate(1.0 / think_s), self._think)
         if parameters.abandon_rate and self._calls and random.random() < parameters.abandon_rate:
@@ -183,7 +184,8 @@ class SimulatedClient:
 
     def ask_commands(self) -> None:
         """Submit a burst of commands, unless ``outstanding_max`` of them are still unanswered."""
-        random, parameters = self._random, self._parameters
+        random = self._random
+        parameters = self._parameters
         capacity = parameters.outstanding_max - sum(caller.commands for caller in self._calls)
         count = min(capacity, random.randint(1, parameters.burst_max))
         if count <= 0:
@@ -193,7 +195,8 @@ class SimulatedClient:
             self._command_number += 1
             payloads.append(self._command())
         is_group = count > 1 and random.random() < parameters.group_rate
-        deadline_s, floor = self._deadline_s(), self._history.floor
+        deadline_s = self._deadline_s()
+        floor = self._history.floor
         for together in [payloads] if is_group else [[one] for one in payloads]:
             self._begin(together, deadline_s, floor)
         self._io_loop.wake_up()
@@ -203,7 +206,8 @@ class SimulatedClient:
 
     def _begin(self, payloads: list[bytes], deadline_s: float, floor: Place) -> None:
         """Queue one command as ``submit`` does, or several as ``submit_many`` does."""
-        session, call = self._io_loop.session, Call(payloads, deadline_s)
+        session = self._io_loop.session
+        call = Call(payloads, deadline_s)
         caller = call.waiter = _Caller(floor, len(payloads), call)
         self._calls[caller] = None
         try:

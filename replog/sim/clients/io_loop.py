@@ -174,7 +174,8 @@ class SimIoLoop:
 
     def _flush(self) -> None:
         """Send all messages that are ready in one frame, and set the timer for the next deadline."""
-        now_s, session = self._scheduler.now_s, self.session
+        now_s = self._scheduler.now_s
+        session = self.session
         repeated_before = session.commands_repeated
         messages = self._protocol.take(now_s)
         if session.commands_repeated > repeated_before:

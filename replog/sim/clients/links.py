@@ -75,7 +75,8 @@ class ClientLink:
         self._sent_through_s = self._received_through_s = 0.0
         """The arrival times of the last frame sent to the node and of the last frame sent to the client."""
         reach = host.driver.peer_handler.address_book
-        self.members, self.version = reach.advertised, reach.version
+        self.members = reach.advertised
+        self.version = reach.version
         """The member list and membership version that the node reports in its handshake."""
         self.is_leading = host.driver.replica.is_leading
         """Whether the node reports in its handshake that it is the leader."""
@@ -121,7 +122,8 @@ class ClientLink:
     # --- delivery and faults ---
 
     def _inject_faults(self) -> None:
-        faults, random = self._faults, self._random.random
+        faults = self._faults
+        random = self._random.random
         if faults.break_rate and random() < faults.break_rate:
             self.tear()
         if faults.stall_rate and random() < faults.stall_rate:

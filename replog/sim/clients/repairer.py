@@ -46,7 +46,8 @@ class Repairer(SimulatedClient):
 
     def _possible_repairs(self, store: StateStore) -> list[Repair]:
         """Return repairs that cancel a timer, delete a row, or give a row the value of one in the same table."""
-        machine, version = self._workload.machine(), read_versions(store).machine
+        machine = self._workload.machine()
+        version = read_versions(store).machine
         assert isinstance(machine, Service), machine
         timers = TimerTable(store).scan(b"", _TIMERS_SEEN)
         repairs: list[Repair] = [TimerRepair(timer.name, timer_etag(timer)) for timer in timers]

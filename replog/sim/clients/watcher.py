@@ -105,7 +105,8 @@ class Watcher:
     def _take(self, state: WatchState) -> None:
         if state is not self.state:
             return  # the application has restarted
-        batch, error = state.batch, state.error
+        batch = state.batch
+        error = state.error
         state.error = None
         if batch is not None:
             self._record.received.append(Received(batch, self._floor))

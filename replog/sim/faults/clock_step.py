@@ -44,7 +44,8 @@ class ClockStep:
         """Correct the clocks, if they are ahead."""
         if self._runs_before:
             self._targets.scheduler.trace_line("-- all clocks are corrected")
-            self._was_accepted, self._runs_before = self.is_accepted(), {}
+            self._was_accepted = self.is_accepted()
+            self._runs_before = {}
             self._targets.count["clock_step_accepted"] += self._was_accepted
             for host in self._targets.hosts.values():
                 host.wall_skew_ms = 0

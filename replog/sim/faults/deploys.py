@@ -34,8 +34,10 @@ class Deploys:
     name = "client/admin"
 
     def __init__(self, targets: FaultTargets, codes: Sequence[Code]) -> None:
-        self._targets, self._codes = targets, codes
-        self._scheduler, self._hosts = targets.scheduler, targets.hosts
+        self._targets = targets
+        self._codes = codes
+        self._scheduler = targets.scheduler
+        self._hosts = targets.hosts
         self._checker = next(iter(self._hosts.values())).checker
         self._random = random = targets.scheduler.stream("deploys")
         self._mean_gap_s = random.choice((0.15, 0.5, 1.0))
@@ -56,7 +58,8 @@ class Deploys:
             return
         if random.random() < self._impatience:
             self._proceed()
-        code, hosts = random.choice(self._codes), random.sample(list(self._hosts.values()), len(self._hosts))
+        code = random.choice(self._codes)
+        hosts = random.sample(list(self._hosts.values()), len(self._hosts))
         kind = random.choice(("deploy_one", "deploy_rolling", "deploy_rolling", "deploy_all", "deploy_aimed"))
         self._targets.count[kind] += 1
         if kind == "deploy_aimed":
@@ -117,7 +120,8 @@ class Deploys:
 
     def _roll_back(self, hosts: Sequence[Host]) -> None:
         """Restart one of ``hosts`` with the code in force, changed to reproduce the slots that other code certified."""
-        history, in_force = self._checker.deploys.certified_history(), self._checker.deploys.code_in_force
+        history = self._checker.deploys.certified_history()
+        in_force = self._checker.deploys.code_in_force
         for host in hosts:
             host.crash("killed for a rollback")
             host.store.crash()

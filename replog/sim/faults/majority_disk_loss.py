@@ -62,7 +62,8 @@ class VolumeFaults:
         for host, disk, store in self.detached:
             host.cut_power("its original volume was found")
             self._targets.scheduler.trace_line(f"-- {node_name(host.node)} gets its original volume back")
-            host.disk, host.store = disk, store
+            host.disk = disk
+            host.store = store
             disk.log.slots_free = 0 if host.faults.has_no_space else math.inf
         for host, _, _ in self.detached:
             self._targets.restart(host)

@@ -29,7 +29,8 @@ class MemberFaults:
         self._tries_left = 0
         self._rejoins = targets.scheduler.stream("rejoins")
         self._mean_gap_s = self._random.choice((0.03, 0.1, 0.3))
-        witnesses, founders = targets.scheduler.stream("witnesses"), targets.membership.members
+        witnesses = targets.scheduler.stream("witnesses")
+        founders = targets.membership.members
         rate = witnesses.choice((0.0, 0.5))
         self._witnesses = {node for node in targets.hosts if node not in founders and witnesses.random() < rate}
         """The nodes that become witnesses if they join."""
@@ -63,7 +64,8 @@ class MemberFaults:
         self._tries_left -= 1
         newcomers = self._target.difference(current.members)
         if newcomers:
-            voters, learners = set(current.voters), newcomers.union(current.learners)
+            voters = set(current.voters)
+            learners = newcomers.union(current.learners)
         else:
             rest = set(current.members) - self._target
             voters = self._target
@@ -85,7 +87,8 @@ class MemberFaults:
 
         A single membership change removes the old id and adds the new one.
         """
-        hosts, current = self._targets.hosts, self._targets.membership
+        hosts = self._targets.hosts
+        current = self._targets.membership
         # A deposed leader may not know that an id is in use, and taking that id would wipe a member.
         leader = next((host for host in self._targets.leading() if host.driver.replica.membership == current), None)
         if leader is None:

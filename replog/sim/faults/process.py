@@ -57,7 +57,8 @@ class ProcessFaults:
 
     def slow_work(self) -> bool:
         """Let commands pause every node that runs them, for a while."""
-        work_s, duration_s = self._random.choice((0.2, 0.5, 1.5)), self._targets.random_duration_s()
+        work_s = self._random.choice((0.2, 0.5, 1.5))
+        duration_s = self._targets.random_duration_s()
         self._scheduler.trace_line(f"-- commands take {work_s} s")
         for host in self._hosts.values():
             host.options.work_s = work_s

@@ -127,7 +127,8 @@ class SimLink:
 
     def _read(self) -> None:
         """Read the queued frames, pausing while the node applies backpressure or has unsent replies for this client."""
-        host, unread = self._host, self._unread
+        host = self._host
+        unread = self._unread
         while unread and not self.is_closed:
             is_backpressured = host.driver.dispatcher.held_up_s(self.number, host.driver.now_s) > 0
             if is_backpressured or self.unsent_bytes:
@@ -141,7 +142,8 @@ class SimLink:
             self.end()
 
     def _take(self, frame: bytes) -> None:
-        host, random = self._host, self._owner.random
+        host = self._host
+        random = self._owner.random
         is_flipped = host.options.client_flip_rate and random.random() < host.options.client_flip_rate
         if is_flipped:
             host.count["client_frame_flipped"] += 1

@@ -181,7 +181,8 @@ class SimLogPort:
 
     def _begin(self, work: Work) -> None:
         self._in_flight = work
-        host, faults = self._host, self._host.faults
+        host = self._host
+        faults = self._host.faults
         random = self._journal_random if isinstance(work, CompactionStep | Checkpoint) else self._random
         seconds = faults.write_s * (0.5 + random.random())
         if isinstance(work, Checkpoint):
@@ -236,8 +237,11 @@ class SimLogPort:
 
     def _run_checked(self, act: Callable[[], bool]) -> bool:
         """Run ``act``, then report the writes that it made durable to the checker, even if it raised."""
-        disk, checker, node = self._host.disk, self._host.checker, self._host.node
-        promise_before, chosen_before = disk.promise, disk.chosen_through
+        disk = self._host.disk
+        checker = self._host.checker
+        node = self._host.node
+        promise_before = disk.promise
+        chosen_before = disk.chosen_through
         try:
             return act()
         finally:
@@ -250,7 +254,9 @@ class SimLogPort:
 
     def cut(self) -> None:
         """Simulate a crash: the write in flight persists fully, partly or not at all, and is not acknowledged."""
-        work, host, disk = self._in_flight, self._host, self._host.disk
+        work = self._in_flight
+        host = self._host
+        disk = self._host.disk
         if work is None:
             return
         if self._random.random() < host.faults.unacknowledged_write_rate:
@@ -266,7 +272,9 @@ class SimLogPort:
 
     def close(self, steps: float) -> None:
         """Shut down cleanly: finish the queued work and checkpoint, losing power after ``steps`` disk operations."""
-        group_commit, disk, work = self._group_commit, self._host.disk, self._in_flight
+        group_commit = self._group_commit
+        disk = self._host.disk
+        work = self._in_flight
         disk.cut_after(steps)
         group_commit.submit(Shutdown())
         with contextlib.suppress(StorageError):
@@ -304,7 +312,8 @@ class SimStatePort:
         if host.is_paused or (isinstance(job, Flush) and host.faults.is_state_hanging):
             host.later(0.01, self._end, job)
             return
-        name, aimed = type(job).__name__, self._crash_point()
+        name = type(job).__name__
+        aimed = self._crash_point()
         if aimed in ("before", f"before {name}"):
             host.aimed_crash(f"before {name} was done")
             return

@@ -23,7 +23,8 @@ class VersionSelection:
     """The release of replog and the range of state machine versions that one simulated node runs."""
 
     def __init__(self, options: HostOptions, random: Random) -> None:
-        self._options, self._random = options, random
+        self._options = options
+        self._random = random
         self.is_previous = False
         """Whether the node runs the previous release of replog."""
         self.machine_range = (1, 1)
@@ -52,7 +53,8 @@ class VersionSelection:
         Args:
             is_founder: Whether the node has been a member from the start. Only those ever ran the previous release.
         """
-        options, random = self._options, self._random
+        options = self._options
+        random = self._random
         oldest, newest = self.machine_range = self._declared = version_range(machine)
         is_first_start, self._is_first_start = self._is_first_start, False
         has_refused, self.has_refused, self.is_previous = self.has_refused, False, False

@@ -44,7 +44,10 @@ class LeaseChecker:
     def __init__(
         self, scheduler: Scheduler, protocol: ProtocolChecker, history: History, hosts: Iterable[Host]
     ) -> None:
-        self._scheduler, self._protocol, self._history, self._hosts = scheduler, protocol, history, list(hosts)
+        self._scheduler = scheduler
+        self._protocol = protocol
+        self._history = history
+        self._hosts = list(hosts)
         self._inside: dict[Attempt, str] = {}
         """The attempts that are in their blocks, with the lock or job. One whose process has crashed stays here."""
         self._given_back: set[str] = set()

@@ -61,7 +61,10 @@ class LeaseClients:
         parameters: ClientParameters,
     ) -> None:
         self.count: Counter[str] = Counter()
-        self._scheduler, self._hosts, self._history, self._parameters = scheduler, hosts, history, parameters
+        self._scheduler = scheduler
+        self._hosts = hosts
+        self._history = history
+        self._parameters = parameters
         self._random = random = scheduler.stream("leases")
         self._checker = self._checker_class(scheduler, protocol, history, hosts.values())
         self._running: dict[Process, tuple[list[Program], list[Program]]] = {}
@@ -155,9 +158,11 @@ class LeaseClients:
         self._stop_workers_when_drained()
 
     def _calm(self, process: Process) -> None:
-        (workers, holders), process.timeout_s = self._running[process], 10.0
+        (workers, holders) = self._running[process]
+        process.timeout_s = 10.0
         for holder in holders:
-            holder.cancel_rate, holder.is_stopped = 0.0, True
+            holder.cancel_rate = 0.0
+            holder.is_stopped = True
         for worker in workers:
             worker.cancel_rate, worker.is_stopped = 0.0, self._are_workers_stopped
             worker.finishes_every_job = self._is_unfinalized  # below version 11, releases never make a job dead

@@ -54,7 +54,11 @@ class Process:
         random: Random,
         count: Counter[str],
     ) -> None:
-        self.number, self.scheduler, self.history, self.random, self.count = number, scheduler, history, random, count
+        self.number = number
+        self.scheduler = scheduler
+        self.history = history
+        self.random = random
+        self.count = count
         self.is_blocking = random.random() < 0.4
         self.timeout_s = random.choice((0.3, 10.0))
         self.on_sent: Callable[[], None] = lambda: None
@@ -65,7 +69,8 @@ class Process:
         self.tasks: dict[Task, None] = {}
         self.waiting: dict[Call | WatchState, Callable[[], None]] = {}
         """What to do when the client protocol finishes a call or has news for a watch."""
-        self._clock_rate, self._clock_offset_s = random.choice((0.95, 1.0, 1.05)), random.uniform(-100, 100)
+        self._clock_rate = random.choice((0.95, 1.0, 1.05))
+        self._clock_offset_s = random.uniform(-100, 100)
         self._paused_until_s = 0.0
         self._is_alive = True
         self._serial = 0
@@ -145,7 +150,8 @@ class Task:
         self._steps: Steps[None]
 
     def start(self, steps: Steps[None]) -> None:
-        self._steps, self._process.tasks[self] = steps, None
+        self._steps = steps
+        self._process.tasks[self] = None
         self._later(0.0, self._advance, None)
 
     def cancel(self) -> None:
@@ -223,7 +229,8 @@ class Task:
         except ReplogError as error:
             self._later(0.0, self._advance, error)
         else:
-            process.waiting[call], self._abandon = on_ended, abandon
+            process.waiting[call] = on_ended
+            self._abandon = abandon
             process.io_loop.wake_up()
             process.on_sent()
 

@@ -51,7 +51,9 @@ class Program:
     """
 
     def __init__(self, process: Process, checker: LeaseChecker) -> None:
-        self._process, self._checker, self._random = process, checker, process.random
+        self._process = process
+        self._checker = checker
+        self._random = process.random
         self._log = _CountingLogger(process.count)
         self._task = Task(process)
         self.cancel_rate = self._random.choice((0.0, 0.1, 0.4))
@@ -74,9 +76,12 @@ class Program:
         random = self._random
         while not self.is_stopped:
             if random.random() < 0.2:
-                name, ttl, timeout_s = "long", LONG_TTL, random.choice((0.0, 0.3, 1.0))
+                name = "long"
+                ttl = LONG_TTL
+                timeout_s = random.choice((0.0, 0.3, 1.0))
             else:
-                name, ttl = "short", LEASE * random.choice((0.5, 1, 1, 1.5))
+                name = "short"
+                ttl = LEASE * random.choice((0.5, 1, 1, 1.5))
                 timeout_s = random.choice((0.0, 0.3, math.inf, math.inf, math.inf))
             owner = self._new_id("holder")
             requests = LockRequests(
@@ -93,10 +98,12 @@ class Program:
 
     def _work(self, queue: QueueInterface) -> Steps[None]:
         """Work as ``Deliveries`` does, with or without ``ahead``."""
-        process, count = self._process, self._random.choice((0, 1, 2))
+        process = self._process
+        count = self._random.choice((0, 1, 2))
         batcher = process.batchers.setdefault(queue.name, JobBatcher(queue, process.now_s))
         batcher.worker_count += 1
-        worker, sent_s = Worker(f"process {process.number}", batcher), 0.0
+        worker = Worker(f"process {process.number}", batcher)
+        sent_s = 0.0
         taken: dict[str, Grant | None] = {}
         while taken or not self.is_stopped:
             taker = next(iter(taken), None) or self._new_id("worker")
@@ -122,7 +129,8 @@ class Program:
                 self._checker.jobs_ahead |= {one: grant.id for one, grant in taken.items() if grant is not None}
 
     def _run_job(self, machine: LeaseMachine, attempt: Attempt, requests: JobRequests) -> Steps[Outcome | Exception]:
-        id, kind = requests.grant.id, "quick" if self.finishes_every_job else requests.value
+        id = requests.grant.id
+        kind = "quick" if self.finishes_every_job else requests.value
         if kind == "crashes":
             self._process.count["job_crashes"] += 1
             self._process.crash()
@@ -148,7 +156,8 @@ class Program:
 
     def _recorder(self, attempt: Attempt) -> Callable[[float, int], None]:
         def record(sent_s: float, slot: int) -> None:
-            attempt.sent_s, attempt.slot = sent_s, slot
+            attempt.sent_s = sent_s
+            attempt.slot = slot
             self._process.after(0.0, self._checker.check_exclusion, attempt)  # once the machine has the reply
 
         return record

@@ -124,4 +124,6 @@ class BootstrapOptions:
         if self.address or own in founders:
             return self.address or founders[own]
         suffixes = {at.removeprefix(label) if host_label(at) == label else "" for label, at in founders.items()}
-        return own + suffixes.pop() if len(suffixes) == 1 and "" not in suffixes else ""
+        if len(suffixes) != 1 or "" in suffixes:
+            return ""
+        return own + suffixes.pop()

@@ -83,7 +83,8 @@ class EventMemory:
         at_ms = time.time_ns() // 1_000_000
         self.counts[event] += 1
         self.last_ms[event] = at_ms
-        plain = {name: fact if isinstance(fact, int | float | str) else str(fact) for name, fact in facts.items()}
+        plain_types = (int, float, str)
+        plain = {name: fact if isinstance(fact, plain_types) else str(fact) for name, fact in facts.items()}
         with self._lock:
             if event == "findings_erased":
                 self._recent = deque(map(_erased, self.newest()), maxlen=KEPT)

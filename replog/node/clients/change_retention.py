@@ -35,6 +35,7 @@ class ChangeRetention:
     def retain(self, *, is_wanted: bool) -> None:
         """Start or stop the history now."""
         if is_wanted != self.is_retaining:
-            self.is_retaining, applier = is_wanted, self._position.applier
+            applier = self._position.applier
+            self.is_retaining = is_wanted
             bytes_max = self._options.watch_history_bytes if is_wanted else 0
             applier.feed.retain(bytes_max, applier.applied_through, applier.is_inside_slot)

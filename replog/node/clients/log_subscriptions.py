@@ -93,7 +93,8 @@ class LogSubscriptions:
         """
         due = self._due
         if self._checked_through != self._position.applied_through:
-            self._checked_through, self._behind = self._position.applied_through, dict(self._subscriptions)
+            self._checked_through = self._position.applied_through
+            self._behind = dict(self._subscriptions)
         if not (self._behind or due.count):
             return False
         for link, subscription in list(self._behind.items()):

@@ -130,7 +130,8 @@ class LongReads:
             read = queue.popleft()
             if queue:
                 self.waiting[link] = queue
-            read.number, read.applied_through = next(self._numbers), applier.applied_through
+            read.number = next(self._numbers)
+            read.applied_through = applier.applied_through
             applier.long_queries.begin(read.number, read.request)
             self._running.append(read)
 

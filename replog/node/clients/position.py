@@ -30,7 +30,9 @@ class NodePosition:
 
     def reopen_state(self) -> None:
         """Create a new applier, because a snapshot has just replaced the state."""
-        self._counted_before, genesis = self.counts(), self.applier.genesis
+        counts = self.counts()
+        genesis = self.applier.genesis
+        self._counted_before = counts
         self.applier = self._make_applier()
         self.applier.inherit_genesis(genesis)
 

@@ -247,7 +247,8 @@ class Watchers:
                 FlowControl(self._options.watch_page_bytes, message.round_trip_ms / 1000),
             )
             if message.tail:
-                watcher.tail, watcher.parts = message.tail, (message.prefix,)
+                watcher.tail = message.tail
+                watcher.parts = (message.prefix,)
                 watcher.prefix = common_prefix((message.prefix, message.tail))
             if message.is_export:
                 self._exports.add(watcher)
@@ -305,15 +306,18 @@ class Watchers:
         self._redirect(link)
 
     def _set_count(self, count: int) -> None:
-        self.count, self.due_s = count, -math.inf if count else math.inf
+        self.count = count
+        self.due_s = -math.inf if count else math.inf
         self._replica.on_watched(is_watched=count > 0)
         if not count:
-            self._confirmation, self.deadline_s = None, math.inf
+            self._confirmation = None
+            self.deadline_s = math.inf
 
     def _move(self, watcher: _Watcher, phase: _Phase) -> None:
         self._leave_phase(watcher)
         self._in_phase[phase][watcher] = None
-        watcher.phase, watcher.queued_after = phase, self.batches_sent
+        watcher.phase = phase
+        watcher.queued_after = self.batches_sent
         if phase is _Phase.CHANGES_WANTED:
             self._groups.add(watcher, watcher.prefix, watcher.position)
             self._served_through = min(self._served_through, watcher.position.slot)
@@ -388,7 +392,9 @@ class Watchers:
         for watcher in self._unserved:
             if watcher in self._snapshot_deadlines:
                 self._snapshot_deadlines[watcher] += now_s - self._now_s
-        self._turn_bytes, self.deadline_s, self._now_s = 0, math.inf, now_s
+        self._turn_bytes = 0
+        self.deadline_s = math.inf
+        self._now_s = now_s
         self._expire_snapshots(math.inf if is_state_full else now_s)
         is_more = self._confirm(through)
         if self._served_through < through:
@@ -426,7 +432,9 @@ class Watchers:
             for watcher in [watcher for watcher in deferred if not watcher.link.unsent_bytes]:
                 self._move(watcher, _Phase.CHANGES_WANTED)
             if behind := [position for position in self._groups.at if position.slot < through]:
-                self._round_began_s, self._round_cost_s = now_s, self._run_round(behind, through)
+                cost_s = self._run_round(behind, through)
+                self._round_began_s = now_s
+                self._round_cost_s = cost_s
                 self._commands_at_round = self._position.applier.commands_applied
             waiting_at = [*self._groups.at, *(watcher.position for watcher in deferred)]
             self._served_through = min([through, *(position.slot for position in waiting_at)])
@@ -543,24 +551,20 @@ class Watchers:
             self._release(watcher)
         wanting = list(self._in_phase[_Phase.PAGE_WANTED])
         if not (held or self._position.applier.is_inside_slot):  # no snapshot begins while pages are held
-            new = self._in_phase[_Phase.SNAPSHOT_WANTED]
-            wanting += [watcher for watcher in new if not watcher.is_large]
-            waiting = [watcher for watcher in new if watcher.is_large]
-            if waiting and self._has_readers_for(waiting[0]):
-                wanting.append(waiting.pop(0))
-            wanting.sort(key=lambda watcher: (watcher is not self._reading, watcher.queued_after))
-            wanting += waiting  # thousands may wait for an LMDB reader, and only a last page frees one
+            wanting = self._with_new_snapshots(wanting)
         elif self._reading is not None:  # its undo log can be read at any time, but a new snapshot must wait
-            wanting, may_open = [self._reading, *wanting], False
-        is_spent = is_more = False
+            wanting = [self._reading, *wanting]
+            may_open = False
+        is_budget_spent = False
+        is_more = False
         for watcher in wanting:
             if watcher.link.unsent_bytes and watcher is not self._reading:
                 continue
-            if is_spent:
+            if is_budget_spent:
                 return True
-            is_first = watcher.phase is _Phase.SNAPSHOT_WANTED
+            needs_snapshot = watcher.phase is _Phase.SNAPSHOT_WANTED
             was_large = watcher.is_large
-            page = self._begin_snapshot(watcher, now_s, may_open) if is_first else self._next_page(watcher)
+            page = self._begin_snapshot(watcher, now_s, may_open) if needs_snapshot else self._next_page(watcher)
             if page is not None:
                 if watcher.is_export and watcher in self._snapshot_deadlines:
                     self._snapshot_deadlines[watcher] = now_s + EXPORT_PAUSE_S_MAX
@@ -571,8 +575,22 @@ class Watchers:
                 is_more = True  # its page needs another time slice
             elif was_large:
                 continue  # it still waits, and has read nothing
-            is_spent = self._turn_bytes >= TURN_BYTES or is_over()
+            is_budget_spent = self._turn_bytes >= TURN_BYTES or is_over()
         return is_more
+
+    def _with_new_snapshots(self, paging: list[_Watcher]) -> list[_Watcher]:
+        """Return the watchers that want a page (``paging``) and those that want a snapshot, in the order of service.
+
+        A first page that is half read comes first. The others follow in the order in which they asked. A large snapshot
+        needs an LMDB reader, so only the oldest of those takes its place in that order, and only if a reader is free.
+        """
+        new = self._in_phase[_Phase.SNAPSHOT_WANTED]
+        ready = paging + [watcher for watcher in new if not watcher.is_large]
+        large = [watcher for watcher in new if watcher.is_large]
+        if large and self._has_readers_for(large[0]):
+            ready.append(large.pop(0))
+        ready.sort(key=lambda watcher: (watcher is not self._reading, watcher.queued_after))
+        return ready + large  # thousands may wait for an LMDB reader, and only a last page frees one
 
     def _begin_snapshot(self, watcher: _Watcher, now_s: float, may_open: bool) -> FeedPage | None:
         """Return a snapshot of one page, which needs no LMDB reader. Open any other snapshot, unless it must wait."""
@@ -585,7 +603,9 @@ class Watchers:
             if page is None:
                 return None
         if page is None or not page.is_last:
-            is_new, watcher.is_large, page = not watcher.is_large, True, None
+            is_new = not watcher.is_large
+            watcher.is_large = True
+            page = None
             if not self._has_readers_for(watcher):
                 if is_new:  # the wait is bounded by the others' deadlines, so the client must not time out
                     self._send(watcher.link, WatchProgress(watcher.watch, BEFORE_LOG, b""), 0)
@@ -643,4 +663,5 @@ class Watchers:
 
 
 def _size_of(writes: list[Write]) -> int:
-    return sum([len(key) + len(value or b"") for key, value in writes]) + WRITE_OVERHEAD_BYTES * len(writes)
+    content_bytes = sum([len(key) + len(value or b"") for key, value in writes])
+    return content_bytes + WRITE_OVERHEAD_BYTES * len(writes)

@@ -91,7 +91,8 @@ class CommandList:
             return False
         if replica.submit(msgspec.msgpack.encode(entry), frees_space=True) is not None:
             return False
-        self._proposed, self._repeat_at_s = (replica.promise, entry), now_s + REPEAT_S
+        self._proposed = (replica.promise, entry)
+        self._repeat_at_s = now_s + REPEAT_S
         return True
 
     def differing_members(self) -> list[str]:

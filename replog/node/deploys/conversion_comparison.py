@@ -22,6 +22,7 @@ import msgspec
 from replog.apply.deploys.versions import CLUSTER_VERSION_14
 from replog.apply.machine_hooks import INPUT_HASH_BYTES, RESULT_HASH_BYTES, HashPage, TrialReport
 from replog.node.clients.position import NodePosition
+from replog.node.interface.applier_port import ApplierPort
 from replog.wire.version_negotiation import BASE_PROFILE, WIRE_VERSION_6, Profile, TrialId, TrialPage
 
 _TRIAL_NUMBER: Final = -1
@@ -31,6 +32,18 @@ _LEADER: Final = "the leader"
 
 def _checksum(page: TrialPage) -> int:
     return zlib.crc32(msgspec.msgpack.encode(page))
+
+
+def _trial_slot(profile: Profile) -> int:
+    """Return the slot of the trial that a peer asks for, or 0 if it asks only for a sample."""
+    return profile.wanted_trial.slot if profile.wanted_trial else 0
+
+
+def _can_convert(applier: ApplierPort, version: int) -> bool:
+    """Return whether this node has a service's valid state, and code that converts it to the newer ``version``."""
+    if not applier.is_service or applier.is_stateless or applier.is_refuted:
+        return False
+    return applier.versions.machine < version <= applier.local_versions.machine_max
 
 
 class ConversionHasher:
@@ -46,37 +59,56 @@ class ConversionHasher:
         self._begin(BASE_PROFILE)
 
     def _begin(self, leader: Profile) -> None:
-        self.wanted, self._trial, self.sample_version = leader.wanted_sample, leader.wanted_trial, 0
+        self.wanted = leader.wanted_sample
+        self._trial = leader.wanted_trial
+        self.sample_version = 0
         self.sample: tuple[tuple[int, int], ...] = ()
         self.page: TrialPage | None = None
-        self._report, self._unsent = TrialReport(), deque[HashPage]()
+        self._report = TrialReport()
+        self._unsent = deque[HashPage]()
 
     def step(self, peers: Iterable[Profile]) -> bool:
         """Work for the peer that asks, or forget the work if none does. Return whether more can be done at once."""
         asking = (one for one in peers if one.wanted_sample)
         applier = self._position.applier
-        leader = max(asking, key=lambda one: one.wanted_trial.slot if one.wanted_trial else 0, default=BASE_PROFILE)
+        leader = max(asking, key=_trial_slot, default=BASE_PROFILE)
         if (leader.wanted_sample, leader.wanted_trial) != (self.wanted, self._trial):
             applier.upkeep.end_trial(_TRIAL_NUMBER)
             self._begin(leader)
-        if self.sample_version == self.wanted or (self.page and not self.page.hashes):
-            return False
-        has_state = applier.is_service and not (applier.is_stateless or applier.is_refuted)
-        if not (has_state and applier.versions.machine < self.wanted <= applier.local_versions.machine_max):
+        if self.sample_version == self.wanted:
+            return False  # nobody asks, or the sample is published
+        if self.page and not self.page.hashes:
+            return False  # the last page, which is empty, is published
+        if not _can_convert(applier, self.wanted):
             self._report = TrialReport(is_done=True)
         elif self._trial and applier.applied_through < self._trial.slot:
             return False
         elif not (self._unsent or self._report.is_done):
             self._report = applier.upkeep.resume_trial(_TRIAL_NUMBER, self.wanted, True)
-            self._unsent += self._report.pages if self._trial else ()
-        report = self._report
+            if self._trial:
+                self._unsent += self._report.pages
         if self._trial is None:
-            if report.is_done or report.sample is not None:
-                self.sample_version, self.sample = self.wanted, tuple(row[:2] for row in report.sample or ())
-        elif (self._unsent or report.is_done) and (not self.page or _checksum(self.page) in leader.compared_pages):
-            page = self._unsent.popleft() if self._unsent else HashPage()
-            self.page = TrialPage(self._trial, self.page.number + 1 if self.page else 0, *page, report.is_faulty)
-        return not (self._unsent or report.is_done)
+            self._publish_sample()
+        else:
+            self._publish_next_page(self._trial, leader)
+        return not (self._unsent or self._report.is_done)
+
+    def _publish_sample(self) -> None:
+        """Set the answer for a leader of release 0.5, once the sample is complete."""
+        report = self._report
+        if report.is_done or report.sample is not None:
+            self.sample = tuple(row[:2] for row in report.sample or ())
+            self.sample_version = self.wanted
+
+    def _publish_next_page(self, trial: TrialId, leader: Profile) -> None:
+        """Set the next page, if one is ready and the leader has compared the present one. An empty page is the last."""
+        if not (self._unsent or self._report.is_done):
+            return
+        if self.page and _checksum(self.page) not in leader.compared_pages:
+            return
+        hashes = self._unsent.popleft() if self._unsent else HashPage()
+        number = self.page.number + 1 if self.page else 0
+        self.page = TrialPage(trial, number, *hashes, self._report.is_faulty)
 
 
 class ConversionComparison:
@@ -111,7 +143,9 @@ class ConversionComparison:
             pair = page.hashes[end - size : end]
             bucket = self._results[pair[:2]]
             rest = pair[2:]
-            if (at := bucket.find(rest[:-RESULT_HASH_BYTES])) < 0 or at % (len(rest) + 1):
+            at = bucket.find(rest[:-RESULT_HASH_BYTES])
+            record_bytes = len(rest) + 1
+            if at < 0 or at % record_bytes:  # the input is new; a match that is not at a record's start is chance
                 bucket.extend([*rest, sender % 256])
             elif not bucket.startswith(rest, at):
                 self._refuse(name, list(self._senders)[bucket[at + len(rest)]], page.subject)
@@ -120,25 +154,42 @@ class ConversionComparison:
     def collect(self, own: TrialReport, members: Mapping[str, Profile]) -> None:
         """Compare what is new in the profiles of the connected members."""
         for name, profile in members.items():
-            if (page := profile.page) and page.trial == self.trial and self.compared_pages.get(name) != _checksum(page):
-                self.compared_pages[name] = _checksum(page)
-                self.add(page, name)
-                if page.has_failed:
-                    self.problem = f"a conversion on {name} exits or runs out of memory"
-                elif not page.hashes:
-                    self._finished.add(name)
-        earlier = {name: one for name, one in members.items() if one.cluster_max < CLUSTER_VERSION_14}
-        for name in sorted(earlier.keys() - self._finished) if own.sample is not None else ():
-            if earlier[name].sample_version == self._version or earlier[name].wire_max < WIRE_VERSION_6:
-                self._finished.add(name)
-                theirs = dict(earlier[name].sample)
-                for row in own.sample or ():
-                    if theirs.get(row.stored, row.converted) != row.converted:
-                        self._refuse(name, _LEADER, row.subject)
+            if profile.page and profile.page.trial == self.trial:
+                self._collect_page(name, profile.page)
+        sampling = {name: one for name, one in members.items() if one.cluster_max < CLUSTER_VERSION_14}
+        if own.sample is not None:
+            for name in sorted(sampling.keys() - self._finished):
+                self._collect_sample(name, sampling[name], own)
         is_over = self.problem or own.is_faulty or (own.is_done and not self._results)
         self.awaited = [] if is_over else sorted(members.keys() - self._finished)
-        names = ", ".join(sorted(earlier)) if self._results else ""
-        self.warning = names and f"not every row was compared with {names}, because an earlier replog runs there"
+        if sampling and self._results:
+            names = ", ".join(sorted(sampling))
+            self.warning = f"not every row was compared with {names}, because an earlier replog runs there"
+        else:
+            self.warning = ""
+
+    def _collect_page(self, name: str, page: TrialPage) -> None:
+        """Compare the page of the member ``name``, unless that has been done. An empty page is the member's last."""
+        checksum = _checksum(page)
+        if self.compared_pages.get(name) == checksum:
+            return
+        self.compared_pages[name] = checksum
+        self.add(page, name)
+        if page.has_failed:
+            self.problem = f"a conversion on {name} exits or runs out of memory"
+        elif not page.hashes:
+            self._finished.add(name)
+
+    def _collect_sample(self, name: str, profile: Profile, own: TrialReport) -> None:
+        """Compare the leader's sample with that of a member whose release has no pages, once it has arrived."""
+        can_answer = profile.wire_max >= WIRE_VERSION_6
+        if can_answer and profile.sample_version != self._version:
+            return
+        self._finished.add(name)
+        theirs = dict(profile.sample)
+        for row in own.sample or ():
+            if theirs.get(row.stored, row.converted) != row.converted:
+                self._refuse(name, _LEADER, row.subject)
 
     def forget(self, name: str) -> None:
         """Ask a member again, because it may come back with other code."""

@@ -1,4 +1,4 @@
-"""The leader's part in safe deploys: collect digests, and propose certificates and changes of the guard.
+"""The leader's part in safe deploys: collect digests, and propose digest certificates and changes of the guard.
 
 Each ballot has its own ``DigestCertifier``. It asks all members for their digests once per heartbeat interval. While a
 result waits for a certificate, it also asks as soon as a slot is chosen, but at first only the voters that a quorum
@@ -95,7 +95,7 @@ class _Census(msgspec.Struct, frozen=True, gc=False):
 
 
 class DigestCertifier:
-    """The leader's task of comparing the members' state digests and logging the agreed one (a certificate).
+    """The leader's task of comparing the members' state digests and logging the agreed one (a digest certificate).
 
     It also logs which code is in force, and whether replies must wait for certificates. Each ballot has a new one.
     """
@@ -179,7 +179,8 @@ class DigestCertifier:
         ballot, chosen_through = self._replica.announced_position
         if ballot != self.ballot:
             return  # the node has just begun another ballot, whose requests are numbered from 1 again
-        self._requests, self._asked_through = self._requests + 1, self._replica.chosen_through
+        self._requests += 1
+        self._asked_through = self._replica.chosen_through
         request = DigestRequest(
             ballot,
             self._requests,
@@ -201,7 +202,8 @@ class DigestCertifier:
         if report.ballot != self.ballot:
             return
         member = self._members.setdefault(sender, _Member(_Wait(now_s)))
-        member.silence, before = _Wait(now_s), member.report
+        member.silence = _Wait(now_s)
+        before = member.report
         if before is not None:
             if (report.request, report.applied_through) < (before.request, before.applied_through):
                 return
@@ -240,17 +242,7 @@ class DigestCertifier:
             self._unsettle(now_s)
             if not is_urgent and now_s < self._tick_at_s:
                 return  # the slots of one interval share a certificate
-        is_unasked = not self._requests or (is_waiting and applier.verified_through >= self._asked_through)
-        if (
-            (is_unasked and replica.is_leading)
-            or now_s >= self._tick_at_s
-            or (now_s >= self._ask_all_at_s and is_urgent)
-        ):
-            self._tick_at_s = now_s + replica.options.heartbeat_interval_s
-            if replica.is_leading:
-                self._ask(replica.peers, state, is_urgent=is_urgent)
-        if now_s >= self._ask_all_at_s:
-            self._ask_all_at_s = math.inf
+        self._ask_all_if_due(applier, state, now_s, is_waiting=is_waiting, is_urgent=is_urgent)
         established_at = replica.established_at
         if established_at is None or applier.applied_through < established_at:
             self._wait = _Wait(now_s)
@@ -266,16 +258,40 @@ class DigestCertifier:
         is_state_final = self.is_outnumbered and applier.durable_through >= self.newest_effective
         self._is_snapshot_futile = self._code != state.in_force and not is_state_final
         is_refused = not self._submit(now_s)
-        self.is_paused = (
-            (is_refused and is_urgent)
-            or applier.applied_through - applier.verified_through >= UNCERTIFIED_SLOTS_MAX
-            or (is_waiting and applier.is_buffer_full)  # no node can flush before a certificate
+        self.is_paused = (is_refused and is_urgent) or self._must_pause(applier, state, is_waiting=is_waiting)
+        if not is_urgent and self._has_nothing_to_learn(applier, state):
+            self.is_settled = True
+            self._tick_at_s = math.inf
+
+    def _ask_all_if_due(
+        self, applier: ApplierPort, state: CodeState, now_s: float, *, is_waiting: bool, is_urgent: bool
+    ) -> None:
+        """Ask all members for their digests at each heartbeat interval, and sooner if no request is under way.
+
+        Args:
+            is_waiting: Whether an applied slot waits for a digest certificate.
+            is_urgent: Whether to ask all members also if the voters that ``on_chosen`` asked are late.
+        """
+        replica = self._replica
+        is_unasked = not self._requests or (is_waiting and applier.verified_through >= self._asked_through)
+        are_first_voters_late = now_s >= self._ask_all_at_s
+        is_due = (is_unasked and replica.is_leading) or now_s >= self._tick_at_s
+        if is_due or (are_first_voters_late and is_urgent):
+            self._tick_at_s = now_s + replica.options.heartbeat_interval_s
+            if replica.is_leading:
+                self._ask(replica.peers, state, is_urgent=is_urgent)
+        if now_s >= self._ask_all_at_s:
+            self._ask_all_at_s = math.inf
+
+    def _must_pause(self, applier: ApplierPort, state: CodeState, *, is_waiting: bool) -> bool:
+        """Return whether to hold back new commands. ``is_waiting`` says that a slot waits for a digest certificate."""
+        return (
+            applier.applied_through - applier.verified_through >= UNCERTIFIED_SLOTS_MAX
+            or (is_waiting and applier.is_buffer_full)  # no node can flush before a digest certificate
             or (self.is_stopping and state.is_guarded)
             or self.is_outnumbered
             or self.halt is not None
         )
-        if not is_urgent and self._has_nothing_to_learn(applier, state):
-            self.is_settled, self._tick_at_s = True, math.inf
 
     def _skip_own_pause(self, now_s: float) -> None:
         """Take a pause of this node out of its waits for the members, because it has asked and read nothing meanwhile.
@@ -376,7 +392,8 @@ class DigestCertifier:
         is_untrusted = state.is_guarded and own.unguarded_through > max(base.slot, own.trusted_through)
         self._hold_through = own.unguarded_through if has_records and is_untrusted else BEFORE_LOG
         if self._awaited_slot <= base.slot or census.needed is None:
-            self._awaited_slot, self._wait = newest, _Wait(now_s)
+            self._awaited_slot = newest
+            self._wait = _Wait(now_s)
         if census.needed is None or newest <= base.slot:
             return
         found = agreed(base, census.chains, replica.membership.voters, census.needed)
@@ -389,8 +406,10 @@ class DigestCertifier:
             basis = Basis.QUORUM
         codes = {census.codes[node] for node in found.nodes if node in census.codes}
         code = codes.pop() if len(codes) == 1 else ""
-        self._proposed, self._repeat_at_s = found.point, now_s + REPEAT_S
-        self._awaited_slot, self._wait = newest, _Wait(now_s)
+        self._proposed = found.point
+        self._repeat_at_s = now_s + REPEAT_S
+        self._awaited_slot = newest
+        self._wait = _Wait(now_s)
         if is_urgent:  # if the log then stays idle, the request tells the members that the certificate is chosen
             self._ask_all_at_s = now_s + ASK_ALL_AFTER_S
         self._queue(Certificate(base.digest, *found.point, code, basis), now_s if is_urgent else now_s + RIDE_WAIT_S)
@@ -402,8 +421,11 @@ class DigestCertifier:
 
         A digest from a trusted node, which ran the code in force, is preferred (V7). If there is none, the leader takes
         its own, as far as the members' records allow (V8).
+
+        For example, n3 is down, and the leader n1 runs new code. n2 runs the code in force, and its digest after slot 8
+        differs. With an election timeout of 1 s, the leader waits for 2 s. n2 has applied slot 8, so no later report
+        can break the tie, and the leader chooses n2's digest.
         """
-        replica = self._replica
         chains = census.chains
         if waited_s < self._patience_s:
             return None, Basis.FEWER
@@ -411,11 +433,29 @@ class DigestCertifier:
         reached = {node for node in chains if self._has_reached(node)}
         in_force = [node for node, code in census.codes.items() if code == state.in_force]
         found = best_trusted(base, chains, in_force)
-        if found is not None:
-            is_tie = census.is_complete and reached.issuperset(chains.keys() & census.codes.keys())
-            are_all_trusted = all(chain.trusted_through >= chain.unguarded_through for chain in chains.values())
-            needs_quorum = census.is_permanent and len(set(census.codes.values())) == 1 and are_all_trusted
-            return found if (is_tie or has_waited_long) and not needs_quorum else None, Basis.FEWER
+        if found is None:
+            return self._decide_without_trusted(census, state, base, reached, has_waited_long=has_waited_long)
+        # It is a tie if every running voter that has a state has reported the awaited slot.
+        is_tie = census.is_complete and reached.issuperset(chains.keys() & census.codes.keys())
+        if (is_tie or has_waited_long) and not _needs_quorum(census):
+            return found, Basis.FEWER
+        return None, Basis.FEWER
+
+    def _decide_without_trusted(
+        self, census: _Census, state: CodeState, base: Point, reached: set[NodeId], *, has_waited_long: bool
+    ) -> tuple[Agreement | None, Basis]:
+        """Choose the leader's own digest, because no running node is trusted for the unguarded slots (V8).
+
+        For example, slot 7 is certified, and all three nodes restart with new code before slots 8 and 9 are. Once all
+        have applied slot 9, the leader chooses its own digest after slot 9. But if n2's record shows that n2 has
+        revealed other results, the leader sets ``halt`` and chooses nothing.
+
+        Args:
+            reached: The nodes that have applied the awaited slot.
+            has_waited_long: Whether ``verify_wait_s`` has passed, so that the leader stops waiting for the others.
+        """
+        replica = self._replica
+        chains = census.chains
         own = chains[replica.node]
         if not (state.is_guarded and own.unguarded_through > base.slot and extends(own, base)):
             return None, Basis.FEWER
@@ -432,7 +472,8 @@ class DigestCertifier:
         if isinstance(verdict, Halt):
             self.halt = verdict
             return None, Basis.FEWER
-        return Agreement(Point(own.unguarded_through, own.digests[own.unguarded_through]), [replica.node]), verdict
+        point = Point(own.unguarded_through, own.digests[own.unguarded_through])
+        return Agreement(point, [replica.node]), verdict
 
     def _has_reached(self, node: NodeId) -> bool:
         """Return whether ``node`` has applied the slot whose state digest the leader wants to compare."""
@@ -459,7 +500,8 @@ class DigestCertifier:
             if has_quorum and is_certified and (code != state.in_force or not stays_guarded):
                 entry = CodeInForce(code, stays_guarded)
         if entry is not None and (entry != self._proposed_rule or now_s >= self._repeat_rule_at_s):
-            self._proposed_rule, self._repeat_rule_at_s = entry, now_s + REPEAT_S
+            self._proposed_rule = entry
+            self._repeat_rule_at_s = now_s + REPEAT_S
             self._queue(entry, now_s)
 
     def _is_outnumbered(self, census: _Census, state: CodeState, now_s: float) -> bool:
@@ -477,7 +519,8 @@ class DigestCertifier:
             self._outnumbered_since_s = None
             return False
         if self._outnumbered_since_s is None:
-            self._outnumbered_since_s, self._transfer_wait = now_s, _Wait(now_s)
+            self._outnumbered_since_s = now_s
+            self._transfer_wait = _Wait(now_s)
             self._transfer_wait_s_max = self._options.verify_wait_s
         if is_over := self._transfer_wait.waited_s(now_s) >= self._transfer_wait_s_max:
             self._outnumbered_since_s = now_s  # a transfer that starts later begins a new pause
@@ -510,6 +553,12 @@ class DigestCertifier:
         if is_due:
             replica.end_batch_delay()
         return True
+
+
+def _needs_quorum(census: _Census) -> bool:
+    """Return whether only a quorum may decide: replies are always guarded, and no deploy explains the difference."""
+    are_all_trusted = all(chain.trusted_through >= chain.unguarded_through for chain in census.chains.values())
+    return census.is_permanent and len(set(census.codes.values())) == 1 and are_all_trusted
 
 
 def _has_taken_effect(entry: VerificationEntry, state: CodeState) -> bool:

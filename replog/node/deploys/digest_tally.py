@@ -1,7 +1,7 @@
 """Chooses the digest to certify from the nodes' reports. These are pure functions.
 
 Digests form a hash chain, so two nodes with one digest at a slot computed the same results up to that slot. Safety
-needs only two things of a certificate: it extends the previous one (V2), and a trusted node computed it (V4). The
+needs only that a digest certificate extends the previous one (V2), and that a trusted node computed it (V4). The
 quorum decides whose results win, and makes it likely that they survive a crash.
 """
 

@@ -1,4 +1,4 @@
-"""What a node does after a certificate has refuted its state: explain the difference, and get a snapshot (V6).
+"""What a node does after a digest certificate has refuted its state: explain the difference, and get a snapshot (V6).
 
 The node keeps voting, but does not lead, apply or answer until a snapshot has replaced its state. It would probably
 lose again with the same code, so it then stays unready and avoids leading until its code comes into force. Each further
@@ -159,11 +159,14 @@ class DivergenceRecovery:
             self.finding = f"its code {self._code} computed other results than the cluster"
 
     def _end_comparison(self) -> None:
-        self._refuted, self._request, self._compare_at_s = None, CompareRequest({}), math.inf
+        self._refuted = None
+        self._request = CompareRequest({})
+        self._compare_at_s = math.inf
 
     def on_state_replaced(self) -> None:
         """Raise the alert if the snapshot replaces results that this node revealed and could not reproduce."""
-        refutation, self._refutation, self._fetch_at_s = self._refutation, None, math.inf
+        refutation, self._refutation = self._refutation, None
+        self._fetch_at_s = math.inf
         if refutation is not None and refutation.is_by_record:
             first = refutation.first_slot
             last = refutation.last_slot

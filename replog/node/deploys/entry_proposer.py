@@ -43,5 +43,6 @@ class EntryProposer:
         frees_space = not isinstance(entry, MigrateStep) or self._position.applier.versions.is_aborting
         if self._replica.submit(msgspec.msgpack.encode(entry), frees_space=frees_space):
             return False
-        self._proposed, self.repeat_at_s = entry, now_s + REPEAT_S
+        self._proposed = entry
+        self.repeat_at_s = now_s + REPEAT_S
         return True

@@ -3,7 +3,7 @@
 Only verified state may. After a restart there are two more conditions.
 
 - The replay must have reached the node's record of revealed results (V10), because it may yet contradict that record.
-- The log may hold a certificate that no trusted node supported (V8) and that this node has not applied yet. It can
+- The log may hold a digest certificate that no trusted node supported (V8) and that is not applied here yet. It can
   overrule results of the code in force. If every node had flushed those, no code could reproduce the certified state.
 """
 

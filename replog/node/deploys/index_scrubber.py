@@ -56,7 +56,8 @@ class IndexScrubber:
         if self._began_after < through:
             applier.upkeep.restart_index_check()
             self._began_after = applier.applied_through
-        self.due_s, self._hurries_until_s = now_s, now_s + HURRY_S
+        self.due_s = now_s
+        self._hurries_until_s = now_s + HURRY_S
         return applier.upkeep.are_indexes_checked
 
     def step(self, now_s: float) -> bool:
@@ -74,7 +75,8 @@ class IndexScrubber:
                     found = applier.upkeep.scrub_indexes()
         if found and found != self.problem:
             self._log.warning("index_mismatch", reason=found)
-        self._problem, self._reindexes = found or "", applier.versions.reindexes
+        self._reindexes = applier.versions.reindexes
+        self._problem = found or ""
         self.steps += found == ""
         if found == "" and now_s < self._hurries_until_s:
             return True

@@ -37,7 +37,8 @@ def review(
         records: The record of every node that may have revealed results; None if the node has not reported it.
         waived: The nodes that an operator has told the leader not to wait for.
     """
-    first, last = min(slot for slot in own.digests if slot > certified_slot), own.unguarded_through
+    first = min(slot for slot in own.digests if slot > certified_slot)
+    last = own.unguarded_through
     known = {node: one for node, one in sorted(records.items()) if one is not None and one.held_through >= last}
     differing = (
         node for node, one in known.items() if one.slot > certified_slot and own.digests.get(one.slot) != one.digest
@@ -47,8 +48,8 @@ def review(
     absent = records.keys() - known.keys()
     if awaited := absent.difference(waived):
         return Halt(first, last, awaited=tuple(sorted(awaited)))
-    is_in_doubt = absent or any(one.unknown_through >= first for one in known.values())
-    return Basis.UNVERIFIED if is_in_doubt else Basis.UNREVEALED
+    may_have_revealed = absent or any(one.unknown_through >= first for one in known.values())
+    return Basis.UNVERIFIED if may_have_revealed else Basis.UNREVEALED
 
 
 def refusal_to_proceed(halt: Halt, without: Collection[NodeId]) -> str:

@@ -84,7 +84,8 @@ class PeerHandler:
         addressed = {member.node for member in (*membership.described, *asked.described) if member.address}
         seeds = [Member(node, address) for node, address in self.address_book.addresses.items() if address]
         described = [*(member for member in seeds if member.node not in addressed), *asked.described]
-        addressed, unused_from = {member.node for member in described if member.address}, membership.unused_from
+        addressed = {member.node for member in described if member.address}
+        unused_from = membership.unused_from
         if lost := [node_name(node) for node in asked.learners if node >= unused_from and node not in addressed]:
             return NoChange(NoChangeCode.NO_ADDRESS, f"no address is known for {', '.join(lost)}")
         return self._replica.change_members(
@@ -120,10 +121,10 @@ class PeerHandler:
         Raises:
             SetBack: The rollback is confirmed. This driver iteration has sent and written nothing yet.
         """
-        doubt = self.suspected_rollbacks.get(event.peer)
-        if doubt is not None:
-            self._check(doubt.had, event.peer, event.watermark)
-            if now_s - event.uptime_s <= doubt.at_s:
+        suspected = self.suspected_rollbacks.get(event.peer)
+        if suspected is not None:
+            self._check(suspected.had, event.peer, event.watermark)
+            if now_s - event.uptime_s <= suspected.at_s:
                 del self.suspected_rollbacks[event.peer]
                 self._replica.on_rollback_suspected(is_doubted=bool(self.suspected_rollbacks))
 
@@ -146,10 +147,13 @@ class PeerHandler:
         Raises:
             SetBack: An authenticated peer reports more than this node had, so this node's disk was rolled back.
         """
-        doubt = self.suspected_rollbacks.get(event.peer)
-        had = (
-            doubt.had if doubt else self._replica.watermark if event.peer in self._greeted else self._watermark_at_start
-        )
+        suspected = self.suspected_rollbacks.get(event.peer)
+        if suspected:
+            had = suspected.had
+        elif event.peer in self._greeted:
+            had = self._replica.watermark
+        else:
+            had = self._watermark_at_start
         self._greeted.add(event.peer)
         if event.is_proved:
             self._check(had, event.peer, event.remembered)

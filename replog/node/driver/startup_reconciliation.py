@@ -51,7 +51,8 @@ def _newest_stamp(log: LogStore, applied_through: Slot, recovered: RecoveredStat
     """Return the newest timestamp in the chosen but unapplied log entries, so that log time never goes back (P11)."""
     last = recovered.chosen_through
     above = max(applied_through, recovered.compacted_through, last - STAMPS_SLOTS)
-    return max((_stamp_at(log, Slot(number)) for number in range(above + 1, last + 1)), default=0)
+    unapplied = range(above + 1, last + 1)
+    return max((_stamp_at(log, Slot(number)) for number in unapplied), default=0)
 
 
 def _stamp_at(log: LogStore, slot: Slot) -> int:

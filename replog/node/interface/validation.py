@@ -202,7 +202,8 @@ def _is_valid_promise(promise: Promise) -> bool:
     Its piece number must be in range. Its accepted entries must lie at most ``SLOTS_AHEAD_MAX`` above the sender's last
     chosen slot, and have no ballot above the promised one.
     """
-    first, last = promise.chosen_through + 1, promise.chosen_through + SLOTS_AHEAD_MAX
+    first = promise.chosen_through + 1
+    last = promise.chosen_through + SLOTS_AHEAD_MAX
     return promise.piece < promise.piece_count <= SLOTS_AHEAD_MAX and all(
         first <= record.slot <= last and record.ballot <= promise.ballot for record in promise.accepted
     )

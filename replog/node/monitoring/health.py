@@ -48,8 +48,9 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
     driver = node.driver
     replica = node.replica.status()
     behind_s = node.sampler.behind_s
-    cut = replica.unreached_leader and f"it cannot reach the leader {node_name(replica.unreached_leader)}"
-    yield Check("leader", "" if replica.leader else cut or "it knows of no leader")
+    unreached = replica.unreached_leader
+    why_no_leader = f"it cannot reach the leader {node_name(unreached)}" if unreached else "it knows of no leader"
+    yield Check("leader", "" if replica.leader else why_no_leader)
     is_silent = replica.membership.is_voter(node.node) and not replica.is_voting
     yield Check("vote", (driver.peer_handler.problem or "it has stopped voting") if is_silent else "")
     yield Check("code", driver.verifier.problem or _unverified(node, replica))

@@ -56,10 +56,11 @@ def _histogram(name: str, label: str, held: Quantiles) -> Iterator[str]:
     before = f"{label}," if label else ""
     for bound, below in zip(_BOUNDS, held.below(BOUNDS_US), strict=True):
         yield f'{name}_bucket{{{before}le="{bound}"}} {below}'
-    count, label = held.count, f"{{{label}}}" if label else ""
+    count = held.count
+    braced = f"{{{label}}}" if label else ""
     yield f'{name}_bucket{{{before}le="+Inf"}} {count}'
-    yield f"{name}_sum{label} {_number(held.total / 1e6)}"
-    yield f"{name}_count{label} {count}"
+    yield f"{name}_sum{braced} {_number(held.total / 1e6)}"
+    yield f"{name}_count{braced} {count}"
 
 
 def _number(value: float) -> str:

@@ -133,7 +133,8 @@ class _Peers:
     received: dict[NodeId, WatchedValue] = attrs.field(factory=dict)
 
     def send(self, peer: NodeId, messages: list[Message]) -> None:
-        tape, redactor = self.tape, self.tape.redactor
+        tape = self.tape
+        redactor = tape.redactor
         text = "; ".join(describe_message(tape.node, peer, message) for message in messages)
         line = f"{text} {redactor.fingerprint(list(map(redactor.message, messages)))}"
         tape.call(line, None, lambda: self.inner.send(peer, messages))
@@ -216,19 +217,23 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
     redactor = tape.redactor
 
     def outcomes(found: list[Outcome] | None) -> list[Outcome] | None:
-        return found and [redactor.outcome(outcome) for outcome in found if tape.concerns(outcome)]
+        if not found:
+            return found
+        return [redactor.outcome(outcome) for outcome in found if tape.concerns(outcome)]
 
     def changes(found: Changes | None) -> Changes | None:
-        return found and replace(found, by_prefix={at: redactor.writes(own) for at, own in found.by_prefix.items()})
+        if found is None:
+            return None
+        return replace(found, by_prefix={at: redactor.writes(own) for at, own in found.by_prefix.items()})
 
     def page(found: FeedPage | None) -> FeedPage | None:
-        return found and replace(found, rows=redactor.writes(found.rows))
+        return None if found is None else replace(found, rows=redactor.writes(found.rows))
 
     def long_answer(found: bytes | None) -> bytes | None:
-        return found and redactor.data(checked(found))
+        return redactor.data(checked(found)) if found else found
 
     def result(found: CommandResult | None) -> CommandResult | None:
-        return found and redactor.result(found)
+        return None if found is None else redactor.result(found)
 
     def key_name(name: str) -> str:
         return name if redactor.is_kept else ""

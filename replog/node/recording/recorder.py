@@ -62,8 +62,11 @@ log = Logger(__name__)
 _T = TypeVar("_T")
 
 RECORD_BYTES_MIN = 2**20
-OLDER, NEWEST, BEFORE = ".older", ".newest", ".before"
-"""File name suffixes for the two rotating files of recent driver iterations, and for the previous run's recording."""
+OLDER = ".older"
+NEWEST = ".newest"
+"""File name suffixes for the two rotating files of recent driver iterations."""
+BEFORE = ".before"
+"""The file name suffix for the previous run's recording."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -176,7 +179,8 @@ class Recorder:
         finally:
             summary = "" if failed else summary_line(driver)
             self._is_inside = False
-            over_at, entries = self._over_at, self._entries
+            over_at = self._over_at
+            entries = self._entries
             turn = Turn(driver.turns, first_event, events, now_s, time_ms, over_at, entries, summary, failed)
             self._files.write(encode_frame(turn))
 
@@ -312,7 +316,8 @@ class _Files:
 
     def _append(self, frame: bytes) -> None:
         """Append a frame. A short write raises ``OSError`` too, because later frames would be unreadable."""
-        data, self._head = self._head + frame, b""
+        data = self._head + frame
+        self._head = b""
         self._available_bytes -= len(frame)
         if os.write(self._descriptor, data) < len(data):
             raise OSError(errno.ENOSPC, "no space left on device")

@@ -54,21 +54,26 @@ _VALUES_REMEMBERED = 64
 _encoder = msgspec.msgpack.Encoder()
 
 
+def _hidden_text(text: str) -> str:
+    """Return zeros that take as many bytes as ``text``."""
+    return "0" * len(text.encode())
+
+
 def _hidden_repair(payload: bytes) -> bytes:
     """Redact a repair, but keep its kind and table, which the audit log shows."""
     try:
         repair = decode_repair(payload)
     except ValueError:
         return bytes(len(payload))
-    repair = replace(repair, reason="0" * len(repair.reason.encode()))
+    repair = replace(repair, reason=_hidden_text(repair.reason))
     if isinstance(repair, RowImport):
-        rows = [(bytes(len(key)), bytes(len(row)), "0" * len(etag.encode())) for key, row, etag in repair.rows]
+        rows = [(bytes(len(key)), bytes(len(row)), _hidden_text(etag)) for key, row, etag in repair.rows]
         return _encoder.encode(replace(repair, rows=rows))
-    repair = replace(repair, etag="0" * len(repair.etag.encode()))
+    repair = replace(repair, etag=_hidden_text(repair.etag))
     if isinstance(repair, TimerRepair):
         return _encoder.encode(replace(repair, timer=bytes(len(repair.timer))))
-    entries = repair.entries and [bytes(len(entry)) for entry in repair.entries]
-    row = repair.row and bytes(len(repair.row))
+    entries = [bytes(len(entry)) for entry in repair.entries] if repair.entries else repair.entries
+    row = None if repair.row is None else bytes(len(repair.row))
     return _encoder.encode(replace(repair, key=bytes(len(repair.key)), row=row, entries=entries))
 
 
@@ -142,7 +147,8 @@ class Redactor:
         progress = versions.migration
         if self.is_kept or progress is None:
             return versions
-        return replace(versions, migration=replace(progress, cursor=b"", error=progress.error and "a step failed"))
+        error = "a step failed" if progress.error else ""
+        return replace(versions, migration=replace(progress, cursor=b"", error=error))
 
     def result(self, result: CommandResult) -> CommandResult:
         """Redact the keys that a command wrote."""
@@ -157,7 +163,7 @@ class Redactor:
 
     def writes(self, writes: list[tuple[bytes, bytes | None]]) -> list[tuple[bytes, bytes | None]]:
         """Redact the keys and values that a watch delivers."""
-        return [(self.data(key), value and self.data(value)) for key, value in writes]
+        return [(self.data(key), self.data(value) if value else value) for key, value in writes]
 
     def slots(self, records: list[AcceptedSlot]) -> list[AcceptedSlot]:
         """Redact a list of accepted slots."""

@@ -49,7 +49,8 @@ def taped(tape: Tape, name: str, interface: Callable[..., _T], inner: _T | None,
         if inspect.isfunction(declared):
             members[member] = _method(tape, label, kind, functools.partial(getattr, inner, member), hide)
         elif Protocol in getattr(kind, "__bases__", ()):
-            members[member] = taped(tape, label, kind, inner and getattr(inner, member), rules)
+            part = None if inner is None else getattr(inner, member)
+            members[member] = taped(tape, label, kind, part, rules)
         else:
             members[member] = _attribute(tape, label, kind, functools.partial(getattr, inner, member), hide)
     implementation: Callable[[], _T] = types.new_class(name, (interface,), None, lambda body: body.update(members))
@@ -75,4 +76,10 @@ def _method(tape: Tape, label: str, kind: Any, find: Callable[[], Any], hide: Ca
 
 def _attribute(tape: Tape, label: str, kind: Any, read: Callable[[], Any], hide: Callable[[Any], Any]) -> property:
     watched = WatchedValue(label, kind)
-    return property(lambda _self: tape.seen(watched, lambda: hide(read())) if tape.is_driver_asking else read())
+
+    def get(_self: object) -> Any:
+        if not tape.is_driver_asking:
+            return read()
+        return tape.seen(watched, lambda: hide(read()))
+
+    return property(get)

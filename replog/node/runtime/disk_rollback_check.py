@@ -74,9 +74,9 @@ class DiskRollbackCheck:
             remembered = self._watermark_from(peer, answer)
             if remembered is not None:
                 self._deliver(remembered)
-                doubt = self._peer_handler.suspected_rollbacks.get(peer)
+                suspected = self._peer_handler.suspected_rollbacks.get(peer)
                 # cleared, or confirmed and the node is stopping
-                if doubt is None or doubt.had.lack_of(remembered.watermark):
+                if suspected is None or suspected.had.lack_of(remembered.watermark):
                     return
             problem = "another node answers" if remembered is None else "the peer has restarted since its claim"
             problems.append(f"{address}: {answer.problem or problem}")

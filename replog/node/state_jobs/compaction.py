@@ -40,7 +40,9 @@ class CompactionSchedule:
         """Start a compaction, unless one is running."""
         if not self.is_running:
             self._log.info("compaction_started", cause=cause)
-            self.due_s, self.progress, self.problem = 0.0, CompactionProgress(0), ""
+            self.due_s = 0.0
+            self.progress = CompactionProgress(0)
+            self.problem = ""
 
     def watch_readers(self, *, is_bloated: bool) -> None:
         """Start a compaction of the state file when another process's long LMDB read transaction has made it grow.
@@ -62,7 +64,9 @@ class CompactionSchedule:
         """
         if isinstance(error, StorageFull | Refused):
             self._log.warning("compaction_failed", reason=str(error))
-            self.due_s, self.ended, self.problem = math.inf, self.ended + 1, str(error)
+            self.due_s = math.inf
+            self.ended += 1
+            self.problem = str(error)
             return
         if error is not None:
             raise error
@@ -70,6 +74,8 @@ class CompactionSchedule:
         self.progress = progress
         if progress.is_done:
             self._log.info("compaction_finished", copied_bytes=progress.copied_bytes)
-            self.due_s, self.ended, self.erased_through = math.inf, self.ended + 1, progress.erased_through
+            self.due_s = math.inf
+            self.ended += 1
+            self.erased_through = progress.erased_through
         elif self.is_running:
             self.due_s = now_s + (READER_PAUSE_S if progress.is_waiting else STEP_PAUSE_S)

@@ -90,10 +90,10 @@ class SpaceGuard:
 
     def measure(self, now_s: float) -> None:
         """Measure the disk space available to the state, and release the space reserved for writes now on disk."""
-        available_bytes, reserve_bytes = self._available_bytes, self._reserve_bytes = (
-            self._store.available_bytes,
-            self._store.reserve_bytes,
-        )
+        available_bytes = self._store.available_bytes
+        reserve_bytes = self._store.reserve_bytes
+        self._available_bytes = available_bytes
+        self._reserve_bytes = reserve_bytes
         self.due_s = now_s + self._interval_s
         self.flush_keys_max = max(_FLUSH_KEYS_MIN, available_bytes // _FLUSH_BYTES_PER_KEY)
         self.is_low = available_bytes < (reserve_bytes * 5 // 4 if self.is_low else reserve_bytes)

@@ -85,7 +85,8 @@ def cluster_bytes(name: str) -> bytes:
     """
     if not name.strip():
         raise ConfigError("cluster: the name is empty; choose one, the same for every node of the cluster.")
-    if len(name) == 2 * CLUSTER_BYTES and all(digit in "0123456789abcdef" for digit in name.lower()):
+    has_id_length = len(name) == 2 * CLUSTER_BYTES
+    if has_id_length and all(digit in "0123456789abcdef" for digit in name.lower()):
         return bytes.fromhex(name)
     try:
         return hashlib.blake2b(name.encode(), digest_size=CLUSTER_BYTES).digest()

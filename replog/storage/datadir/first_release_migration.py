@@ -100,7 +100,8 @@ def migrate(path: Path, log_path: Path, state_path: Path) -> MigratedSlots:
     try:
         settle(log_path / DATA_FILE, is_lmdb=True)
         with open_pinned_log(log_path) as log:
-            chosen_through, last_slot = log.chosen_through, log.last_slot() or BEFORE_LOG
+            chosen_through = log.chosen_through
+            last_slot = log.last_slot() or BEFORE_LOG
             accepted = {slot for slot, _ in log.slots(chosen_through + 1, last_slot + 1)}
         write_durably(path / MIGRATED_FILE, b"from log format %d\n" % FIRST_RELEASE_FORMAT)
         if not (state_path / DATA_FILE).exists():

@@ -177,7 +177,8 @@ def _log_report(log: PinnedLog, slots: range | None) -> LogReport:
     membership: Membership | None = None
     try:
         promised = log.promise()
-        promise, distrust = promised.ballot, promised.distrust
+        promise = promised.ballot
+        distrust = promised.distrust
     except Damaged as error:
         problems.append(str(error))
     try:
@@ -216,7 +217,9 @@ def _slot_count(log: PinnedLog, position: Position) -> int:
 def _accepted_count(log: PinnedLog, position: Position) -> int:
     if not log.journal.groups:
         return position.unchosen_count
-    return sum(1 for _slot in log.slots(log.chosen_through + 1, (log.last_slot() or 0) + 1))
+    first = log.chosen_through + 1
+    last = log.last_slot() or 0
+    return sum(1 for _slot in log.slots(first, last + 1))
 
 
 def _slot_reports(log: PinnedLog, slots: range, chosen_through: Slot, compacted_through: Slot) -> Iterator[SlotReport]:
@@ -245,7 +248,8 @@ def verify(path: Path, progress: RecordProgress = no_progress) -> VerifyReport:
     try:
         with open_pinned_log(path / LOG_FOLDER) as log:
             position = log.position()
-            slot_count, log_bytes = _slot_count(log, position), log.file_bytes
+            slot_count = _slot_count(log, position)
+            log_bytes = log.file_bytes
             compacted_through = position.compacted_through
             findings += _log_findings(log, identity)
     except StorageError as error:

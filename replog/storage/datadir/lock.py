@@ -118,11 +118,12 @@ def _directory_holder(path: Path) -> str:
         present = (path / LOCK_FILE).stat()
     except FileNotFoundError:
         present = None
-    for process in (str(os.getpid()), *_processes_with(directory)):
+    own_process = str(os.getpid())
+    for process in (own_process, *_processes_with(directory)):
         for descriptor in _locked_descriptors(_PROCESSES / process):
             if _is_same(descriptor, directory):
                 is_wrapped = True
-            elif process == str(os.getpid()) and descriptor.resolve().parent != path.resolve():
+            elif process == own_process and descriptor.resolve().parent != path.resolve():
                 continue  # this process also uses another directory
             elif not (present and _is_same(descriptor, present)) and _has_pid(descriptor):
                 return process

@@ -71,7 +71,8 @@ def other_files(path: Path, settings: Collection[str]) -> OtherFiles:
     found = OtherFiles([], [])
     for folder in filter(lambda folder: os.path.lexists(path / folder), _OWN_ENTRIES):
         try:
-            names = sorted(set(os.listdir(path / folder)) - _OWN_ENTRIES[folder] - _PARTIAL_FILES)
+            entries = set(os.listdir(path / folder))
+            names = sorted(entries - _OWN_ENTRIES[folder] - _PARTIAL_FILES)
         except OSError:
             found.suspect.append(folder or ".")
             continue

@@ -50,7 +50,9 @@ class LongReader(NamedTuple):
 def oldest_reader(env: lmdb.Environment) -> tuple[int, int] | None:
     """Return the transaction number and the process id of the oldest open read transaction, or None."""
     rows = (line.split() for line in env.readers().splitlines()[1:])
-    return min(((int(row[-1]), int(row[0])) for row in rows if row[-1].isdigit()), default=None)
+    active = (row for row in rows if row[-1].isdigit())
+    readers = ((int(row[-1]), int(row[0])) for row in active)
+    return min(readers, default=None)
 
 
 class ReaderWatch:
@@ -71,7 +73,9 @@ class ReaderWatch:
             self._oldest = oldest
             self._first_bytes = used_bytes
         grown_bytes = used_bytes - self._first_bytes
-        if oldest is None or not grown_bytes or oldest[0] + _LAG_TRANSACTIONS >= env.info()["last_txnid"]:
+        if oldest is None or not grown_bytes:
             self.reader = None
-        else:
-            self.reader = LongReader(oldest[1], oldest[0], grown_bytes)
+            return
+        transaction, process = oldest
+        is_lagging = transaction + _LAG_TRANSACTIONS < env.info()["last_txnid"]
+        self.reader = LongReader(process, transaction, grown_bytes) if is_lagging else None

@@ -23,7 +23,8 @@ INTEGER_KEY: Final = 0x08
 
 _HEAD: Final = struct.Struct("<IIQQ")  # magic, version, address, size of the map
 _HEAD_AT: Final = 16
-_FREE_AT, _MAIN_AT = 40, 88
+_FREE_AT: Final = 40
+_MAIN_AT: Final = 88
 _END: Final = struct.Struct("<QQ")  # last page, transaction
 _END_AT: Final = 136
 _ROOT_BYTES: Final = _END_AT + _END.size

@@ -72,12 +72,15 @@ class LeafShapes:
         This works if an already validated leaf had the same record offsets, sizes and flags. Returns None if none did,
         or if the page number is not ``number``.
         """
-        shape = self._shapes.get(data[at + _SHAPE_AT : at + data[at + _LOWER_AT] + 256 * data[at + _LOWER_AT + 1]])
+        lower_at = at + _LOWER_AT
+        lower = data[lower_at] + 256 * data[lower_at + 1]  # where the record offsets end
+        shape = self._shapes.get(data[at + _SHAPE_AT : at + lower])
         if shape is None:
             return None
         fields_of, headers, keys_among = shape
         fields = fields_of(data, at)
-        return keys_among(fields) if fields[0] == number and fields[1::2] == headers else None
+        is_match = fields[0] == number and fields[1::2] == headers
+        return keys_among(fields) if is_match else None
 
     def learn(self, page: bytes, starts: Sequence[int], keys: Sequence[bytes]) -> None:
         """Cache the record offsets, sizes and flags of a valid LMDB leaf page, to check identically laid out pages
@@ -97,7 +100,8 @@ class LeafShapes:
             end = start + NODE_HEADER_BYTES + len(key)
         fields_of = struct.Struct("".join(layout)).unpack_from
         shape = fields_of, fields_of(page)[1::2], itemgetter(*map(places.__getitem__, starts))
-        self._shapes[page[_SHAPE_AT : page[_LOWER_AT] + 256 * page[_LOWER_AT + 1]]] = shape
+        lower = page[_LOWER_AT] + 256 * page[_LOWER_AT + 1]
+        self._shapes[page[_SHAPE_AT:lower]] = shape
 
 
 RecordProgress = Callable[[str, int, int], None]
@@ -354,7 +358,8 @@ class _Check:
     def _free_lists(self, root: Root) -> Iterator[tuple[int, tuple[int, ...]]]:
         """Yield each transaction number on the free list, with the pages that it released."""
         for key, flags, data in self._pages.records(root.free, "free"):
-            if flags & ~BIG_DATA or len(key) != 8 or PAGE_NUMBER.unpack(key)[0] > root.transaction:
+            is_well_formed = not flags & ~BIG_DATA and len(key) == 8
+            if not is_well_formed or PAGE_NUMBER.unpack(key)[0] > root.transaction:
                 raise Damaged(
                     "LMDB's list of free pages has a record with invalid flags or an invalid transaction number"
                 )
@@ -415,7 +420,9 @@ class _KeyWalk(TreeWalk):
         """Return the keys of a valid leaf without overflow values, or else None. Cache a shape that may recur."""
         starts = self._offsets(number, page, LEAF)
         keys = _plain_keys(page, starts)
-        if keys is None or (self._key_bytes is not None and set(map(len, keys)) != {self._key_bytes}):
+        if keys is None:
+            return None
+        if self._key_bytes is not None and set(map(len, keys)) != {self._key_bytes}:
             return None
         if self._key_bytes is not None or hash(starts) in self._seen:
             self._shapes.learn(page, starts, keys)

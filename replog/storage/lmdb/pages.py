@@ -21,8 +21,13 @@ from replog.errors import Damaged
 from .meta_pages import INTEGER_KEY, PAGE_HEADER, Read, Tree
 
 NODE_HEADER_BYTES: Final = 8
-_BRANCH, LEAF, _OVERFLOW = 0x01, 0x02, 0x04
-BIG_DATA, SUB_TREE = 0x01, 0x02
+_BRANCH: Final = 0x01
+LEAF: Final = 0x02
+_OVERFLOW: Final = 0x04
+"""The flags of a page."""
+BIG_DATA: Final = 0x01
+SUB_TREE: Final = 0x02
+"""The flags of a record."""
 NO_PAGE: Final = 2**64 - 1
 
 RUN_BYTES_MAX: Final = 128 * 1024
@@ -293,7 +298,8 @@ class TreeWalk:
             if not is_leaf:
                 nodes[offset] = key, 0, PAGE_NUMBER.pack(low | high << 16 | flags << 32)
             elif flags & BIG_DATA:
-                nodes[offset] = key, flags, page[end : end + 8].ljust(8, b"\xff") + struct.pack("<I", low | high << 16)
+                first_page = page[end : end + 8].ljust(8, b"\xff")
+                nodes[offset] = key, flags, first_page + struct.pack("<I", low | high << 16)
                 end += 8
             else:
                 start, end = end, end + (low | high << 16)
@@ -306,10 +312,12 @@ class TreeWalk:
     def _check_order(self, number: int, keys: list[bytes], at_least: bytes | None, below: bytes | None) -> None:
         if self._is_integer:
             keys = [key[::-1] for key in keys]
-            at_least = at_least and at_least[::-1]
-            below = below and below[::-1]
+            at_least = None if at_least is None else at_least[::-1]
+            below = None if below is None else below[::-1]
         is_ordered = all(map(operator.lt, keys, keys[1:]))
-        if keys and (
-            not is_ordered or (at_least is not None and keys[0] < at_least) or (below is not None and keys[-1] >= below)
-        ):
+        if keys and at_least is not None:
+            is_ordered = is_ordered and keys[0] >= at_least
+        if keys and below is not None:
+            is_ordered = is_ordered and keys[-1] < below
+        if not is_ordered:
             raise Damaged(f"page {number} of LMDB's {self._name} tree has keys out of order")

@@ -48,7 +48,8 @@ class Prefetcher:
         The default tree of ``transaction`` must be the main tree. Raises ``lmdb.Error``, as the cursor does.
         """
         cursor = transaction.cursor(handle)
-        rows = cursor.iternext() if (cursor.set_range(start) if start else cursor.first()) else iter(())
+        has_rows = cursor.set_range(start) if start else cursor.first()
+        rows = cursor.iternext() if has_rows else iter(())
 
         def batches() -> Iterator[Iterable[_Row]]:
             faults = major_faults()
@@ -58,7 +59,8 @@ class Prefetcher:
                     steps = self._steps(transaction.get(name, b""), bytes(row[0]))
                     yield _in_step(rows, islice(steps, _READS_PER_FAULT))
                     faults = major_faults()
-                yield islice(rows, _BYTES_PER_FAULT_CHECK // (len(row[0]) + len(row[1]) + NODE_HEADER_BYTES))
+                row_bytes = len(row[0]) + len(row[1]) + NODE_HEADER_BYTES
+                yield islice(rows, _BYTES_PER_FAULT_CHECK // row_bytes)
 
         return chain.from_iterable(batches())
 
@@ -68,7 +70,8 @@ class Prefetcher:
         Yields the key at which the scan should take the next step.
         """
         with suppress(Damaged, OSError, MemoryError, struct.error):
-            size, tree = os.fstat(self.descriptor).st_size, Tree(*TREE.unpack(record))
+            size = os.fstat(self.descriptor).st_size
+            tree = Tree(*TREE.unpack(record))
             newest, _older = read_roots(self.read, size)
             pages = PageReader(self.read, size, newest.page_size, self.expect)
             pages.reset(newest.last_page)

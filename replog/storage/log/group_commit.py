@@ -1,4 +1,4 @@
-"""Group commit for the log, and the scheduling of compaction and checkpoints between groups.
+"""Group commit for the log, and the scheduling of compaction and journal checkpoints between groups.
 
 Jobs run in submission order. All queued writes, up to the next job of another kind, form one group. One call of
 ``LogStore.write`` makes the group durable, normally with one synchronous write to the write-ahead journal
@@ -82,7 +82,7 @@ class Abstention(msgspec.Struct, frozen=True, gc=False):
 
 
 class Wakeup(msgspec.Struct, frozen=True, gc=False):
-    """A job that wakes an idle log writer, so that it checks whether a checkpoint or compaction is due.
+    """A job that wakes an idle log writer, so that it checks whether a journal checkpoint or compaction is due.
 
     Attributes:
         shrink_through: Delete most of the retained slots up to this one, then shrink the file. None asks for neither.
@@ -114,7 +114,7 @@ class CompactionStep(msgspec.Struct, frozen=True, gc=False):
 
 
 class Checkpoint(msgspec.Struct, frozen=True, gc=False):
-    """A checkpoint, which copies the journaled writes into LMDB (``LogStore.checkpoint``)."""
+    """A journal checkpoint, which copies the journaled writes into LMDB (``LogStore.checkpoint``)."""
 
 
 class ShrinkFile(msgspec.Struct, frozen=True, gc=False):
@@ -135,7 +135,7 @@ class GroupCommit:
         on_compacted: Called with the new ``compacted_through``.
         compaction_slots_max: The most slots to delete in one transaction.
         retained_slots, retained_bytes: How much of the compactable log to keep (``LmdbLogStore.compaction_target``).
-        clock: Returns seconds, for measuring commits and scheduling checkpoints.
+        clock: Returns seconds, for measuring commits and scheduling journal checkpoints.
     """
 
     def __init__(
@@ -238,7 +238,7 @@ class GroupCommit:
         return Group(group)
 
     def after(self) -> CompactionStep | Checkpoint | ShrinkFile | None:
-        """Return the checkpoint or compaction step that is due before the next job, if any.
+        """Return the journal checkpoint or compaction step that is due before the next job, if any.
 
         Compaction runs when the queue is empty, and under load often enough to keep up with the writes.
         """
@@ -251,7 +251,7 @@ class GroupCommit:
 
     @property
     def checkpoint_in_s(self) -> float:
-        """Seconds until the next checkpoint: negative if it is overdue, infinity if none is needed."""
+        """Seconds until the next journal checkpoint: negative if it is overdue, infinity if none is needed."""
         return self._store.checkpoint_at_s - self._clock()
 
     @property

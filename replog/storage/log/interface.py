@@ -152,4 +152,4 @@ class LogStore(DurableLog, Protocol):
         """Durably record that this node must not vote, and why (P9). Raises ``StorageError``."""
 
     def finish(self) -> None:
-        """Write a final checkpoint for a clean shutdown. No write may follow. Raises ``StorageError``."""
+        """Write a final journal checkpoint for a clean shutdown. No write may follow. Raises ``StorageError``."""

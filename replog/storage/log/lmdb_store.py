@@ -443,7 +443,9 @@ class LmdbLogStore:
                 replace_data_file(copy_path, data_path)
                 fsync_directory(self.path)
                 opened = open_log_environment(self.path, self.identity, map_step_bytes=self._limits.map_step_bytes)
-                self._env, self._slots, self.position = opened.env, opened.slots, opened.position
+                self._env = opened.env
+                self._slots = opened.slots
+                self.position = opened.position
                 self._space.attach(opened.env, opened.slots)
             os.close(old_descriptor)  # frees the old file's blocks, which is slow, so readers are not locked out
         except BaseException as error:
@@ -499,9 +501,11 @@ class LmdbLogStore:
 
 def _need_bytes(records: list[AcceptedSlot]) -> int:
     """Return an upper bound for the disk space that ``records`` need at any position in the log."""
-    return sum([len(record.value) for record in records]) * 65 // 64 + len(records) * _RECORD_OVERHEAD_BYTES
+    value_bytes = sum([len(record.value) for record in records])
+    return value_bytes * 65 // 64 + len(records) * _RECORD_OVERHEAD_BYTES
 
 
 def _appended_bytes(records: list[AcceptedSlot]) -> int:
     """Return an upper bound for the disk space of records appended to the log, whose pages are over half full."""
-    return sum([len(record.value) for record in records]) * 33 // 16 + len(records) * _APPENDED_OVERHEAD_BYTES
+    value_bytes = sum([len(record.value) for record in records])
+    return value_bytes * 33 // 16 + len(records) * _APPENDED_OVERHEAD_BYTES

@@ -120,7 +120,8 @@ def check_slot(slot: Slot, data: bytes | memoryview) -> tuple[Ballot, int]:
         raise Damaged(f"slot {slot}: its record has {len(data)} bytes, too few for a record header; {REPAIR}")
     header = bytes(data[: _BALLOT.size])
     crc: int = crc32c(data[SLOT_HEADER_BYTES:])
-    if _CRC.unpack_from(data, _BALLOT.size)[0] != crc32c(_SLOT.pack(slot) + _SLOT_KIND + header, crc):
+    stored_crc = _CRC.unpack_from(data, _BALLOT.size)[0]
+    if stored_crc != crc32c(_SLOT.pack(slot) + _SLOT_KIND + header, crc):
         raise Damaged(f"slot {slot}: its record fails its checksum; {REPAIR}")
     round_, node = _BALLOT.unpack(header)
     return Ballot(round_, NodeId(node)), crc
@@ -204,7 +205,8 @@ def unseal(key: bytes, data: bytes | memoryview | None) -> bytes:
     if data is None:
         raise Damaged(f"the log's {name} record is missing")
     content = bytes(data[_CRC.size :])
-    if len(data) < _CRC.size or _CRC.unpack_from(data)[0] != crc32c(content, crc32c(key)):
+    is_too_short = len(data) < _CRC.size
+    if is_too_short or _CRC.unpack_from(data)[0] != crc32c(content, crc32c(key)):
         raise Damaged(f"the {name} record fails its checksum")
     return content
 

@@ -240,7 +240,7 @@ class LogSpace:
         """Return the bytes in live pages, excluding the pages of the free list itself."""
         with begin_reading(self._env) as transaction:
             stats = (transaction.stat(self._slots), self._env.stat())
-        pages = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
+        pages = sum(stat[kind] for stat in stats for kind in ("branch_pages", "leaf_pages", "overflow_pages"))
         return (int(pages) + 2) * self._page_size
 
     def _refresh(self) -> int:

@@ -118,7 +118,7 @@ class LogWriter:
         if not group_commit.can_write_inline(is_fast_below_s):
             return False
         if not self._write_lock.acquire(blocking=False):
-            return False  # a checkpoint is under way
+            return False  # a journal checkpoint is under way
         try:
             return group_commit.write_inline(write)
         finally:
@@ -161,7 +161,7 @@ class LogWriter:
         self._closing.set()
 
     def close(self) -> None:
-        """Complete the queued writes, checkpoint, and stop the thread.
+        """Complete the queued writes, checkpoint the journal, and stop the thread.
 
         A batch of writes that is waiting for disk space is dropped; none of it was written.
         """

@@ -194,7 +194,8 @@ def _records(read: Callable[[int, int], bytes]) -> Iterator[Row]:
                 if not is_sound(RECORDS, key, stored):
                     raise Damaged("a metadata record in the backup fails its checksum")
                 yield key, stored[:-SUM_BYTES]
-        position, previous = position + HEADER.size + length, digest
+        position += HEADER.size + length
+        previous = digest
 
 
 class BackupFile:

@@ -58,7 +58,8 @@ def discard_copy(environment: StateEnvironment) -> None:
 def is_copy_tight(environment: StateEnvironment) -> bool:
     """Return whether a compacted copy of the state may not fit on disk, even with the file's free pages released."""
     space = environment.space
-    return space.disk_bytes() + space.spare_bytes - space.floor_bytes // 2 < space.copy_bytes()[1]
+    usable_bytes = space.disk_bytes() + space.spare_bytes - space.floor_bytes // 2
+    return usable_bytes < space.copy_bytes()[1]
 
 
 class _NoGain(Exception):
@@ -86,7 +87,8 @@ class Repacking:
 
         Raises ``Damaged`` for a bad row. After any other exception, the outcome is unknown.
         """
-        environment, tree = self._environment, self._environment.trees[DATA]
+        environment = self._environment
+        tree = environment.trees[DATA]
         rows, has_more = environment.stored_rows(DATA, self._start, STEP_ROWS, _REPACK_BYTES)
         small = [row for row in rows if len(row[1]) <= _INLINE_BYTES_MAX]
 
@@ -104,7 +106,8 @@ class Repacking:
             with suppress(_NoGain, StorageFull, AddressSpaceFull):
                 environment.transact(8 * _REPACK_BYTES, write, is_deleting=True)
         self.row_bytes += sum(len(key) + len(stored) + _NODE_BYTES for key, stored in rows)
-        self._start, self.is_done = rows[-1][0] + b"\0" if has_more else b"", not has_more
+        self._start = rows[-1][0] + b"\0" if has_more else b""
+        self.is_done = not has_more
 
 
 class StateCompaction:
@@ -169,7 +172,8 @@ class StateCompaction:
 
     def copy_step(self, applied_through: Slot) -> None:
         """Copy the next rows. ``applied_through`` is the slot of the last flush. Raises ``Damaged`` for a bad row."""
-        copy, tree = self._copy, self._tree
+        copy = self._copy
+        tree = self._tree
         rows, has_more = self._source.stored_rows(tree, self._start, STEP_ROWS, STEP_BYTES)
         cursor = (tree, rows[-1][0] + b"\0") if has_more else (tree + 1, b"")
         size = sum(len(key) + len(stored) for key, stored in rows)

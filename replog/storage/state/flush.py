@@ -60,5 +60,6 @@ def _runs(pairs: Changes) -> Iterator[tuple[list[Row], list[bytes]]]:
     for first in range(0, len(keys), _SORT_RUN):
         run = sorted(keys[first : first + _SORT_RUN])
         puts = [(key, value) for key in run if (value := pairs[key]) is not None]
-        deletes = [key for key in run if pairs[key] is None] if len(puts) < len(run) else []
+        has_deletes = len(puts) < len(run)
+        deletes = [key for key in run if pairs[key] is None] if has_deletes else []
         yield puts, deletes

@@ -245,8 +245,10 @@ class MemoryStateStore:
     def merge_refused_flush(self) -> None:
         """Return the changes of a refused flush to the write buffer, where newer changes override them."""
         assert not self._is_flushed, "the flush was not refused"
-        self._dirty_data, self._flushing_data = self._flushing_data | self._dirty_data, {}
-        self._dirty_records, self._flushing_records = self._flushing_records | self._dirty_records, {}
+        self._dirty_data = self._flushing_data | self._dirty_data
+        self._flushing_data = {}
+        self._dirty_records = self._flushing_records | self._dirty_records
+        self._flushing_records = {}
         self._flushing_through = None
 
     def compact_step(self) -> CompactionProgress:

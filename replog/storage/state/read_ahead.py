@@ -64,7 +64,9 @@ class ReadAhead:
         start, stop = (origin, last + b"\0") if origin <= last else (last, origin)
         count = asked_count
         if len(rows) < asked_count < SCAN_ROWS:
-            count = max(len(rows), sum([len(key) + len(value) for key, value in rows]) // _ROW_BYTES)
+            row_count = len(rows)
+            read_bytes = sum([len(key) + len(value) for key, value in rows])
+            count = max(row_count, read_bytes // _ROW_BYTES)
         run_start, run_stop, run_count = self._run
         if start > run_stop or stop < run_start:
             self._run = start, stop, count

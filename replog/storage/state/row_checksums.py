@@ -16,7 +16,8 @@ from crc32c import crc32c
 
 from .write_buffer import Row
 
-DATA, RECORDS = 0, 1
+DATA = 0
+RECORDS = 1
 TREE_NAMES: Final = (b"data", b"records")
 ROW_KEY_BYTES_MAX: Final = 511
 SUM_BYTES: Final = 4
@@ -34,7 +35,8 @@ _LINKS: Final = tuple(_RESET + b"%d/%d/" % (DATA, length) for length in range(RO
 
 def seal(tree: int, key: bytes, value: bytes) -> bytes:
     """Return ``value`` with its checksum appended. Raises ``IndexError`` if the key exceeds ``ROW_KEY_BYTES_MAX``."""
-    return value + crc32c(key + value, SEEDS[tree][len(key)]).to_bytes(SUM_BYTES, "little")
+    checksum = crc32c(key + value, SEEDS[tree][len(key)])
+    return value + checksum.to_bytes(SUM_BYTES, "little")
 
 
 def seal_all(tree: int, rows: list[Row]) -> Iterator[Row]:
@@ -48,7 +50,9 @@ def seal_all(tree: int, rows: list[Row]) -> Iterator[Row]:
 
 def is_sound(tree: int, key: bytes, stored: bytes) -> bool:
     """Return whether a stored row has a valid checksum. The key itself may be corrupt."""
-    return len(key) <= ROW_KEY_BYTES_MAX and crc32c(key + stored, SEEDS[tree][len(key)]) == SOUND
+    if len(key) > ROW_KEY_BYTES_MAX:
+        return False
+    return crc32c(key + stored, SEEDS[tree][len(key)]) == SOUND
 
 
 def are_sound(rows: list[Row]) -> bool:
@@ -59,7 +63,8 @@ def are_sound(rows: list[Row]) -> bool:
         parts[0::3] = [_LINKS[len(key)] for key in keys]
     except IndexError:
         return False
-    parts[1::3], parts[2::3] = keys, [stored for _, stored in rows]
+    parts[1::3] = keys
+    parts[2::3] = [stored for _, stored in rows]
     return crc32c(b"".join(parts), SOUND) == SOUND
 
 
@@ -73,5 +78,6 @@ def damaged_keys(tree: int, rows: Iterable[Row]) -> Iterator[bytes]:
     seeds = SEEDS[tree]
     join = b"".join
     for row in rows:
-        if (length := len(row[0])) > ROW_KEY_BYTES_MAX or crc32c(join(row), seeds[length]) != SOUND:
+        length = len(row[0])
+        if length > ROW_KEY_BYTES_MAX or crc32c(join(row), seeds[length]) != SOUND:
             yield bytes(row[0])

@@ -247,7 +247,8 @@ class LmdbStateSnapshot:
                 first, second = place.counts
                 counts = (first + len(pairs), second) if tree == 0 else (first, second + len(pairs))
                 return Rows(tree, pairs), tree, pairs[-1][0] + b"\0", counts
-            tree, start = tree + 1, b""
+            tree += 1
+            start = b""
         return End(place.counts), tree, b"", place.counts
 
     def _pairs(self, tree: int, start: bytes) -> list[Row]:

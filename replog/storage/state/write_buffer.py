@@ -53,7 +53,9 @@ Keys in ``covered`` may have any value, because a buffered change overrides them
 
 def size_of(changes: Changes) -> int:
     """Return the total length of the keys and values."""
-    return sum(map(len, changes)) + sum(map(len, filter(None, changes.values())))
+    key_bytes = sum(map(len, changes))
+    value_bytes = sum(map(len, filter(None, changes.values())))
+    return key_bytes + value_bytes
 
 
 def buffer_bytes_max(keys: int) -> int:
@@ -83,10 +85,13 @@ class EmptyRanges:
 
     def add(self, start: bytes, end: bytes | None) -> None:
         """Record that ``start <= key < end`` has no rows (None: unbounded), merging with adjacent ranges."""
-        edges, end = self._edges, _AFTER_ALL_KEYS if end is None else end
+        edges = self._edges
+        end = _AFTER_ALL_KEYS if end is None else end
         first = bisect_left(edges, start)
         last = bisect_right(edges, end)
-        edges[first:last] = [start] * (first % 2 == 0) + [end] * (last % 2 == 0)
+        opening = [start] if first % 2 == 0 else []  # an odd index lies in a known range, whose edge stays
+        closing = [end] if last % 2 == 0 else []
+        edges[first:last] = opening + closing
 
     def put(self, key: bytes) -> None:
         """Record that ``key`` now has a row, splitting the empty range that contains it."""
@@ -187,9 +192,15 @@ class Generation:
         keys: list[bytes] = []
         for run in self._runs:
             first = bisect_left(run, start)
-            if first < len(run) and (stop is None or run[first] < stop):
+            if first >= len(run):
+                continue
+            if stop is None or run[first] < stop:
                 end = len(run) if stop is None else bisect_left(run, stop, first)
-                own = run[max(first, end - count) : end][::-1] if is_reverse else run[first : min(end, first + count)]
+                if is_reverse:
+                    lowest = max(first, end - count)
+                    own = run[lowest:end][::-1]
+                else:
+                    own = run[first : min(end, first + count)]
                 keys = sorted(keys + own, reverse=is_reverse)[:count] if keys else own
         if not keys:
             return {}, None
@@ -201,7 +212,8 @@ class Generation:
         The runs are detached meanwhile, so that they are rebuilt after an exception that the state machine catches.
         """
         new_count = len(self.pairs) - self._sorted_count
-        runs, self._runs, self._sorted_count = self._runs, [], 0
+        runs, self._runs = self._runs, []
+        self._sorted_count = 0
         if not runs or len(runs[-1]) >= _RUN_KEYS:
             while len(runs) > 1 and len(runs[-2]) < _RUN_RATIO * len(runs[-1]):
                 runs[-2:] = [sorted(runs[-2] + runs[-1])]
@@ -214,7 +226,9 @@ class Generation:
         else:
             keys.extend(new)
             keys.sort()
-        self._runs, self._sorted_count = runs, len(self.pairs)
+        sorted_count = len(self.pairs)
+        self._runs = runs
+        self._sorted_count = sorted_count
 
 
 def _no_view() -> None:
@@ -295,7 +309,9 @@ def merge_buffered(
         if generation.pairs:
             found, reach = generation.between(start, stop, count, is_reverse)
             changes = changes | found if changes else found
-            if reach is not None and (bound is None or (reach > bound if is_reverse else reach < bound)):
+            if reach is None:
+                continue
+            if bound is None or (reach > bound if is_reverse else reach < bound):
                 bound = reach
     if bound is not None:
         start, stop = _passed(start, stop, bound, is_reverse)

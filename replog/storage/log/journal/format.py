@@ -145,7 +145,8 @@ def unframe(record: bytes) -> tuple[bytes, int]:
 def without_payloads(sectors: bytes) -> bytes:
     """Return whole ``sectors`` with their stamps unchanged, and zeros in place of everything else (J22)."""
     zeros = _ZEROS[:SECTOR_PAYLOAD_BYTES]
-    return b"".join([sectors[offset : offset + STAMP.size] + zeros for offset in range(0, len(sectors), SECTOR_BYTES)])
+    offsets = range(0, len(sectors), SECTOR_BYTES)
+    return b"".join([sectors[offset : offset + STAMP.size] + zeros for offset in offsets])
 
 
 def head_crc(sequence: int, body_bytes: int, body_crc: int) -> int:

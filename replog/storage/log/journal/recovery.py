@@ -161,7 +161,8 @@ class _JournalScan:
             blocks = blocks_for(len(body))
             if _Sector.ZEROS in self._kinds(place, blocks):
                 break  # the next record overwrites this one, because J15 needs the stamps of the last record
-            self._last, self._end = self._sequence, place + blocks
+            self._last = self._sequence
+            self._end = place + blocks
             self._sequence += 1
         used_through = max(self._sequence, self._highest)
         damage = self._damage(is_readable=body is not None)

@@ -31,7 +31,9 @@ _COMMON_NAME: Final = bytes.fromhex("550403")
 _KEY_ID_TAG: Final = 0x80
 _URI_TAG: Final = 0x86
 _EXTENSIONS_TAG: Final = 0xA3
-_ISSUER, _VALIDITY, _SUBJECT = 3, 4, 5
+_ISSUER: Final = 3
+_VALIDITY: Final = 4
+_SUBJECT: Final = 5
 """The indexes of these fields in a version 3 certificate, the only version that has extensions."""
 _VERSION_TAG: Final = 0xA0
 """The tag of the version field, which comes first. Version 1 certificates omit the field."""
@@ -184,7 +186,8 @@ def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
         at += 2
         if length & 0x80:
             width = length & 0x7F
-            length, at = int.from_bytes(der[at : at + width], "big"), at + width
+            length = int.from_bytes(der[at : at + width], "big")
+            at += width
         if at + length > len(der):
             raise ValueError("malformed certificate: a DER element is longer than its container")
         yield tag, der[at : at + length]

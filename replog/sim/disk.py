@@ -168,9 +168,13 @@ class SimDisk(SimLogStore):
     def follow_log(self) -> None:
         """Reset the checkers' view of what is durable to the log's content, after a restart replays the journal."""
         log = self.log
-        self.promise, self.membership, self.distrust = log.promise, log.membership, log.distrust
-        self.slots, self.damaged = dict(log.slots), set(log.damaged)
-        self.chosen_through, self.compacted_through = log.chosen_through, log.compacted_through
+        self.promise = log.promise
+        self.membership = log.membership
+        self.distrust = log.distrust
+        self.slots = dict(log.slots)
+        self.damaged = set(log.damaged)
+        self.chosen_through = log.chosen_through
+        self.compacted_through = log.compacted_through
         self._durable.clear()
 
     def take_durable(self) -> list[LogWrite]:
@@ -315,7 +319,7 @@ class _JournalFile:
     def __init__(self, disk: SimDisk, size_bytes: int) -> None:
         self.path = Path(f"journal of n{disk.identity.node}")
         self.records_pending = 0
-        """The number of records written since the last checkpoint."""
+        """The number of records written since the last journal checkpoint."""
         self.slots: dict[Slot, _RecordLocation] = {}
         """For each slot, the newest record since the last checkpoint that contains it."""
         self.promise: _RecordLocation | None = None
@@ -391,4 +395,5 @@ class _JournalFile:
         random = self._disk.random
         self.times_damaged += 1
         sector, byte = divmod(random.randrange(HEAD.size + place.body_bytes), SECTOR_PAYLOAD_BYTES)
-        self._data[place.offset + sector * SECTOR_BYTES + STAMP.size + byte] ^= 1 << random.randrange(8)
+        offset = place.offset + sector * SECTOR_BYTES + STAMP.size + byte
+        self._data[offset] ^= 1 << random.randrange(8)

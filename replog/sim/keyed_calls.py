@@ -49,7 +49,8 @@ class KeyedWorkload:
         return Ledger()
 
     def command(self, random: Random, client: int, number: int) -> bytes:
-        operation = random.randrange(number // 2 + 1) if random.random() < 0.2 else number // 2
+        newest = number // 2
+        operation = random.randrange(newest + 1) if random.random() < 0.2 else newest
         operation += random.randrange(_OPERATIONS_IN_PLAY)
         amount = operation * 7 % 19 - 9 + (random.random() < _CONFLICT_RATE)
         arguments = random.choice(({"amount": amount}, {"amount": amount, "note": ""}))

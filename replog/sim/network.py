@@ -194,7 +194,8 @@ class Network:
 
     def _flipped(self, value: bytes) -> bytes:
         place = self._flips.randrange(len(value))
-        return value[:place] + bytes([value[place] ^ 1 << self._flips.randrange(8)]) + value[place + 1 :]
+        flipped = value[place] ^ (1 << self._flips.randrange(8))
+        return value[:place] + bytes([flipped]) + value[place + 1 :]
 
     def say_sent(self, sender: NodeId, target: NodeId, message: Message, *, is_lost: bool) -> None:
         if self._scheduler.trace is not None:

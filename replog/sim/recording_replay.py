@@ -264,7 +264,8 @@ class _ReplayedNode:
         except E as error:
             ended = error.name
         except BaseException as error:
-            ended, text = type(error).__name__, str(error)
+            ended = type(error).__name__
+            text = str(error)
         if tape.differs is not None:
             raise tape.differs
         if ended != turn.error:
@@ -349,7 +350,9 @@ def replay_record(path: Path, say: Say) -> RecordReplay:
         for turn in frames:
             assert isinstance(turn, Turn), "a recording has only one startup entry"
             difference = replayed.take(turn)
-            turns, events, ended = turns + 1, events + len(turn.events), turn.error
+            turns += 1
+            events += len(turn.events)
+            ended = turn.error
             if difference is not None:
                 break
     printed = 0 if difference is not None else _print_newest(path, beginning, say)

@@ -68,7 +68,11 @@ def _favouring_own(methods: list[Method]) -> list[Method]:
     A part such as a queue has many methods, which would otherwise get nearly all of the random calls.
     """
     own = [method for method in methods if "." not in method.name]
-    return methods + own * ((len(methods) - len(own) - 1) // len(own)) if own else methods
+    if not own:
+        return methods
+    other_count = len(methods) - len(own)
+    repeats = (other_count - 1) // len(own)
+    return methods + own * repeats
 
 
 def _fits(value: object, shape: Shape) -> bool:
@@ -88,22 +92,34 @@ def _is_allowed(value: object, shape: Shape) -> bool:
     return True
 
 
+def _values_near_bounds(cls: type, limits: Mapping[str, Any], usual: Any) -> list[Any]:
+    """Return the numbers or times up to two steps from each bound, and those halfway between two bounds.
+
+    A step is the ``multiple_of`` limit. Without one, it is a day for dates, and otherwise the value ``usual``.
+    """
+    default_step = timedelta(days=1) if cls in (date, datetime) else usual
+    step = limits.get("multiple_of", default_step)
+    bounds = [limits[word] for word in ("gt", "ge", "lt", "le") if word in limits]
+    found = []
+    with suppress(TypeError, ArithmeticError):  # a limit of another type
+        if cls in (int, float, Decimal):
+            step, *bounds = (Decimal(str(one)) if cls is Decimal else cls(one) for one in (step, *bounds))
+        if "multiple_of" in limits:
+            bounds = [step, *(bound - bound % step for bound in bounds)]
+        found += [bound + count * step for bound in bounds for count in range(-2, 3)]
+        found += [low + (high - low) / 2 for low, high in pairwise(bounds)]
+    return found
+
+
 @cache
 def _constrained_pool(shape: Shape) -> Sequence[Any]:
     """Return the values of a scalar type that meet its constraints: those of the pools, and some at the limits."""
-    cls, limits = shape.classes[0], {one.keyword: one.limit for one in shape.constraints}
+    cls = shape.classes[0]
+    limits = {one.keyword: one.limit for one in shape.constraints}
     usual, unusual = _POOLS[cls]
     found = [*usual, *unusual]
     if cls in (int, float, Decimal, timedelta, date, datetime):
-        step = limits.get("multiple_of", timedelta(days=1) if cls in (date, datetime) else usual[0])
-        bounds = [limits[word] for word in ("gt", "ge", "lt", "le") if word in limits]
-        with suppress(TypeError, ArithmeticError):  # a limit of another type
-            if cls in (int, float, Decimal):
-                step, *bounds = (Decimal(str(one)) if cls is Decimal else cls(one) for one in (step, *bounds))
-            if "multiple_of" in limits:
-                bounds = [step, *(bound - bound % step for bound in bounds)]
-            found += [bound + count * step for bound in bounds for count in range(-2, 3)]
-            found += [low + (high - low) / 2 for low, high in pairwise(bounds)]
+        found += _values_near_bounds(cls, limits, usual[0])
     if cls in (str, bytes):
         found += [one * limits[word] for word in ("min_length", "max_length") if word in limits for one in usual]
         found = [one for one in found if len(one) <= max(_LENGTH_MAX, limits.get("min_length", 0))]

@@ -212,7 +212,8 @@ class _StepSandbox(testing.Sandbox):
     def _apply(self, *submissions: msgspec.Struct) -> list[Outcome]:
         if self.timers_fired > FIRED_TIMERS_MAX and self._time_ms > self._last_slot_ms:
             raise _TooManyTimers
-        self._last_slot_ms, fired_before = self._time_ms, self._applier.timers_fired
+        self._last_slot_ms = self._time_ms
+        fired_before = self._applier.timers_fired
         try:
             return super()._apply(*submissions)
         finally:
@@ -250,7 +251,8 @@ class _Replay(MachineWrapper):
         if not self.violation:
             if self.start_ms and command.time_ms > self._time_ms:
                 self.steps.append(timedelta(milliseconds=command.time_ms - self._time_ms))
-            self.start_ms, self._time_ms = self.start_ms or command.time_ms, command.time_ms
+            self.start_ms = self.start_ms or command.time_ms
+            self._time_ms = command.time_ms
             self.steps += [command.payload] if command.session else []
         reply = self.machine.apply(state, command)
         self.violation = self.violation or "; ".join(self.machine.violations(state))
@@ -285,11 +287,13 @@ def _literal(value: Any, records: Mapping[type, Record]) -> str:
         case float() if not math.isfinite(value):
             return f"float('{value}')"
         case dict():
-            return "{" + ", ".join(f"{inner(key)}: {inner(item)}" for key, item in value.items()) + "}"
+            items = (f"{inner(key)}: {inner(item)}" for key, item in value.items())
+            return "{" + ", ".join(items) + "}"
         case list():
             return f"[{', '.join(map(inner, value))}]"
         case tuple():
-            return f"({', '.join(map(inner, value))}{',' * (len(value) == 1)})"
+            comma = "," if len(value) == 1 else ""
+            return f"({', '.join(map(inner, value))}{comma})"
         case set() | frozenset():
             return f"{name}([{', '.join(sorted(map(inner, value)))}])"
     return repr(value)
@@ -348,7 +352,8 @@ class _Shrinker:
                 while failure := self._failure(steps, is_watched=is_first_watched and not number):
                     self._steps_run = 0
                     shrunk = self._shrink(steps)
-                    was_final, self._chain_max = self._chain_max == CHAIN_MAX, CHAIN_MAX
+                    was_final = self._chain_max == CHAIN_MAX
+                    self._chain_max = CHAIN_MAX
                     # A long chain of timers may end after all. The steps then run again, with the final limit.
                     if failure := self._failure(shrunk) or (failure if was_final else ""):
                         return failure, self._program(shrunk, failure)

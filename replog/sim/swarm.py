@@ -45,8 +45,10 @@ MEMBERSHIP_CHANGE_RATE = 0.5
 """The share of seeds that change membership. The others keep the checks that need a fixed membership."""
 OLD_CLUSTER_RATE = 0.3
 """The share of seeds whose cluster starts at the oldest cluster version."""
-OLD_UPGRADE_RATE, UPGRADE_RATE = 0.8, 0.3
-"""The shares of those seeds, and of the others, whose nodes start with old code and are upgraded."""
+OLD_UPGRADE_RATE = 0.8
+"""The share of those seeds whose nodes start with old code and are upgraded."""
+UPGRADE_RATE = 0.3
+"""The same share for the other seeds."""
 DEPLOY_RATE = 0.5
 """The share of seeds that deploy other code."""
 GUARD_ALWAYS_RATE = 0.04
@@ -99,7 +101,12 @@ def draw(
     is_old = scheduler.stream("cluster version").random() < OLD_CLUSTER_RATE and may_start_old
     is_previous = scheduler.stream("previous cluster version").random() < PREVIOUS_CLUSTER_RATE and may_start_old
     previous = scheduler.stream("which previous version").randrange(BASE_CLUSTER_VERSION + 1, NEWEST_CLUSTER_VERSION)
-    founding_version = BASE_CLUSTER_VERSION if is_old else previous if is_previous else NEWEST_CLUSTER_VERSION
+    if is_old:
+        founding_version = BASE_CLUSTER_VERSION
+    elif is_previous:
+        founding_version = previous
+    else:
+        founding_version = NEWEST_CLUSTER_VERSION
     hosts = {
         node: _draw_host(scheduler, node, paxos, sessions, later, founding_version, are_commands_long) for node in nodes
     }

@@ -42,7 +42,7 @@ class DeployChecker:
         self._origins: defaultdict[Slot, dict[bytes, _Origin]] = defaultdict(dict)
         self._results: dict[tuple[Slot, _Origin], tuple[bytes, NodeId]] = {}
         self._unverifiable: dict[Slot, range] = {}
-        """For each slot with a certificate that no trusted node supported, the slots whose results it may change."""
+        """For each slot with a digest certificate that no trusted node supported, the slots that it may change."""
         self._unrevealed: dict[Slot, range] = {}
         """The same for the certificates that rely on the members' records, and so may change no revealed result."""
         self._doubt_through = BEFORE_LOG
@@ -105,7 +105,7 @@ class DeployChecker:
         return self._in_force[1]
 
     def on_certificate(self, slot: Slot, before: CodeState, after: CodeState, cluster_version: int) -> None:
-        """Record the state digest that the log entries of ``slot`` declared correct (a certificate)."""
+        """Record the state digest that the log entries of ``slot`` declared correct (a digest certificate)."""
         if after.certified_slot > self._newest.certified_slot:
             self._newest = after
         slots = range(before.certified_slot + 1, slot)
@@ -144,7 +144,8 @@ class DeployChecker:
 
         That is so if nodes computed different results, and the leader had to choose one without verifying it.
         """
-        return len(self._origins[Slot(slot)]) > 1 and any(slot in slots for slots in self._unverifiable.values())
+        do_results_differ = len(self._origins[Slot(slot)]) > 1
+        return do_results_differ and any(slot in slots for slots in self._unverifiable.values())
 
     def behaviour_at(self, slot: Slot) -> Behaviour | None:
         """Return the state machine code that computed the verified digest of ``slot``, or None if it has none."""
@@ -159,5 +160,6 @@ class DeployChecker:
         digest = self._newest.certified_digest
         for number in range(self._newest.certified_slot, 0, -1):
             origin = self._origins[Slot(number)][digest]
-            history[Slot(number)], digest = (digest, origin.behaviour), origin.digest_before
+            history[Slot(number)] = (digest, origin.behaviour)
+            digest = origin.digest_before
         return history

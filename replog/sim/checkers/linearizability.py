@@ -295,11 +295,8 @@ def judge(
     applier = Applier(machine, store, options)
     sessions = SessionModel(machine.ran)
     replies: dict[Place, tuple[bytes, bool]] = {}
-    taken = protocol.taken.copy()
-    reads: dict[Slot, list[Answered]] = {}
-    for read in history.answered:
-        if not deploys.may_be_taken_back(read.applied_through):
-            reads.setdefault(read.applied_through, []).append(read)
+    unlogged = protocol.taken.copy()
+    reads = _final_reads_by_slot(history, deploys)
     for number in range(1, protocol.chosen_through + 1):
         slot = Slot(number)
         value = protocol.chosen.get(slot)
@@ -312,12 +309,9 @@ def judge(
         outcomes = _replay_slot(applier, machine.timers, slot, value)
         store.end_slot(applier.digest)
         if isinstance(batch, Batch):
-            taken.subtract(batch.submissions)
+            unlogged.subtract(batch.submissions)
             found += sessions.check(slot, batch, outcomes)
-        for _, reported, _ in outcomes:
-            if isinstance(reported, Replies) and reported.slot == slot:
-                for position, reply in enumerate(reported.replies):
-                    replies[slot, reported.first_offset + position] = _comparable(reply, position in reported.failed)
+        replies.update(_replies_in(slot, outcomes))
         digest, _ = protocol.digests.get(slot, (applier.digest, None))
         if digest != applier.digest:
             found.append(
@@ -325,22 +319,12 @@ def judge(
             )
             break
         for read in reads.get(slot, ()):
-            store.row_errors_read, expected = 0, _expected_reads(applier, machine, machines, read.request)
+            store.row_errors_read = 0
+            expected = _expected_reads(applier, machine, machines, read.request)
             if _comparable(read.answer, read.is_failed) not in expected and not store.row_errors_read:
                 sentence = f"{read.request!r} at slot {slot} was answered {read.answer!r}"
                 found.append(Violation("read agrees with the log", sentence))
-    found += [
-        Violation(
-            "a refused submission is not in the log",
-            f"{submission!r} is in the log {-count} more times than it was admitted",
-        )
-        for submission, count in taken.items()
-        if count < 0
-    ]
-    found += [
-        Violation("session isolation", f"{submission!r} was admitted from a client that may not submit it")
-        for submission in sorted(history.forged & protocol.taken.keys())
-    ]
+    found += _wrong_admissions(history, protocol, unlogged)
     found += [Violation("exactly once", f"{payload!r} ran twice") for payload in machine.doubled]
     found += [Violation("repairs", sentence) for sentence in machine.wrong_repairs]
     found += machine.timers.violations
@@ -356,6 +340,38 @@ def judge(
         slot = Slot(started.applied_through + 1)
         found += sessions.check(slot, batch, _replay_slot(started, machine.timers, slot, encode_value(batch)))
     return found
+
+
+def _final_reads_by_slot(history: History, deploys: DeployChecker) -> dict[Slot, list[Answered]]:
+    """Group the answered reads by the slot that they saw. Leave out those that a deploy may have invalidated."""
+    reads: dict[Slot, list[Answered]] = {}
+    for read in history.answered:
+        if not deploys.may_be_taken_back(read.applied_through):
+            reads.setdefault(read.applied_through, []).append(read)
+    return reads
+
+
+def _replies_in(slot: Slot, outcomes: list[Outcome]) -> Iterator[tuple[Place, tuple[bytes, bool]]]:
+    """Yield the place and the reply of each command that ran in ``slot``. A retry's stored reply is left out."""
+    for _, reported, _ in outcomes:
+        if isinstance(reported, Replies) and reported.slot == slot:
+            for position, reply in enumerate(reported.replies):
+                place = (slot, reported.first_offset + position)
+                yield place, _comparable(reply, position in reported.failed)
+
+
+def _wrong_admissions(history: History, protocol: ProtocolChecker, unlogged: Counter[bytes]) -> Iterator[Violation]:
+    """Yield a violation for each submission that is in the log without an admission, or that was admitted wrongly.
+
+    Args:
+        unlogged: For each submission, how often it was admitted, minus how often it is in the log.
+    """
+    for submission, count in unlogged.items():
+        if count < 0:
+            sentence = f"{submission!r} is in the log {-count} more times than it was admitted"
+            yield Violation("a refused submission is not in the log", sentence)
+    for submission in sorted(history.forged & protocol.taken.keys()):
+        yield Violation("session isolation", f"{submission!r} was admitted from a client that may not submit it")
 
 
 def _replay_slot(applier: Applier, timers: TimerModel, slot: Slot, value: bytes) -> list[Outcome]:

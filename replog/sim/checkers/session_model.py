@@ -114,7 +114,9 @@ class SessionModel:
             for position, reply in enumerate(message.replies):
                 ran = self._ran.get((message.slot, message.first_offset + position))
                 is_failed = position in message.failed
-                answer = ran and Ran(ran.command, b"" if is_failed else reply, is_failed)
+                answer = None
+                if ran is not None:
+                    answer = Ran(ran.command, b"" if is_failed else reply, is_failed)
                 yield key, message.session, message.first_sequence + position, answer
 
     def _expected(self, slot: Slot, batch: Batch, actual: list[SessionOutput]) -> Iterator[SessionOutput]:
@@ -160,7 +162,8 @@ class SessionModel:
         self._use(place, _Session(key, self._time_ms))
         while len(self._open) > self._sessions_max:
             unused = [number for number, session in self._open.items() if not session.ran]
-            del self._open[unused[0] if unused[0] != place else next(iter(self._open))]
+            evicted = unused[0] if unused[0] != place else next(iter(self._open))
+            del self._open[evicted]
         return place
 
     def _answers(self, slot: Slot, asked: Commands, actual: list[SessionOutput]) -> Iterator[SessionOutput]:

@@ -78,27 +78,56 @@ def check_watches(
             yield Violation("watch", f"the watcher of {record.prefixes!r} {problem:.600}")
 
 
+def _writes(record: WatchRecord, replay: WriteRecorder, after: int, through: int) -> list[Write]:
+    """Return the writes to the watched keys in the slots above ``after``, up to and including ``through``."""
+    slots = replay.slots[after + 1 : through + 1]
+    return [write for slot in slots for write in slot if write[0].startswith(record.prefixes)]
+
+
+def _is_copy_current(record: WatchRecord, replay: WriteRecorder, position: int, slot: int) -> bool:
+    """Return whether a complete copy of the watched keys at slot ``position`` is still right at ``slot``."""
+    return 0 <= position <= slot < len(replay.slots) and not _writes(record, replay, position, slot)
+
+
+def _changes_problem(record: WatchRecord, replay: WriteRecorder, position: int, batch: WatchChanges) -> str:
+    """Describe how ``batch`` differs from the writes after slot ``position``, or return ""."""
+    expected = _writes(record, replay, position, batch.slot)
+    if batch.changes != expected or not expected or not batch.is_complete:
+        return f"received {batch.changes} for slots {position + 1} to {batch.slot}, which wrote {expected}"
+    return ""
+
+
+def _snapshot_problem(record: WatchRecord, replay: WriteRecorder, rows: list[Write], batch: WatchChanges) -> str:
+    """Describe how ``rows``, a snapshot's pages up to ``batch``, differ from the state, or return ""."""
+    last_writes = dict(_writes(record, replay, 0, batch.slot))
+    state = sorted(row for row in last_writes.items() if row[1] is not None)
+    expected = state if batch.is_complete else state[: len(rows)]
+    if rows != expected:
+        return f"received the snapshot {rows} at slot {batch.slot}, where the state is {state}"
+    return ""
+
+
 def _first_problem(record: WatchRecord, replay: WriteRecorder, may_be_taken_back: Callable[[int], bool]) -> str:
-    slots = replay.slots
+    """Describe the first thing that a watcher received and that the log contradicts, or return ""."""
+    last_slot = len(replay.slots) - 1
 
-    def writes(after: int, through: int) -> list[Write]:
-        return [
-            write for slot in slots[after + 1 : through + 1] for write in slot if write[0].startswith(record.prefixes)
-        ]
+    def may_differ_through(slot: int) -> bool:
+        """Return whether a deploy may have replaced a result up to ``slot``, which excuses a difference."""
+        return any(map(may_be_taken_back, range(1, slot + 1)))
 
-    position = -1
+    position = -1  # the slot of the watcher's copy, or -1 if it has no valid copy
     rows: list[Write] | None = None  # of an incomplete snapshot
     for event in record.received:
         if isinstance(event, Current):
-            is_current = rows is None and 0 <= position <= event.slot < len(slots) and not writes(position, event.slot)
-            if not (is_current or any(map(may_be_taken_back, range(1, min(event.slot + 1, len(slots)))))):
+            is_current = rows is None and _is_copy_current(record, replay, position, event.slot)
+            if not (is_current or may_differ_through(min(event.slot, last_slot))):
                 return f"reported slot {event.slot}, but its copy at slot {position} is incomplete or out of date"
             continue
         batch, floor = event
-        if batch.slot >= len(slots):
+        if batch.slot > last_slot:
             return f"received slot {batch.slot}, which is not in the log"
         if not replay.digests[batch.slot].startswith(batch.digest):
-            if not any(map(may_be_taken_back, range(1, batch.slot + 1))):
+            if not may_differ_through(batch.slot):
                 return f"received slot {batch.slot} with a digest that the log does not have"
             position = -1
             continue
@@ -109,14 +138,13 @@ def _first_problem(record: WatchRecord, replay: WriteRecorder, may_be_taken_back
         elif position < 0 or (rows is not None and batch.slot != position):
             return f"received changes at slot {batch.slot} without a complete snapshot"
         if rows is None:
-            expected = writes(position, batch.slot)
-            if batch.changes != expected or not expected or not batch.is_complete:
-                return f"received {batch.changes} for slots {position + 1} to {batch.slot}, which wrote {expected}"
+            problem = _changes_problem(record, replay, position, batch)
         else:
             rows += batch.changes
-            state = sorted(row for row in dict(writes(0, batch.slot)).items() if row[1] is not None)
-            if rows != (state if batch.is_complete else state[: len(rows)]):
-                return f"received the snapshot {rows} at slot {batch.slot}, where the state is {state}"
-            rows = None if batch.is_complete else rows
+            problem = _snapshot_problem(record, replay, rows, batch)
+        if problem:
+            return problem
+        if batch.is_complete:
+            rows = None
         position = batch.slot
     return ""

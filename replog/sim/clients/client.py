@@ -218,7 +218,8 @@ class SimulatedClient:
                 raise refusal
             else:
                 group = session.join(payloads[0], deadline_s)
-                caller.record, caller.index = group, len(group.payloads) - 1
+                caller.record = group
+                caller.index = len(group.payloads) - 1
                 group.waiters[caller.index] = caller
         except (Overloaded, StorageFull) as error:
             call.error = error

@@ -133,7 +133,8 @@ class Subscriber:
 
     def _check_genesis(self, genesis: bytes) -> None:
         chosen = self._checker.chosen
-        if genesis != next(filter(None, (genesis_of(chosen[slot]) for slot in sorted(chosen)))):
+        geneses = (genesis_of(chosen[slot]) for slot in sorted(chosen))
+        if genesis != next(filter(None, geneses)):
             what = f"{node_name(self._node)} reports the wrong first batch of the log"
             raise ViolationFound(Violation("a follower sees the log", what))
 

@@ -53,7 +53,14 @@ def end_certificates(scheduler: Scheduler, voters: Sequence[Host], write: Callab
     write()
     if good := [host for host in voters if host not in ending]:
         victim = random.choice(good)  # a node with an expired certificate could not start again
-        random.choice((lambda: None, lambda: victim.put(HandOver()), lambda: victim.crash("killed"), victim.pause))()
+        faults: tuple[Callable[[], object], ...] = (
+            lambda: None,
+            lambda: victim.put(HandOver()),
+            lambda: victim.crash("killed"),
+            victim.pause,
+        )
+        inject = random.choice(faults)
+        inject()
         scheduler.run(scheduler.now_s + random.choice((0.05, 1.0)))
         victim.resume()
         if not victim.is_up:

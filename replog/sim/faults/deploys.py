@@ -19,7 +19,8 @@ from .targets import FaultTargets
 
 SLOTS_BEFORE_DEPLOYS = 6
 """Deploys wait for this many slots, because restarts in an empty cluster would only delay its first election."""
-AIM_TRIES, AIM_INTERVAL_S = 100, 0.003
+AIM_TRIES = 100
+AIM_INTERVAL_S = 0.003
 ROLLBACK_AFTER_S = 1.5
 """How long the operator watches a cluster without a usable state before rolling a node back."""
 
@@ -66,7 +67,12 @@ class Deploys:
             self._deploy_after_a_reply(code, AIM_TRIES)
             return
         gap_s = 0.0 if kind == "deploy_all" else random.choice((0.1, 0.4))
-        count = 1 if kind == "deploy_one" else len(hosts) if random.random() < 0.7 else random.randint(1, len(hosts))
+        if kind == "deploy_one":
+            count = 1
+        elif random.random() < 0.7:
+            count = len(hosts)
+        else:
+            count = random.randint(1, len(hosts))
         for position, host in enumerate(hosts[:count]):
             self._targets.after(position * gap_s, self._restart_with, host, code)
         self._targets.after(count * gap_s, self.start)

@@ -99,7 +99,8 @@ class MemberFaults:
         ]
         if not olds or not news:
             return False
-        old, new = self._rejoins.choice(olds), self._rejoins.choice(news)
+        old = self._rejoins.choice(olds)
+        new = self._rejoins.choice(news)
         self._targets.scheduler.trace_line(f"-- {node_name(old.node)} becomes {node_name(new.node)}")
         old.crash("it is to rejoin")
         new.crash("another one takes its name")

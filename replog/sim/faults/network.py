@@ -60,9 +60,9 @@ class LinkFaults:
         """Arrange the nodes in a random chain in which each node can reach only its neighbours."""
         order = list(self._hosts)
         self._random.shuffle(order)
-        return self._cut_for_a_while(
-            [(one, other) for i, one in enumerate(order) for j, other in enumerate(order) if abs(i - j) > 1]
-        )
+        chain = list(enumerate(order))
+        distant = [(one, other) for i, one in chain for j, other in chain if abs(i - j) > 1]
+        return self._cut_for_a_while(distant)
 
     def _flap(self) -> bool:
         pairs = [

@@ -39,7 +39,8 @@ def fail_over_beside_slow_follower(scheduler: Scheduler, voters: Sequence[Host],
     write()
     scheduler.run(scheduler.now_s + 1.0)
     others = [host for host in voters if host is not slow]
-    if (before := leaders()) and slow not in before and all(_is_far_ahead(host, slow) for host in others):
+    before = leaders()
+    if before and slow not in before and all(_is_far_ahead(host, slow) for host in others):
         old = before[0]
         old.count["failover_beside_slow_follower"] += 1
         random.choice((lambda: old.crash("killed"), lambda: old.shut_down(old.start), old.pause))()

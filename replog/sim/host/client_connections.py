@@ -144,11 +144,13 @@ class SimLink:
     def _take(self, frame: bytes) -> None:
         host = self._host
         random = self._owner.random
-        is_flipped = host.options.client_flip_rate and random.random() < host.options.client_flip_rate
+        flip_rate = host.options.client_flip_rate
+        is_flipped = flip_rate != 0 and random.random() < flip_rate
         if is_flipped:
             host.count["client_frame_flipped"] += 1
             place = random.randrange(len(frame))
-            frame = frame[:place] + bytes([frame[place] ^ 1 << random.randrange(8)]) + frame[place + 1 :]
+            flipped = frame[place] ^ (1 << random.randrange(8))
+            frame = frame[:place] + bytes([flipped]) + frame[place + 1 :]
         self.bytes_received += len(frame)
         try:
             payloads = self._splitter.feed(frame)

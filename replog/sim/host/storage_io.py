@@ -69,7 +69,7 @@ class SimLogPort:
         self._random = random
         self._inline_random = host.scheduler.stream(f"durable here {host.node} {host.run_number}")
         self._journal_random = host.scheduler.stream(f"writer {host.node} {host.run_number}")
-        """A separate random stream for checkpoints, multi-step work and torn writes."""
+        """A separate random stream for journal checkpoints, multi-step work and torn writes."""
         self._events: list[Event] = []
         """Completion events to deliver to the driver. They are lost if the process crashes first."""
         self._group_commit = GroupCommit(
@@ -150,7 +150,7 @@ class SimLogPort:
         self._advance()
 
     def _advance(self) -> None:
-        """Start the next unit of work. If there is none, sleep until the next checkpoint is due."""
+        """Start the next unit of work. If there is none, sleep until the next journal checkpoint is due."""
         group_commit = self._group_commit
         while self._in_flight is None:
             work = self._next()
@@ -202,7 +202,8 @@ class SimLogPort:
 
     def _end(self) -> None:
         """Complete the work in flight, then deliver the events that depend on its durability."""
-        host, work = self._host, self._in_flight
+        host = self._host
+        work = self._in_flight
         assert work is not None
         if host.is_paused:
             host.later(0.01, self._end)

@@ -57,7 +57,8 @@ class VersionSelection:
         random = self._random
         oldest, newest = self.machine_range = self._declared = version_range(machine)
         is_first_start, self._is_first_start = self._is_first_start, False
-        has_refused, self.has_refused, self.is_previous = self.has_refused, False, False
+        has_refused, self.has_refused = self.has_refused, False
+        self.is_previous = False
         if has_refused or not options.rollback_rate:
             return
         is_unfounded_service = isinstance(machine, Service) and read_versions(store).cluster == BASE_CLUSTER_VERSION

@@ -164,7 +164,8 @@ class LeaseClients:
             holder.cancel_rate = 0.0
             holder.is_stopped = True
         for worker in workers:
-            worker.cancel_rate, worker.is_stopped = 0.0, self._are_workers_stopped
+            worker.cancel_rate = 0.0
+            worker.is_stopped = self._are_workers_stopped
             worker.finishes_every_job = self._is_unfinalized  # below version 11, releases never make a job dead
 
     def _stop_workers_when_drained(self) -> None:

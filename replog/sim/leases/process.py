@@ -167,7 +167,8 @@ class Task:
     def _advance(self, result: object) -> None:
         """End the current step with a result or an exception, and begin the next one."""
         self._abandon()
-        self._step_number, self._abandon = self._step_number + 1, lambda: None
+        self._step_number += 1
+        self._abandon = lambda: None
         try:
             step = self._steps.throw(result) if isinstance(result, BaseException) else self._steps.send(result)
         except (StopIteration, Cancelled):
@@ -196,7 +197,9 @@ class Task:
 
     def _send(self, request: bytes, delay_s: float) -> None:
         process = self._process
-        session, sent_s, floor = process.io_loop.session, process.scheduler.now_s, process.history.floor
+        session = process.io_loop.session
+        sent_s = process.scheduler.now_s
+        floor = process.history.floor
         if process.scheduler.trace is not None:
             decoded = decode_request(request)
             process.trace(f"sends {decoded.method} {decoded.arguments}")
@@ -235,7 +238,8 @@ class Task:
             process.on_sent()
 
     def _watch(self, step: WatchRow) -> None:
-        process, state = self._process, WatchState(step.row.watch_prefix)
+        process = self._process
+        state = WatchState(step.row.watch_prefix)
         io_loop = process.io_loop
 
         def ask() -> None:

@@ -175,7 +175,8 @@ class Program:
             return False
 
     def _run_block(self, machine: LeaseMachine, attempt: Attempt, resource: str, duration_s: float) -> Steps[Outcome]:
-        process, renewer = self._process, Task(self._process)
+        process = self._process
+        renewer = Task(process)
 
         def renew() -> Steps[None]:
             yield from machine.renew()
@@ -185,7 +186,9 @@ class Program:
 
         process.trace(f"enters the block of {resource} as {attempt.id}")
         self._checker.on_entered(attempt, resource)
-        is_inside, end_s, renewer.on_reply = True, process.now_s() + duration_s, self._task.on_reply
+        is_inside = True
+        end_s = process.now_s() + duration_s
+        renewer.on_reply = self._task.on_reply
         renewer.start(renew())
         outcome = Outcome.INTERRUPTED
         with suppress(Cancelled), self._maybe_cancelled():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, assert_never
 
 from replog.apply.outcomes import SubmissionRefused
 from replog.apply.submission_format import MalformedSubmission, decode_submission, first_sequence_of
@@ -60,6 +60,8 @@ def refusal_of(message: ClientMessage, code: str, reason: str) -> NodeMessage:
             return RequestRefused(message.watch, code, reason)
         case Follow() | FetchState() | Ping() | QueryCancel():
             return RequestRefused(0, code, reason)
+        case _:
+            assert_never(message)
 
 
 def lacking(caller: ConnectedClient, role: Role | None) -> str:

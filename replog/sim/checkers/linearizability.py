@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import Context
+from typing import assert_never
 
 import attrs
 
@@ -142,6 +143,8 @@ class History:
                     reply = text.encode()
                 case None:
                     continue
+                case unexpected:
+                    assert_never(unexpected)
             place = (slot, offset)
             if place <= before:
                 raise ViolationFound(Violation("real time order", f"{call.payloads} ran at {place} after {before}"))

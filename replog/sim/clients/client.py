@@ -10,7 +10,7 @@ import math
 import random as random_module
 from collections import Counter
 from collections.abc import Collection, Sequence
-from typing import ClassVar
+from typing import ClassVar, assert_never
 
 import attrs
 
@@ -267,6 +267,8 @@ class SimulatedClient:
             case WatchState():
                 assert self.watcher is not None
                 self.watcher.on_woken()
+            case _:
+                assert_never(ended)
         if self.watcher is not None:
             self.watcher.await_latest_slot()
 

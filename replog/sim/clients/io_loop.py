@@ -9,7 +9,7 @@ import math
 import random as random_module
 from collections import Counter
 from collections.abc import Callable, Collection
-from typing import Any
+from typing import Any, assert_never
 
 from replog.apply.outcomes import SequenceGap, SessionGone, SubmissionRefused
 from replog.client.core.connection_state import Phase
@@ -247,6 +247,8 @@ class SimIoLoop:
             case Verdict.WAIT:
                 if address := self._protocol.node_to_ask(now_s):
                     self._scheduler.after(self._faults.delay_s, self._ask_who_leads, address, link)
+            case unexpected:
+                assert_never(unexpected)
 
     def _ask_who_leads(self, address: str, silent: ClientLink) -> None:
         host = self._hosts[address]

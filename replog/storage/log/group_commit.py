@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 import queue
 from collections.abc import Callable
-from typing import Final
+from typing import Final, assert_never
 
 import msgspec
 
@@ -305,6 +305,8 @@ class GroupCommit:
             case Checkpoint():
                 self._store.checkpoint()
                 self._checkpoints += 1
+            case _:
+                assert_never(work)
         return True
 
     def _make_durable(self, work: Group | InstallFloor | Abstention) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 from pathlib import Path
-from typing import Final
+from typing import Final, assert_never
 
 import lmdb
 import msgspec
@@ -206,6 +206,8 @@ class ReceivedSnapshot:
                         f"the received state snapshot has {receiving.counts} rows, but its last frame says {counts}"
                     )
                 receiving.is_whole = True
+            case _:
+                assert_never(body)
 
     def _commit(self, *, finish_at: Slot | None = None) -> None:
         """Durably commit the pending rows. With ``finish_at``, mark the state complete at that slot."""

@@ -19,7 +19,7 @@ import enum
 import struct
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, assert_never
 
 import attrs
 
@@ -301,6 +301,8 @@ def _check_matches_log(ring: Ring, data: bytes, mark: JournalMark) -> None:
             )
         case Anchor.SOUND:
             pass
+        case unexpected:
+            assert_never(unexpected)
 
 
 def _nothing(mark: JournalMark) -> JournalContents:

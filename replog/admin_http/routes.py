@@ -116,7 +116,8 @@ class Routes:
     def __init__(self, source: Source, *, is_local: bool) -> None:
         self._source = source
         self._is_local = is_local
-        self._status, self._history = CachedResponse(source.status), CachedResponse(source.history)
+        self._status = CachedResponse(source.status)
+        self._history = CachedResponse(source.history)
 
     def find(self, request: h11.Request) -> Reply | Awaitable[Reply]:
         """Return the response to ``request``, or an awaitable that computes it."""

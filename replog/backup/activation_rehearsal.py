@@ -85,7 +85,10 @@ class _Migration:
     """Applies an activation and its migration steps, and samples the rows that they change."""
 
     def __init__(self, replay: Replay, store: StateStore, values: StoredValues, on_step: Callable[[int], None]) -> None:
-        self._replay, self._store, self._values, self._on_step = replay, store, values, on_step
+        self._replay = replay
+        self._store = store
+        self._values = values
+        self._on_step = on_step
         self.tables: dict[str, ChangedTable] = {}
         self.steps = 0
         self.warnings: list[str] = []
@@ -106,7 +109,8 @@ class _Migration:
 
     def _trial_refusal(self, version: int) -> str:
         """Run the trial that a leader would run. Return why it refuses the version, or ""."""
-        applier, report = self._replay.applier, TrialReport()
+        applier = self._replay.applier
+        report = TrialReport()
         if applier.is_service and applier.versions.machine < version and applier.versions.cluster >= FULL_PREPARATIONS:
             while not report.is_done:
                 report = applier.upkeep.resume_trial(0, version)
@@ -121,7 +125,8 @@ class _Migration:
         while (progress := applier.versions.migration) is not None:
             if progress.error:
                 return f"step {progress.steps + 1:,} of the migration to version {version} failed: {progress.error}"
-            before, self._has_written = applier.versions, False
+            before = applier.versions
+            self._has_written = False
             self._apply(MigrateStep(version, progress.steps))
             self.steps += 1
             self._on_step(self.steps)
@@ -156,8 +161,10 @@ def rehearse_activation(
 
     A migration that is unfinished there runs first.
     """
-    replay, version = source.begin(machine, store), version_range(machine)[1]
-    versions, earlier_violations = replay.applier.versions, _violations(replay)
+    replay = source.begin(machine, store)
+    version = version_range(machine)[1]
+    versions = replay.applier.versions
+    earlier_violations = _violations(replay)
     migration = _Migration(replay, store, StoredValues(machine), on_step)
     began_s = time.monotonic()
     finish = migration.run_steps if versions.is_aborting else migration.activate

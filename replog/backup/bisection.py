@@ -73,7 +73,9 @@ class Bisection:
     """Searches a journal of all keys. ``store`` must have the state after its last step."""
 
     def __init__(self, machine: StateMachine, store: StateStore, journal: WriteJournal) -> None:
-        self._machine, self._store, self._journal = machine, store, journal
+        self._machine = machine
+        self._store = store
+        self._journal = journal
         self._position = len(journal)
         self._unflushed_bytes = 0
         """The number of steps that the state includes."""
@@ -102,7 +104,8 @@ class Bisection:
         Raises:
             Refused: They fail as far back as they can be checked.
         """
-        low, high = self._journal.count_through(good), self._journal.count_through(bad)
+        low = self._journal.count_through(good)
+        high = self._journal.count_through(bad)
         at_start = {name: self._check(name, low) for name in failing}
         name = next((name for name in failing if not at_start[name]), "")
         if not name:
@@ -116,7 +119,8 @@ class Bisection:
         while high - low > 1:
             middle = (low + high) // 2
             low, high = (low, middle) if self._check(name, middle) else (middle, high)
-        step, violations = self._journal[low], self._check(name, high) or []
+        step = self._journal[low]
+        violations = self._check(name, high) or []
         if self._check(name, low) is None:
             raise Refused(
                 f"the invariant fails as soon as version {step.command.version} takes effect in slot "
@@ -128,7 +132,8 @@ class Bisection:
     def _check(self, name: str, position: int) -> list[str] | None:
         """Return an invariant's violations after ``position`` steps, or None if the version in force lacks it."""
         self._move(position)
-        machine, found = self._machine, None
+        machine = self._machine
+        found = None
         with closing(Reader(self._store)) as view:
             try:
                 if isinstance(machine, Service) and name != _OWN_CHECK:

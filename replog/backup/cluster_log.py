@@ -41,7 +41,8 @@ async def with_cluster_log(source: ReplaySource, endpoints: Sequence[str], folde
     if acknowledged is None or acknowledged > node.applied_through:
         address, node = _newest(await ask_cluster([address, *endpoints]))
     gap = "" if acknowledged is not None else "the cluster has no leader, so its newest slots may be missing"
-    first, last = Slot(source.last_slot + 1), Slot(node.applied_through)
+    first = Slot(source.last_slot + 1)
+    last = Slot(node.applied_through)
     try:
         segments = await _copy([address, *endpoints], node, first, last, folder) if first <= last else []
     except Compacted as error:

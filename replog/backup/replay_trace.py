@@ -91,7 +91,8 @@ class _TracedMachine:
     def _trace(
         self, method: Callable[[State, Any], _T], state: State, argument: object, offset: int | None, payload: bytes
     ) -> _T:
-        is_step, staged = offset is None, cast(StagedState, state)
+        is_step = offset is None
+        staged = cast(StagedState, state)
         version = staged.versions.machine
         try:
             reply = method(state, argument)
@@ -99,7 +100,8 @@ class _TracedMachine:
             self.commands.append(CommandTrace(offset, payload, is_step, error_text(error), True, [], version=version))
             raise
         if type(reply) is bytes or (is_step and reply is None):
-            result, writes = cast(bytes | None, reply), list(staged.staged.items())
+            result = cast(bytes | None, reply)
+            writes = list(staged.staged.items())
             timers = [(name, one and (one.at_ms, one.payload)) for name, one in staged.timer_writes.items()]
             self.commands.append(
                 CommandTrace(offset, payload, is_step, result, False, writes, staged.is_rejected, version, timers)

@@ -39,7 +39,8 @@ async def run_shipping_command(words: Sequence[str], timeout_s: float) -> Failur
     except OSError as error:  # the program is being replaced, or memory is short
         return Failure(f"can't be run: {error.strerror}")
     assert process.stderr is not None
-    tail, code = bytearray(), None
+    tail = bytearray()
+    code = None
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_keep_tail, process.stderr, tail)
         try:

@@ -171,14 +171,16 @@ def _inspect_all(
 ) -> tuple[tuple[SurvivingDirectory, ...], tuple[str, ...]]:
     """Return the directories that have something to give, and a warning for each unreadable log."""
     found: dict[Path, SurvivingDirectory] = {}
-    unreadable, warnings = {}, []
+    unreadable = {}
+    warnings = []
     for path in paths:
         try:
             found[path] = _inspect(path, tell)
         except StorageError as error:
             unreadable[path] = str(error).replace(UNUSABLE_LOG_ADVICE, "").rstrip(" .;:")  # that advice needs a quorum
     for path, problem in unreadable.items():
-        remnant, outcome = _inspect_state(path), "Its state counts"
+        remnant = _inspect_state(path)
+        outcome = "Its state counts"
         if remnant is None:
             outcome = "Its state is left out too, because that or its identity file is missing or corrupt"
         elif found and not (remnant.genesis and any(one.genesis for one in found.values())):
@@ -196,7 +198,8 @@ def _inspect_all(
 
 def _inspect_state(path: Path) -> SurvivingDirectory | None:
     """Inspect a directory without its log. Return None unless its identity and its state are intact."""
-    identity, (state_through, _, mark, _) = _identity(path), _state(path)
+    identity = _identity(path)
+    (state_through, _, mark, _) = _state(path)
     if identity is None or not state_through:
         return None
     return SurvivingDirectory(

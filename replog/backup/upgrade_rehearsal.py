@@ -193,7 +193,10 @@ def _compare(
     news: Iterator[SlotTrace], olds: Iterator[SlotTrace] | None, machine: StateMachine, after: Slot
 ) -> Rehearsal:
     """Compare the new code's slots with the old code's, or else with the cluster's digests, until one differs."""
-    last, commands, compared_through, difference = after, 0, after, None
+    last = after
+    commands = 0
+    compared_through = after
+    difference = None
     uncompared: deque[tuple[Slot, set[str]]] = deque()  # the slots with commands after ``compared_through``
     for new in news:
         last, commands = new.slot, commands + len(new.commands)
@@ -210,7 +213,8 @@ def _compare(
                 uncompared.append((new.slot, {_method_of(machine, one) for one in new.commands}))
             if new.diverged_at:
                 suspects = {slot: ran for slot, ran in uncompared if slot <= new.diverged_at}
-                slots, methods = list(suspects) or [new.diverged_at], set().union(*suspects.values())
+                slots = list(suspects) or [new.diverged_at]
+                methods = set().union(*suspects.values())
                 difference = Difference(first_slot=slots[0], slot=slots[-1], methods=tuple(sorted(methods)))
         if difference is not None:
             break
@@ -266,7 +270,8 @@ def _first_difference(slot: Slot, olds: Sequence[CommandTrace], news: Sequence[C
 
 def _changed(olds: Sequence[tuple[bytes, Any]], news: Sequence[tuple[bytes, Any]]) -> Iterator[tuple[bytes, Any]]:
     """Yield each name that two lists of writes treat differently, with the fields that describe both sides."""
-    old, new = dict(olds), dict(news)
+    old = dict(olds)
+    new = dict(news)
     for name in old | new:
         if (name in old, old.get(name)) != (name in new, new.get(name)):
             written = {"is_written_by_old": name in old, "is_written_by_new": name in new}
@@ -319,7 +324,8 @@ def _trace_in_child(backup: Path, archive: Path, old: OldCode) -> Generator[Slot
 
 def _messages(pipe: int, timeout_s: float) -> Iterator[bytes]:
     """Yield the child's messages until it closes ``pipe``. Raise ``TimeoutError`` if it is silent for ``timeout_s``."""
-    poller, received = select.poll(), bytearray()
+    poller = select.poll()
+    received = bytearray()
     poller.register(pipe, select.POLLIN)
     while poller.poll(min(timeout_s, _WAIT_S_MAX) * 1000):
         if not (chunk := os.read(pipe, 65_536)):

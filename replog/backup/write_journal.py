@@ -60,7 +60,8 @@ class WriteJournal:
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
-        self._ends, self._slots = array("Q", [0]), array("Q")
+        self._ends = array("Q", [0])
+        self._slots = array("Q")
 
     def __len__(self) -> int:
         return len(self._slots)
@@ -103,7 +104,10 @@ class _Recorder:
     """Appends the writes of a replay to a journal: those of ``key``, or else all, with the changes of versions."""
 
     def __init__(self, replay: Replay, store: StateStore, journal: WriteJournal, key: bytes | None) -> None:
-        self._applier, self._store, self._journal, self._key = replay.applier, store, journal, key
+        self._applier = replay.applier
+        self._store = store
+        self._journal = journal
+        self._key = key
         self._versions = replay.applier.versions
         replay.applier.observe_writes(self._on_writes)
 
@@ -118,7 +122,8 @@ class _Recorder:
         self._journal.append(Step(_KINDS[bool(command.session), is_other_function], command, changes))
 
     def follow_versions(self, slot: Slot) -> None:
-        before, after = self._versions, self._applier.versions
+        before = self._versions
+        after = self._applier.versions
         if after is not before and self._key is None:
             command = Command(b"", slot, 0, 0, self._applier.log_time_ms, after.machine)
             self._journal.append(Step("activation", command, [], (before, after)))
@@ -145,7 +150,8 @@ def journaled_replay(
         Refused: ``machine`` is not the code that the cluster ran, or no digest shows whether it is.
     """
     with tempfile.TemporaryFile(prefix="replog-journal-") as file:
-        journal, replay = WriteJournal(file), None
+        journal = WriteJournal(file)
+        replay = None
         try:
             replay = source.begin(machine, store)
             recorder, began_ms = _Recorder(replay, store, journal, key), replay.applier.log_time_ms

@@ -74,7 +74,9 @@ class BlankStart:
         Raises:
             Refused, StorageError: The directory cannot be written.
         """
-        placement, listener, waits = self._placement, self.listener, WaitLog(self._log)
+        placement = self._placement
+        listener = self.listener
+        waits = WaitLog(self._log)
         listened_at_s = trio.current_time() + self._config.bootstrap.founding_delay_s
         answers: Mapping[str, Answer] = {}
         while True:

@@ -90,7 +90,8 @@ def _running(status: NodeStatus) -> Running:
 
 async def request_change(change: ConditionalChange, endpoints: Sequence[str], tls: TlsOptions) -> str:
     """Request a membership change. Return "" if it is committed, and otherwise the reason why that is not known."""
-    member, name = change.member, node_name(change.member.node)
+    member = change.member
+    name = node_name(change.member.node)
     try:
         async with connect(endpoints, name="replog bootstrap", tls=tls) as client:
             await client.change_members(

@@ -138,7 +138,8 @@ class LoadLoop:
 
     def summary(self) -> dict[str, Any]:
         """Return the figures of the finished runs for JSON output. A figure that was not measured is None."""
-        latencies_us, replies = self._latencies_us.quantiles(), self.successes + self.rejections.total()
+        latencies_us = self._latencies_us.quantiles()
+        replies = self.successes + self.rejections.total()
         open_loop = {"arrivals_per_s": self._arrivals_per_s, "not_sent": self.not_sent}
         return {
             "callers": len(self._callers),

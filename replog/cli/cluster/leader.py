@@ -114,7 +114,8 @@ async def _hand_over(observation: ClusterObservation, leader: MemberReport, targ
     from replog.net.rpc import ask
     from replog.wire.client_messages import NotLeader, TransferAnswer, TransferRequest
 
-    name, address = leader.node, observation.addresses[leader.node]
+    name = leader.node
+    address = observation.addresses[leader.node]
     refused: Refused | None = None
     deadline_s = trio.current_time() + timeout_s
     while trio.current_time() < deadline_s:
@@ -133,7 +134,8 @@ async def _hand_over(observation: ClusterObservation, leader: MemberReport, targ
                 if _is_requested_leader(_name(number), leader.node, _name(target)):
                     return
                 if hint:
-                    name, address = _name(number), observation.addresses.get(_name(number), hint)
+                    name = _name(number)
+                    address = observation.addresses.get(_name(number), hint)
             case _:
                 raise OutcomeUnknown.of_request(
                     f"{name} at {address} did not reply to the leadership transfer request: {answer.problem}."
@@ -150,7 +152,8 @@ async def _wait_for_leader(
 
     from replog.client.admin.status_poll import survey
 
-    addresses, seen = list(observation.addresses.values()), observation.report
+    addresses = list(observation.addresses.values())
+    seen = observation.report
     while True:
         for member in seen.members:
             if member.node == seen.leader and _is_requested_leader(member.node, old.node, target):

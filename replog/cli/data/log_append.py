@@ -40,7 +40,8 @@ def append(
     from replog.cli.support.log_appender import Appended
     from replog.cli_kit.runner import cause_of
 
-    appended, say = Appended(), print_line
+    appended = Appended()
+    say = print_line
     try:
         trio.run(_append, endpoints, name, timeout, appended)
     except BaseException as error:

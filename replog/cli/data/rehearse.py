@@ -69,7 +69,8 @@ def rehearse(
     has_old_code = bool(old_state_machine or old_path or old_python)
     if archive is None and (has_old_code or not activate):
         raise ConfigError("comparing results needs --archive FOLDER; with --activate alone, the backup is enough.")
-    machine, old = load_machine(state_machine), None
+    machine = load_machine(state_machine)
+    old = None
     if has_old_code:
         old = upgrade_rehearsal.OldCode(
             state_machine=old_state_machine or state_machine, path=old_path, python=old_python, timeout_s=old_timeout
@@ -79,7 +80,8 @@ def rehearse(
         result = upgrade_rehearsal.rehearse(
             file, archive, machine, old, progress, is_activated=activate, on_step=on_step
         )
-    values, activation = StoredValues(machine, is_exact=True), result.activation
+    values = StoredValues(machine, is_exact=True)
+    activation = result.activation
     decoded = _decoded(result.difference, values)
     if json:
         print_json(attrs.asdict(result, recurse=False) | {"decoded": decoded})

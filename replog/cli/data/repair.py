@@ -146,7 +146,8 @@ async def _repair_row(table: str, key: str, row: str | None, etag: str | None, o
     async with open_repairs(options.endpoints, options.timeout_s) as repairs:
         plan = await repairs.plan_row(table, key, row, etag)
         slot = await _submit(repairs, plan.repair, options, "replog table get")
-    before, after = plan.before, plan.after
+    before = plan.before
+    after = plan.after
     fields = {"table": table, "key": plan.key, "before": before and before.row, "after": after and after.row}
     if before is not None and before.error:
         fields |= {"before": None, "error": before.error, "stored": row_fields(before)["stored"]}

@@ -165,7 +165,8 @@ def scan(
     rows: list[Row] = []
 
     async def ask(reader: DataReader) -> str | None:
-        cursor, left = after, limit
+        cursor = after
+        left = limit
         while True:
             page = await reader.scan(table, wanted, after=cursor, limit=left)
             cursor, left = page.next, left - len(page.rows)

@@ -80,7 +80,8 @@ class _Sink:
     """
 
     def __init__(self, file: IO[bytes], *, can_restart: bool) -> None:
-        self._file, self.can_restart = file, can_restart
+        self._file = file
+        self.can_restart = can_restart
         self.is_terminal = file.isatty()
         self._held = ""
 

@@ -234,7 +234,8 @@ async def _write(job: TableImport) -> None:
 
 
 def _position_text(report: ImportReport) -> str:
-    line, through = report.next_line, report.unknown_through
+    line = report.next_line
+    through = report.unknown_through
     if not report.written and through is None:
         return "no row was written."
     before = f"the rows before line {line} are in the table ({report.written:,} written)"

@@ -39,7 +39,8 @@ class _Checks:
         watched = self._detector.watching(function)
 
         def checked(state: StagedState, step: Any) -> Any:
-            began_s, limit = perf_counter(), get_limit()
+            began_s = perf_counter()
+            limit = get_limit()
             set_limit(limit + 1)  # for this frame
             try:
                 return watched(state, step)

@@ -75,7 +75,9 @@ class Reloader:
     """
 
     def __init__(self, state_machine: str, folder: Path, say: Callable[[str], None]) -> None:
-        self._state_machine, self._folder, self._say = state_machine, folder, say
+        self._state_machine = state_machine
+        self._folder = folder
+        self._say = say
         self._sources = SourceFiles()
         self._is_emptying = self._is_key_pressed = False
         self.remark = ""

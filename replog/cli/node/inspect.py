@@ -70,7 +70,8 @@ def verify(directory: Path, /, *, json: AsJson = False) -> int:
 def _directory_fields(report: DirectoryReport) -> dict[str, Any]:
     import attrs
 
-    log, state = report.log, report.state
+    log = report.log
+    state = report.state
     fields = attrs.asdict(log, recurse=False) | {"slots": [_slot_fields(slot) for slot in log.slots]}
     return {
         "directory": str(report.directory),

@@ -149,12 +149,14 @@ def _log_failure(cause: BaseException, error: BaseException) -> int:
 
     facts: dict[str, object]
     if isinstance(cause, ReplogError):
-        facts, code = {"reason": str(cause), "next": next_step(cause)}, cause.exit_code
+        facts = {"reason": str(cause), "next": next_step(cause)}
+        code = cause.exit_code
     elif is_trouble(cause):
         reason, step, code = trouble_of(cause)
         facts = {"reason": reason, "next": step}
     else:
-        facts, code = {"exc_info": error}, ExitCode.BUG
+        facts = {"exc_info": error}
+        code = ExitCode.BUG
     structlog.get_logger(__name__).error("failed", kind=type(cause).__name__, **facts, exit_code=int(code))
     return int(code)
 

@@ -193,7 +193,8 @@ def _print_deploy(report: SimulationReport, deploy: str) -> None:
 
 def _print_untested(report: SimulationReport | SeedResult) -> None:
     """Warn if no command was applied or all commands or queries failed, because such a run tests very little."""
-    found, reads = report.findings, report.reads_linearizable + report.reads_stale
+    found = report.findings
+    reads = report.reads_linearizable + report.reads_stale
     if not report.commands_applied:
         print_text(("no command was applied", "bold yellow"), ": nothing was tested")
     elif 0 < report.commands_applied == report.commands_failed:

@@ -108,8 +108,10 @@ async def ask_members(client: Client, deadline: Deadline) -> Members:
 
 async def wait_until_near(node: str, endpoints: tuple[str, ...], deadline: Deadline) -> MemberReport:
     """Wait until ``node`` has nearly caught up, printing its progress. Raise ``Unavailable`` on timeout."""
-    near_count, situation = 0, "no node has answered yet"
-    timeout_s, progress = deadline.left_s, _Progress()
+    near_count = 0
+    situation = "no node has answered yet"
+    timeout_s = deadline.left_s
+    progress = _Progress()
     with progress_reporter(f"waiting for {node}: ") as report_progress, trio.move_on_at(deadline.at_s) as scope:
         while True:
             report = (await poll_cluster(endpoints, timeout_s=look_timeout_s(timeout_s))).report

@@ -32,7 +32,8 @@ class ClusterState:
     is_local = False
 
     def __init__(self, client: Client, timeout_s: float) -> None:
-        self._client, self._timeout_s = client, timeout_s
+        self._client = client
+        self._timeout_s = timeout_s
         answer = self._ask(SchemaRequest("description"))
         self.versions = answer.versions
         try:
@@ -50,13 +51,15 @@ class ClusterState:
     def scan(
         self, prefix: bytes, *, start: bytes | None = None, stop: bytes | None = None, is_reverse: bool = False
     ) -> Rows:
-        count, has_more = _FIRST_PAGE_ITEMS, True
+        count = _FIRST_PAGE_ITEMS
+        has_more = True
         while has_more:
             answer = self._query(REQUEST_PREFIX, AskRows(prefix, start, stop, is_reverse, count))
             page = msgspec.msgpack.decode(answer.removeprefix(ANSWER_PREFIX), type=StoredRows)
             yield from page.rows
             if has_more := page.has_more:
-                last, count = page.rows[-1][0], PAGE_ITEMS_MAX
+                last = page.rows[-1][0]
+                count = PAGE_ITEMS_MAX
                 start, stop = (start, last) if is_reverse else (last + b"\0", stop)
 
     def first_rows(

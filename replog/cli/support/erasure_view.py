@@ -27,7 +27,8 @@ class JobCounter:
     """
 
     def __init__(self, endpoints: Sequence[str], timeout_s: float) -> None:
-        self._endpoints, self._timeout_s = endpoints, timeout_s
+        self._endpoints = endpoints
+        self._timeout_s = timeout_s
         self.by_queue: dict[str, int] | None = {}
         """The number of jobs by queue, or None if a count has failed."""
         self.by_log: dict[str, dict[str, int]] = {}

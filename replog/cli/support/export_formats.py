@@ -43,7 +43,8 @@ def row_lines(
     if kind == "jsonl":
         return [dumps({"key": key, "row": row}) + "\n" for key, row in rows]
     key_name = key_header(fields)
-    special, lines = [(at, one) for at, one in enumerate(spellings) if one.json_types], []
+    special = [(at, one) for at, one in enumerate(spellings) if one.json_types]
+    lines = []
     for key, row in rows:
         cells = [key, row] if fields is None else [key, *map(row.get, fields)]
         for at, spelling in special:

@@ -56,7 +56,9 @@ class ColumnMatch:
 
     def __init__(self, line: int, header: Sequence[str], fields: Sequence[str] | None, options: FileOptions) -> None:
         names = ["row"] if fields is None else list(fields)
-        self._line, self._header, self._known = line, header, {key_header(fields), *names}
+        self._line = line
+        self._header = header
+        self._known = {key_header(fields), *names}
         if unknown := sorted(options.columns.keys() - names):
             known = closest(unknown[0], names) or f"; its fields are {', '.join(names)}."
             raise ConfigError(f"--column: the row has no field {shown(unknown[0])}{known}")

@@ -60,7 +60,8 @@ def _split(number: int, line: str, more: Lines, separator: str, *, is_padded: bo
         text = line.rstrip("\r\n")
         return _Record(text.split(separator, COLUMNS_MAX), [], line[len(text) :])
     cells: list[str] = []
-    quoted, at = [], 0
+    quoted = []
+    at = 0
     while True:
         while is_padded and line.startswith(" ", at):
             at += 1
@@ -81,7 +82,8 @@ def _split(number: int, line: str, more: Lines, separator: str, *, is_padded: bo
 
 def _quoted_cell(line: str, at: int, more: Lines, place: str) -> tuple[str, str, int]:
     """Read from ``at`` to the closing quote. Return the text, the line with that quote, and the position after it."""
-    parts, size = [], 0
+    parts = []
+    size = 0
     while size < RECORD_CHARACTERS_MAX and (found := _INSIDE_QUOTES.match(line, at)):
         parts.append(found[0])
         if found.end() < len(line):
@@ -123,14 +125,16 @@ class _NullCheck:
     """
 
     def __init__(self, columns: Sequence[tuple[int, Spelling]], *, quotes_all: bool) -> None:
-        self._columns, self._quotes_all = columns, quotes_all
+        self._columns = columns
+        self._quotes_all = quotes_all
         self._doubts = Findings()
         self._is_none_empty = self._is_none_word = False
 
     def see(self, number: int, record: _Record, invalid: Findings) -> None:
         are_quotes_forced = self._quotes_all and len(record.quoted) == len(record.cells)
         for at, spelling in self._columns:
-            cell, is_text = record.cells[at], spelling.has_empty_text
+            cell = record.cells[at]
+            is_text = spelling.has_empty_text
             self._is_none_empty |= not (cell or is_text or spelling.spells_null)
             if cell in spelling.null_words and (are_quotes_forced or at not in record.quoted):
                 self._is_none_word |= not is_text
@@ -151,7 +155,10 @@ class _DialectCheck:
     """
 
     def __init__(self, separator: str, width: int, used: set[int], null: str | None) -> None:
-        self._separator, self._width, self._used, self._null = separator, width, used, null
+        self._separator = separator
+        self._width = width
+        self._used = used
+        self._null = null
         self._quote = self._backslash = ""
         self._needs_quoting = self._has_plain_backslash = False
         self._has_doubled_quote = self._is_unlike_csv = self._has_bare_value = False
@@ -159,7 +166,8 @@ class _DialectCheck:
     def see(self, number: int, record: _Record) -> None:
         if self._needs_quoting:
             return
-        text, quoted = self._separator.join(record.cells), set(record.quoted)
+        text = self._separator.join(record.cells)
+        quoted = set(record.quoted)
         if self._has_bare_value and not (quoted or '"' in text or "\\" in text):
             return
         lines = re.split("\r\n|\r|\n", text)
@@ -202,7 +210,8 @@ class CsvFile:
         if options.kind == "text":  # no spreadsheet has touched it
             null = copy_text.NULL if options.null is None else options.null
             options = attrs.evolve(options, null=null, is_verbatim=True, decimal_mark=options.decimal_mark or ".")
-        self._lines, self._options = lines, options
+        self._lines = lines
+        self._options = options
         names = ["row"] if table.fields is None else table.fields
         number = self._read_header([key_header(table.fields), *names, *options.key, *options.columns.values()])
         self._is_export = is_export_header(self._first.cells, self._first.quoted) and not self._is_padded
@@ -290,11 +299,14 @@ class CsvFile:
 
     def records(self, invalid: Findings) -> Iterator[tuple[int, Content]]:
         """Yield each row with its first line, or report it in ``invalid``. The cells of unused columns are None."""
-        width, used, null = len(self.header), self._match.used, self._options.null or ""
+        width = len(self.header)
+        used = self._match.used
+        null = self._options.null or ""
         if is_null_quoted := len(null) > 1 and null[0] == null[-1] == '"':
             null = null[1:-1]
         named_width = max(used | self._match.ignored) + 1  # some programs end only the header with a separator
-        last_number, last_key = 0, ""
+        last_number = 0
+        last_key = ""
         for number, record in self._rows():
             cells, quoted, end = record
             if self._is_empty(record):
@@ -319,7 +331,8 @@ class CsvFile:
                 for at, cell in enumerate(cells)
             ]
             yield number, content
-            last_number, last_key = number, cells[self.columns.key[0]]
+            last_number = number
+            last_key = cells[self.columns.key[0]]
         self._nulls.finish(invalid)
         if self._is_suspect and _TOTAL.fullmatch(last_key):
             text = f"{shown(last_key)} may label a row of totals; delete the row, or pass --verbatim if it is a key"
@@ -334,12 +347,14 @@ class CsvFile:
 
     def _problems(self, record: _Record) -> Iterator[tuple[str, int]]:
         """Yield why cells of a row of the right width are ambiguous or damaged, with their columns."""
-        cells, options = record.cells, self._options
+        cells = record.cells
+        options = self._options
         for at in self._match.unnamed:
             if at < len(cells) and cells[at].strip():
                 yield "the cell has a value, and its column has no name; name it, or pass --ignore ''", at
         for at in sorted(self._match.used) if self._is_suspect and _MAY_BE_SPECIAL.search("".join(cells)) else ():
-            cell, is_bare = cells[at], at not in record.quoted
+            cell = cells[at]
+            is_bare = at not in record.quoted
             if is_bare and cell == options.null:
                 continue
             if _ROUNDED.fullmatch(cell):

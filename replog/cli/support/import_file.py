@@ -83,7 +83,8 @@ def _copied(pipe: IO[bytes], file: IO[bytes]) -> IO[bytes]:
 def _detected(file: IO[bytes]) -> str:
     """Choose Windows-1252, in which spreadsheets save CSV, only if the whole file has no UTF-8 beyond ASCII."""
     file.seek(0)
-    decoder, is_ascii = codecs.getincrementaldecoder("utf-8")("ignore"), True
+    decoder = codecs.getincrementaldecoder("utf-8")("ignore")
+    is_ascii = True
     for chunk in iter(partial(file.read, _CHUNK_BYTES), b""):
         if not decoder.decode(chunk).isascii():
             return "utf-8"

@@ -57,7 +57,8 @@ def is_flat(first_line: str, fields: Sequence[str] | None) -> bool:
 def _objects(lines: Lines) -> Iterator[tuple[int, Members]]:
     """Yield each object with its first line. An object that shares its line gets the next free number."""
     tokens = ((number, found[0]) for number, line in lines for found in _TOKEN.finditer(line))
-    state, last = "start", 0
+    state = "start"
+    last = 0
     for number, token in tokens:
         if not token.strip("\ufeff \t\r\n"):
             continue
@@ -73,7 +74,9 @@ def _objects(lines: Lines) -> Iterator[tuple[int, Members]]:
 def _members(line: int, tokens: Iterator[tuple[int, str]]) -> Members:
     """Read up to the end of the object that has just begun."""
     members: Members = []
-    text, depth, size = "", 0, 0
+    text = ""
+    depth = 0
+    size = 0
     for _, token in tokens:
         if token == '"' or (size := size + len(token)) > RECORD_CHARACTERS_MAX or len(members) > COLUMNS_MAX:
             break
@@ -110,7 +113,8 @@ class JsonFile:
         objects = _objects(lines)
         first = list(itertools.islice(objects, 1))
         line, members = first[0] if first else (1, [(name, "") for name in options.key or ["key"]])
-        self._objects, self._may_be_escaped = itertools.chain(first, objects), options.kind is None
+        self._objects = itertools.chain(first, objects)
+        self._may_be_escaped = options.kind is None
         self.header = [name for name, _ in members]
         is_nested = all(text.startswith(("{", "[")) for _, text in members)
         has_table_data = "data" in self.header and "data" not in (*(fields or ()), *options.columns.values())
@@ -130,9 +134,11 @@ class JsonFile:
 
     def records(self, invalid: Findings) -> Iterator[tuple[int, Content]]:
         """Yield the used members of each object by their columns, or report the object in ``invalid``."""
-        match, doubt = self._match, 0
+        match = self._match
+        doubt = 0
         names = [(name, at) for at, name in enumerate(self.header) if at not in match.unnamed]
-        exact, loose = dict(names), {folded(name): at for name, at in names}
+        exact = dict(names)
+        loose = {folded(name): at for name, at in names}
         for line, members in self._objects:
             cells: dict[int, str] = {}
             for name, text in members:

@@ -119,7 +119,8 @@ class ArgumentConverter:
     """Asks a node for the JSON form of logged arguments. It stops asking a cluster that does not know the query."""
 
     def __init__(self, client: Client, timeout_s: float) -> None:
-        self._client, self._timeout_s = client, timeout_s
+        self._client = client
+        self._timeout_s = timeout_s
         self._paused_until_s = -math.inf
 
     async def convert(self, calls: list[LoggedCall]) -> None:
@@ -128,7 +129,8 @@ class ArgumentConverter:
             found = await self._ask("?calls", {"requests": [call.payload for call in group]}, dict[str, Any] | None)
             for call, arguments in zip(group, found or (), strict=False):
                 if arguments is not None:
-                    call.arguments, call.is_typed = arguments, True
+                    call.arguments = arguments
+                    call.is_typed = True
 
     async def method_names(self) -> list[str] | None:
         """Return the names of the service's methods and of the repairs, or None if no node tells them."""
@@ -158,7 +160,8 @@ def _groups(calls: list[LoggedCall]) -> Iterator[list[LoggedCall]]:
         if 0 < len(call.payload) <= ASKED_BYTES_MAX:
             if size + len(call.payload) > ASKED_BYTES_MAX:
                 yield group
-                group, size = [], 0
+                group = []
+                size = 0
             group.append(call)
             size += len(call.payload)
     if group:

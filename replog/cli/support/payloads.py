@@ -42,7 +42,8 @@ def single(word: str | None, *, is_hex: bool) -> bytes:
 
 
 def _all_input(*, is_hex: bool) -> bytes:
-    stdin, data = stdin_descriptor(), bytearray()
+    stdin = stdin_descriptor()
+    data = bytearray()
     while chunk := read_available(stdin):
         data += chunk
         if len(data) > PAYLOAD_BYTES_MAX * (3 if is_hex else 1):
@@ -73,7 +74,9 @@ async def lines(*, is_hex: bool) -> AsyncGenerator[list[bytes], None]:
     import trio
 
     splitter = LineSplitter(_NAME, line_bytes_max=PAYLOAD_BYTES_MAX * (3 if is_hex else 1), may_be_binary=not is_hex)
-    stdin, count, chunk = stdin_descriptor(), 0, None
+    stdin = stdin_descriptor()
+    count = 0
+    chunk = None
     try:
         while chunk != b"":
             chunk = await trio.to_thread.run_sync(read_available, stdin, abandon_on_cancel=True)

@@ -78,9 +78,11 @@ def step_fields(step: Step, values: StoredValues) -> dict[str, Any]:
     arguments: dict[str, Any]
     if step.kind == "repair":
         repair = decode_repair(command.payload)
-        method, arguments = repair.name, {"reason": repair.reason}
+        method = repair.name
+        arguments = {"reason": repair.reason}
     elif step.kind in ("migration", "activation"):
-        method, arguments = "migrate_step" if step.kind == "migration" else "activate", {}
+        method = "migrate_step" if step.kind == "migration" else "activate"
+        arguments = {}
     else:
         method, arguments = values.call(command.payload, command.version, is_timer=step.kind == "timer")
     return {

@@ -26,7 +26,8 @@ def print_completion(app: cyclopts.App, shell: Shell) -> None:
     script = app.generate_completion(shell=shell).rstrip()
     with to_stdout():
         sys.stdout.write(f"{script}\n{_zsh_footer(name)}\n" if shell == "zsh" else f"{script}\n")
-    folder, file = _DIRECTORIES[shell], _FILES[shell].format(name)
+    folder = _DIRECTORIES[shell]
+    file = _FILES[shell].format(name)
     note(("next:", "bold"), f"  mkdir -p {folder}; {name} completion {shell} > {folder}/{file}")
     if shell == "zsh":
         note(("next:", "bold"), f"  {_ZSH_SETUP}")

@@ -220,7 +220,8 @@ def new_table(*columns: str, right: Iterable[str] = (), whole: Iterable[str] = (
     table = Table(
         box=None, padding=(0, _GAP, 0, 0), pad_edge=False, header_style="bold", title=title, title_justify="left"
     )
-    numeric, unfolded = set(right), set(whole)
+    numeric = set(right)
+    unfolded = set(whole)
     for column in columns:
         justify: Literal["left", "right"] = "right" if column in numeric else "left"
         table.add_column(column, justify=justify, overflow="fold", no_wrap=column in unfolded)

@@ -122,12 +122,14 @@ class Call(Parked):
         """Fail the call with ``error``. Return whether a caller was waiting and must be woken."""
         if not self.is_waited_for:
             return False
-        self.error, self.left = error, 0
+        self.error = error
+        self.left = 0
         return True
 
     def fail(self, index: int, reply: bytes, slot: int, offset: int) -> None:
         """Record that the state machine raised an exception for command ``index``. Other commands still run."""
-        text, count = reply.decode(errors="replace"), len(self.payloads)
+        text = reply.decode(errors="replace")
+        count = len(self.payloads)
         which = f"command {index + 1} of {count}" if count > 1 else "the command"
         message = f"{which} failed in the state machine, its writes undone (slot {slot}): {text}"
         error = self.results[index] = CommandFailed(message, slot=slot, offset=offset, text=text)
@@ -171,7 +173,8 @@ class CallGroup(ParkedGroup):
         else:
             call.is_queued = True
         if self.receipts:
-            call.results[0], call.left = self.receipts[index], 0
+            call.results[0] = self.receipts[index]
+            call.left = 0
         return call
 
     def leave(self, index: int, raise_cancel: object = None) -> Any:

@@ -96,7 +96,8 @@ class _Erasure:
     """One run of the steps, and what it knows about the members."""
 
     def __init__(self, statuses: Mapping[str, NodeStatus], timeout_s: float, needs_archive: bool) -> None:
-        self._timeout_s, self._needs_archive = timeout_s, needs_archive
+        self._timeout_s = timeout_s
+        self._needs_archive = needs_archive
         self._request_timeout_s = min(timeout_s, _REQUEST_TIMEOUT_S)
         self._newest = max(statuses.values(), key=lambda status: status.membership_version)
         """The status with the newest membership so far."""
@@ -132,7 +133,8 @@ class _Erasure:
 
     async def _wait(self, step: Callable[[], Awaitable[_Wait]]) -> None:
         """Poll the members and try ``step`` until it is done. Raise ``Refused`` if it makes no progress in time."""
-        progress, deadline_s = 0, anyio.current_time() + self._timeout_s
+        progress = 0
+        deadline_s = anyio.current_time() + self._timeout_s
         while True:
             await self._poll()
             try:
@@ -142,7 +144,8 @@ class _Erasure:
             if not wait.reasons:
                 return
             if wait.progress > progress:
-                progress, deadline_s = wait.progress, anyio.current_time() + self._timeout_s
+                progress = wait.progress
+                deadline_s = anyio.current_time() + self._timeout_s
             elif anyio.current_time() >= deadline_s:
                 raise Refused(
                     f"the erasure is incomplete, because it made no progress for {self._timeout_s:g} s: "
@@ -239,7 +242,8 @@ class _Erasure:
 
     async def _pass_mark(self) -> _Wait:
         assert self._mark is not None
-        slot, pending = self._mark.slot, self._pending
+        slot = self._mark.slot
+        pending = self._pending
         behind = [status for status in self._statuses if status.node in pending and status.durable_through < slot]
         reasons = self._absent(pending) + [
             f"the state on the disk of {status.node} is at slot {status.durable_through:,}, and must reach slot "

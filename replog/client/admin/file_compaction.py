@@ -113,7 +113,8 @@ class _Compactor:
 
     async def compact(self, store: Store) -> str:
         """Compact one store. Return why that failed, or "" if it did not."""
-        is_asked, problem = False, ""
+        is_asked = False
+        problem = ""
         deadline_s = anyio.current_time() + self.timeout_s
         while anyio.current_time() < deadline_s:
             last = self.status

@@ -169,11 +169,9 @@ async def report_backup_progress(
         backup_log_time_ms: The log time of the state in that backup; 0 means the present.
         tls: TLS credentials, as for ``connect``.
     """
-    message, cluster, credentials = (
-        NoteSafe(1, backup_time_ms, archived_through, backup_log_time_ms),
-        bytes.fromhex(cluster_id),
-        read_once(tls),
-    )
+    message = NoteSafe(1, backup_time_ms, archived_through, backup_log_time_ms)
+    cluster = bytes.fromhex(cluster_id)
+    credentials = read_once(tls)
     async with anyio.create_task_group() as tasks:
         for address in addresses:
             tasks.start_soon(

@@ -174,7 +174,8 @@ def _next_steps(status: UpgradeStatus, full: Sequence[MemberVersions]) -> Iterat
     """Yield what the operator must do to finish an upgrade. ``full`` lists the members that are not witnesses."""
     clusters = {one.node: one.versions.cluster_max if one.versions else 0 for one in status.members}
     machines = {one.node: one.versions.machine_max if one.versions else 0 for one in full}
-    newest_cluster, newest_machine = max(clusters.values()), max(machines.values(), default=0)
+    newest_cluster = max(clusters.values())
+    newest_machine = max(machines.values(), default=0)
     if newest_cluster > status.cluster_version:
         if lacking := [node for node, version in clusters.items() if version < newest_cluster]:
             yield f"start {', '.join(lacking)} with the new release of replog, then run `replog upgrade finalize`."
@@ -363,7 +364,8 @@ async def _repeat(
     unreached_since_s = None
     while True:
         answer = await leader.ask(request, deadline_s)
-        state, now_s = answer and answer.state, anyio.current_time()
+        state = answer and answer.state
+        now_s = anyio.current_time()
         is_advancing = answer and last and state is last.state is UpgradeState.PROPOSED and answer != last
         if is_advancing and (request.machine_version or is_abort):
             deadline_s = now_s + timeout_s
@@ -423,7 +425,8 @@ async def request_proceed(
     """
     what = f"go on without {', '.join(map(node_name, without))}"
     leader = _LeaderFinder(endpoints, read_once(tls), b"", WIRE_VERSION_4)
-    deadline_s, is_taken = anyio.current_time() + timeout_s, False
+    deadline_s = anyio.current_time() + timeout_s
+    is_taken = False
     while True:
         answer = await leader.ask(ProceedRequest(1, tuple(without)), deadline_s)
         state = answer and answer.state

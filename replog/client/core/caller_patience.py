@@ -59,10 +59,13 @@ class CallerPatience:
         if len(self.waits_s) > _WASTE * self._replies:
             self._wasteful_windows += 1
             if self._wasteful_windows >= _WINDOWS_MIN or self.patience_s < inf:
-                self._measured_s, self._measured_at_s = sum(self.waits_s) / len(self.waits_s), now_s
+                self._measured_s = sum(self.waits_s) / len(self.waits_s)
+                self._measured_at_s = now_s
         elif not is_shedding:  # shed callers have nothing to cancel, so such a window does not show that they have left
             self._wasteful_windows = 0
         age_s = now_s - self._measured_at_s
         growth = 2 ** max(0, (age_s - _KEPT_S) / _DOUBLING_S) if age_s < _FORGOTTEN_S else inf
         self.patience_s = growth * self._measured_s
-        self._began_s, self._replies, self.waits_s = now_s, 0, []
+        self._began_s = now_s
+        self._replies = 0
+        self.waits_s = []

@@ -154,7 +154,8 @@ class Connection:
         if type(message) is Pong and message == HALTED:
             self._is_halted = True
         elif not isinstance(message, (QueryRefused, RequestRefused)) or message.code not in _USELESS:
-            self._was_useful, self._is_halted = True, False
+            self._was_useful = True
+            self._is_halted = False
 
     def on_not_leader(self, message: NotLeader, now_s: float) -> bool:
         """Handle a "not leader" reply. Return True to reconnect to the leader, or False to stay with this node."""

@@ -100,7 +100,8 @@ class Endpoints:
     def note_leader(self, address: str, leader: str) -> None:
         """Record which address leads according to the node at ``address``; "" if it knows no leader."""
         if leader or address == self._follower:
-            self._follower, self._leader = address, leader
+            self._follower = address
+            self._leader = leader
 
     def is_named_leader(self, address: str) -> bool:
         """Return whether a node has said that ``address`` leads, and the client has not reached it since."""
@@ -129,7 +130,8 @@ class Endpoints:
 
     def situation(self) -> str:
         """Describe which nodes are reachable, for an error message."""
-        total, noted = len(self.addresses), sorted(self._problems.items())
+        total = len(self.addresses)
+        noted = sorted(self._problems.items())
         problems = ", ".join(f"{address} ({problem})" for address, problem in noted if address not in self._answered)
         silent = [address for address in self.addresses if address not in self._problems.keys() | self._answered]
         reachable = len(self._answered.intersection(self.addresses))

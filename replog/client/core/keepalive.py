@@ -101,7 +101,8 @@ class _Ping:
             self._end, self._delivered = flow.delivered + flow.waiting, flow.delivered
             self.times = RESENT_TIMES
         elif self._delivered < min(self._end, flow.delivered):
-            self._delivered, self.since_s = flow.delivered, now_s
+            self._delivered = flow.delivered
+            self.since_s = now_s
             self._steps += 1
             if self._steps >= STEPS_OF_A_SLOW_WAY:
                 self.times = SLOWEST_TIMES  # Retransmitting a lost packet takes long on a slow network.
@@ -138,7 +139,8 @@ class IdleDetector:
         return self._ping is not None and flow.received == self._bytes_seen
 
     def judge(self, flow: ConnectionByteCounters, now_s: float) -> Verdict:
-        patience, ping = self._patience, self._ping
+        patience = self._patience
+        ping = self._ping
         if flow.received != self._bytes_seen:
             if ping is not None and now_s - ping.since_s >= patience.answer_s(1):
                 patience.on_needed(now_s)

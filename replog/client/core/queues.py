@@ -80,7 +80,9 @@ class Pending:
 
     def settle(self, message: Replies, wake: Callable[[Call | CallGroup], None]) -> None:
         """Store each reply in its call or group, and wake those that are complete."""
-        first, slot, session = message.first_sequence, message.slot, message.session
+        first = message.first_sequence
+        slot = message.slot
+        session = message.session
         sequences = range(first, first + len(message.replies))
         timing = self.timing[1] if self.timing is not None and self.timing[0] == slot else None
         to_offset = message.first_offset - first
@@ -137,14 +139,16 @@ class Pending:
 
     def runs(self, sequences: Iterable[int]) -> Iterator[tuple[int, list[bytes]]]:
         """Group ascending sequence numbers into consecutive runs, and yield each run's first number and payloads."""
-        first, run = 0, list[bytes]()
+        first = 0
+        run = list[bytes]()
         for sequence in sequences:
             call = self.call_of(sequence)
             is_full = len(run) >= _RESENT_RUN_COMMANDS and sequence == call.first_sequence
             if is_full or sequence != first + len(run):
                 if run:
                     yield first, run
-                first, run = sequence, []
+                first = sequence
+                run = []
             run.append(call.payloads[sequence - call.first_sequence])
         if run:
             yield first, run
@@ -238,10 +242,12 @@ class Backlog:
         Return the payloads of the moved commands, in order.
         """
         payloads: list[bytes] = []
-        waiting, in_flight = self.calls, pending.calls
+        waiting = self.calls
+        in_flight = pending.calls
         while waiting and len(in_flight) < commands_max and pending.bytes < bytes_max:
             call = waiting.popleft()
-            count, size = len(call.payloads), sum(map(len, call.payloads))
+            count = len(call.payloads)
+            size = sum(map(len, call.payloads))
             if isinstance(call, CallGroup):
                 # One call may exceed the limits, but a group may not.
                 if call.calls or len(in_flight) + count > commands_max or pending.bytes + size > bytes_max:
@@ -263,8 +269,10 @@ class Backlog:
 
     def clear(self) -> list[Call]:
         """Remove and return all calls."""
-        calls, self.calls = list(self), deque()
-        self.commands, self.is_any_gone = 0, False
+        calls = list(self)
+        self.calls = deque()
+        self.commands = 0
+        self.is_any_gone = False
         for call in calls:
             call.is_queued = False
         return calls

@@ -28,14 +28,16 @@ class ReplyHistory:
         self._arrived = 0
         self._arrivals = deque[tuple[float, int]]()
         """The time and the value of ``_arrived`` at each update whose new calls are not all answered yet."""
-        self._queued, self.updated_s = 0, -inf
+        self._queued = 0
+        self.updated_s = -inf
         self._rate_per_s = self._wait_s = 0.0
         """The long-term rate of replies, and the wait of the oldest call among the latest replies."""
         self._round_trip_s = inf
 
     def update(self, now_s: float, queued: int, answered: int) -> None:
         """Record the length of the queue, and the number of replies since the last update."""
-        elapsed_s, arrivals = now_s - self.updated_s, self._arrivals
+        elapsed_s = now_s - self.updated_s
+        arrivals = self._arrivals
         self._rate_per_s = self._rate_per_s * exp(-elapsed_s / _SLOWDOWN_S) + answered / _SLOWDOWN_S
         self._round_trip_s += _DRIFT * elapsed_s
         if (new := queued + answered - self._queued) > 0:  # it is negative if calls left without a reply
@@ -46,7 +48,8 @@ class ReplyHistory:
             self._round_trip_s = min(self._round_trip_s, self._wait_s)
         while arrivals and arrivals[0][1] <= self._arrived - queued:
             arrivals.popleft()
-        self._queued, self.updated_s = queued, now_s
+        self._queued = queued
+        self.updated_s = now_s
 
     @property
     def has_wait_grown(self) -> bool:

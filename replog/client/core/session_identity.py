@@ -90,7 +90,8 @@ class Identity:
             weight = len(payload) + _PAYLOAD_OVERHEAD_BYTES
             if end > start and (size + weight > limit or end - start >= PIECE_COMMANDS_MAX):
                 chunks.append(self.commands(first + start, payloads[start:end], acknowledged_below))
-                start, size = end, 0
+                start = end
+                size = 0
             size += weight
         chunks.append(self.commands(first + start, payloads[start:], acknowledged_below))
         return chunks

@@ -84,7 +84,9 @@ class DataReader:
     def __init__(
         self, client: Client, *, consistency: Consistency = "linearizable", timeout_s: float | None = None
     ) -> None:
-        self._client, self._consistency, self._timeout_s = client, consistency, timeout_s
+        self._client = client
+        self._consistency = consistency
+        self._timeout_s = timeout_s
         self._summary: Summary | None = None
 
     async def summary(self) -> Summary:

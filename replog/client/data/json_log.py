@@ -105,10 +105,14 @@ class JsonLogReader:
 
     def __init__(self, client: Client, name: str, after: str, *, may_skip: bool = False, is_cli: bool = False) -> None:
         if after == SNAPSHOT_CURSOR:
-            after, may_skip = "0", True
+            after = "0"
+            may_skip = True
         if (found := re.fullmatch(r"([0-9]{1,15})((?:-[0-9a-f]{1,16}){3})?(?:-lossy)?", after)) is None:
             raise ConfigError(f"{after!r:.100} is not a position or a cursor of the log {name}, nor the word start.")
-        self._client, self._name, self._may_skip, self._is_cli = client, name, may_skip, is_cli
+        self._client = client
+        self._name = name
+        self._may_skip = may_skip
+        self._is_cli = is_cli
         self.position = int(found[1])
         self._after: int | str = found[1] + found[2] if found[2] else self.position
         self._last = 0

@@ -42,7 +42,8 @@ class RepairClient:
     """Makes repairs. Its methods raise the errors of ``DataReader``, and ``Refused`` if a repair must not be made."""
 
     def __init__(self, client: Client, timeout_s: float) -> None:
-        self._client, self._timeout_s = client, timeout_s
+        self._client = client
+        self._timeout_s = timeout_s
         self._reader = DataReader(client, timeout_s=timeout_s)
 
     async def plan_row(self, table: str, key: str, row: str | None, etag: str | None = None) -> RowPlan:
@@ -71,7 +72,8 @@ class RepairClient:
         return timer, TimerRepair(timer.name, timer.id)
 
     async def _find(self, which: str, arguments: Mapping[str, str]) -> list[PendingTimer]:
-        is_service, as_id = await self._reader.is_service(), _TIMER_ID.fullmatch(which)
+        is_service = await self._reader.is_service()
+        as_id = _TIMER_ID.fullmatch(which)
         if arguments and (as_id or not is_service):
             raise ConfigError("only the name of a service's method can be followed by arguments.")
         method = which if is_service and not as_id else ""

@@ -53,7 +53,8 @@ async def snapshot_pages(
 
     Raises the errors of ``DataReader`` and ``Client.watch``, and ``Refused`` for a row that cannot be decoded.
     """
-    reader, window = DataReader(client, timeout_s=timeout_s), Window(_QUERY_BYTES)
+    reader = DataReader(client, timeout_s=timeout_s)
+    window = Window(_QUERY_BYTES)
     await reader.is_service()  # connects, which must not count as the round trip
     while True:
         info: TableInfo | None = None
@@ -102,7 +103,8 @@ def _chunks(rows: Sequence[_Stored]) -> Iterator[Sequence[_Stored]]:
         size += len(key) + len(value)
         if size >= _QUERY_BYTES or end - start == _QUERY_ROWS_MAX or end == len(rows):
             yield rows[start:end]
-            start, size = end, 0
+            start = end
+            size = 0
 
 
 async def _decoded(

@@ -267,7 +267,8 @@ class Lender:
     def on_lost(self) -> None:
         """Forget a connection that is about to be closed."""
         self.recall()
-        self._unfinished, self._lone_calls = None, 0
+        self._unfinished = None
+        self._lone_calls = 0
 
     def close(self) -> None:
         self._wake.close()

@@ -28,8 +28,11 @@ class TrackedRow:
     """The ``LocalRow`` of an embedded replica. The node's thread updates its public attributes."""
 
     def __init__(self, key: bytes, bridge: Bridge, loop: Loop, elsewhere: Client, *, is_current: bool) -> None:
-        self.key, self.elsewhere, self.is_current = key, elsewhere, is_current
-        self._driver, self._loop = bridge.node.driver, loop
+        self.key = key
+        self.elsewhere = elsewhere
+        self.is_current = is_current
+        self._driver = bridge.node.driver
+        self._loop = loop
         self.value: bytes | None = b""
         self.changed_slot = 0
         """The row has had ``value`` since this slot or an earlier one."""
@@ -60,13 +63,17 @@ class LocalRows:
     """The rows that one replica tracks. It costs the node nothing while there are none."""
 
     def __init__(self, bridge: Bridge, loop: Loop, elsewhere: Client) -> None:
-        self._bridge, self._node, self._loop, self._elsewhere = bridge, bridge.node, loop, elsewhere
+        self._bridge = bridge
+        self._node = bridge.node
+        self._loop = loop
+        self._elsewhere = elsewhere
         self._by_key = weakref.WeakValueDictionary[bytes, TrackedRow]()
         self._tracked: list[weakref.ref[TrackedRow]] = []
         """The same rows, for the node's thread."""
         self._is_closed = False
         self._compared_slot = -1
-        self._goal, self._overdue_at_s = 0, math.inf
+        self._goal = 0
+        self._overdue_at_s = math.inf
         """A committed slot, and the time by which a current replica has applied and verified it."""
 
     def track(self, key: bytes) -> TrackedRow:
@@ -104,7 +111,8 @@ class LocalRows:
 
     def _update(self, rows: list[TrackedRow]) -> set[TrackedRow]:
         """Update the rows, and return those that have changed."""
-        is_current, slot = self._is_current(), self._node.driver.applied_through
+        is_current = self._is_current()
+        slot = self._node.driver.applied_through
         changed = {row for row in rows if row.is_current != is_current}
         if is_current and (changed or slot != self._compared_slot):
             self._compared_slot = slot
@@ -117,7 +125,8 @@ class LocalRows:
         return changed
 
     def _is_current(self) -> bool:
-        driver, replica = self._node.driver, self._node.replica
+        driver = self._node.driver
+        replica = self._node.replica
         if driver.position.verified_through >= self._goal:
             self._goal, self._overdue_at_s = replica.goal, driver.now_s + WAIT_S_MAX
         if (leader := replica.leader) is None or replica.unreached_leader is not None:

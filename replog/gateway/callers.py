@@ -47,7 +47,8 @@ async def identify(authenticate: Authenticate, request: Request) -> Caller:
     caller = await found if isinstance(found, Awaitable) else found
     if caller is None:
         # A browser cannot send a bearer token, but asks its user for a password after a Basic challenge.
-        accept, has_credentials = request.headers.get("accept", ""), "authorization" in request.headers
+        accept = request.headers.get("accept", "")
+        has_credentials = "authorization" in request.headers
         is_browser = "text/html" in accept or ("text/event-stream" in accept and not has_credentials)
         challenge = f'{"Basic" if is_browser else "Bearer"} realm="replog"'
         detail = "send a valid token in the header `Authorization: Bearer TOKEN`, or in a browser as the password"

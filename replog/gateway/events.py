@@ -23,7 +23,10 @@ _CHANGES_PER_QUERY_MAX: Final = 2_000
 
 class TableEvents:
     def __init__(self, connection: ClusterConnection, table: str, watch: Watch[bytes, bytes]) -> None:
-        self._connection, self._table, self._watch, self.aclose = connection, table, watch, watch.aclose
+        self._connection = connection
+        self._table = table
+        self._watch = watch
+        self.aclose = watch.aclose
 
     async def next(self, deadline_s: float) -> bytes:
         """Return the next event, or b"" if nothing changes until the deadline."""
@@ -41,7 +44,9 @@ class TableEvents:
 
 class LogEvents:
     def __init__(self, reader: JsonLogReader, first: list[JsonRecord]) -> None:
-        self._reader, self._first, self.aclose = reader, first, reader.aclose
+        self._reader = reader
+        self._first = first
+        self.aclose = reader.aclose
 
     async def next(self, deadline_s: float) -> bytes:
         """Return the events of the next page, or b"" if there is none by the deadline."""
@@ -59,7 +64,8 @@ Events = TableEvents | LogEvents
 async def open_events(connection: ClusterConnection, name: str, wanted: Mapping[str, str], after: str | None) -> Events:
     """Return the events of a table or log. ``wanted`` may have a key or a prefix. Raises ``Problem``."""
     found = await connection.ask("select" if wanted else "rows", {"table": name, "changes": [], **wanted})
-    client, mark = await connection.client(), {"table": name + LOG_MARK, "changes": []}
+    client = await connection.client()
+    mark = {"table": name + LOG_MARK, "changes": []}
     if isinstance(found, Refusal) and isinstance(await connection.ask("rows", mark), Rows):
         if wanted:
             raise Problem(Kind.MALFORMED_REQUEST, f"{name} is a log, which has no key or prefix; use after")

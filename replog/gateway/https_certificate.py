@@ -30,7 +30,8 @@ class HttpsCertificate:
     """
 
     def __init__(self, certificate: Path, key: Path) -> None:
-        self._certificate, self._key = str(certificate.absolute()), str(key.absolute())
+        self._certificate = str(certificate.absolute())
+        self._key = str(key.absolute())
         self._are_files = certificate.is_file() and key.is_file()
         self._used = self._refused = self._stamp() if self._are_files else ()
         self.context = self._newest = self._load()
@@ -66,7 +67,9 @@ class HttpsCertificate:
                 _log.warning("certificates_not_renewed", reason=str(error))
             self._refused = seen
         else:
-            self._newest, self._chain, self._used = context, chain, seen
+            self._newest = context
+            self._chain = chain
+            self._used = seen
             _log.info("certificates_renewed", valid_until=chain.valid_until.isoformat())
 
     def _stamp(self) -> tuple[object, ...]:

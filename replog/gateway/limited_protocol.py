@@ -28,7 +28,8 @@ class _ClosedBy:
     """A transport with another ``close``. uvicorn calls that after the last response of a connection."""
 
     def __init__(self, transport: asyncio.Transport, close: Callable[[], None]) -> None:
-        self._transport, self.close = transport, close
+        self._transport = transport
+        self.close = close
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._transport, name)
@@ -181,7 +182,8 @@ class LimitedProtocol(HttpToolsProtocol):
 
     def on_message_complete(self) -> None:
         if not self.parser.should_upgrade():
-            self._head_bytes, self._has_ended_body = 0, True
+            self._head_bytes = 0
+            self._has_ended_body = True
             super().on_message_complete()
 
     def _refuse_head(self, *, is_flood: bool) -> None:

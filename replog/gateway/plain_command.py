@@ -32,11 +32,14 @@ class PlainCommand:
     """
 
     def __init__(self, example: Encoded, signature: PlainSignature, link: object) -> None:
-        self._request, self._is_scalar = decode_request(example.request), example.is_scalar
+        self._request = decode_request(example.request)
+        self._is_scalar = example.is_scalar
         self._parameters = {name: plain_shape(one) for name, one in signature.parameters.items()}
         self._result = None if signature.result is None else plain_shape(signature.result)
-        self._required, self._active = frozenset(signature.required), signature.active
-        self._link, self._expires_s = link, time.monotonic() + SIGNATURE_LIFETIME_S
+        self._required = frozenset(signature.required)
+        self._active = signature.active
+        self._link = link
+        self._expires_s = time.monotonic() + SIGNATURE_LIFETIME_S
 
     def encode(self, given: dict[str, Any], link: object) -> Encoded | None:
         """Encode a call with parsed JSON arguments. Return None if a node must do that, or must refuse it."""

@@ -45,7 +45,8 @@ class Kind(enum.Enum):
     OUTCOME_UNKNOWN = 504, "The command may have been applied"
 
     def __init__(self, status: int, title: str) -> None:
-        self.status, self.title = status, title
+        self.status = status
+        self.title = title
 
     @property
     def uri(self) -> str:
@@ -63,7 +64,10 @@ class Problem(Exception):
 
     def __init__(self, kind: Kind, detail: str, headers: Mapping[str, str] = {}, **members: Any) -> None:
         super().__init__(detail)
-        self.kind, self.status, self.detail, self.members = kind, kind.status, detail, members
+        self.kind = kind
+        self.status = kind.status
+        self.detail = detail
+        self.members = members
         self.headers = {"retry-after": "1", **headers} if kind.status in (429, 503) else headers
 
     def document(self) -> dict[str, Any]:

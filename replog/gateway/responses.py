@@ -60,7 +60,8 @@ class ResponseSender:
     """
 
     def __init__(self, send: Send, budget: ResponseBudget) -> None:
-        self._send, self._budget = send, budget
+        self._send = send
+        self._budget = budget
         self._start: Message = {}
         self._is_applied = self._is_cut_off = False
         self.headers = list(_HEADERS)
@@ -93,7 +94,8 @@ class ResponseSender:
 
         A server accepts a piece once it has written the previous one. So the last piece is empty.
         """
-        body, self._is_cut_off = message["body"], True
+        body = message["body"]
+        self._is_cut_off = True
         for start in range(0, len(body), READ_BYTES_MIN):
             with anyio.fail_after(READ_WITHIN_S):
                 await self._send({**message, "body": body[start : start + READ_BYTES_MIN], "more_body": True})

@@ -54,7 +54,9 @@ class Streams:
     """The ASGI application of ``GET /watch/{table}``."""
 
     def __init__(self, connection: ClusterConnection, authenticate: Authenticate, parameters: UrlParameters) -> None:
-        self._connection, self._authenticate, self._parameters = connection, authenticate, parameters
+        self._connection = connection
+        self._authenticate = authenticate
+        self._parameters = parameters
         self._open: set[anyio.CancelScope] = set()
         self._counts = Counter[str]()
         self._is_ending = False

@@ -55,7 +55,8 @@ class TokenFile:
         """Read the file again. While it is invalid, no token is accepted: the edit may have been a revocation."""
         self._read_at_s = time.monotonic()
         try:
-            self._callers, self._failure = self._read(), ""
+            self._callers = self._read()
+            self._failure = ""
         except ConfigError as error:
             if str(error) != self._failure:
                 _log.error("gateway_tokens_refused", reason=str(error))

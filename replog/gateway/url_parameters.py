@@ -99,7 +99,8 @@ class UrlParameters:
 
         A deploy restarts the node, which ends the connection. The query for the version makes the client notice that.
         """
-        version, link = await self._connection.version(), await self._connection.link()
+        version = await self._connection.version()
+        link = await self._connection.link()
         if link is not None and self._described is not None:
             known_link, service = self._described
             if known_link is link and service.version == version:

@@ -92,7 +92,8 @@ class Console:
         ]
 
     async def _serve(self, template: str, page: _Page, request: Request) -> Response:
-        caller, parameters = caller_of(request), request.query_params
+        caller = caller_of(request)
+        parameters = request.query_params
         try:
             caller_of(request, "read")
             self._service = self._service or (await self._connection.describe()).service
@@ -113,7 +114,8 @@ class Console:
         return {"description": description, "by_part": sorted(by_part.items())}
 
     async def _method(self, _reader: DataReader, parameters: _Parameters) -> dict[str, Any]:
-        description, name = await self._connection.describe(), parameters.get("name", "")
+        description = await self._connection.describe()
+        name = parameters.get("name", "")
         for method in description.methods:
             if method.name == name:
                 return {"method": method, "fields": form_fields(method.arguments, description.schemas)}
@@ -163,7 +165,8 @@ async def _tables(reader: DataReader, _parameters: _Parameters) -> dict[str, Any
 
 async def _table(reader: DataReader, parameters: _Parameters) -> dict[str, Any]:
     table = await _named_table(reader, parameters.get("name", ""))
-    text, is_reverse = parameters.get("find") or None, parameters.get("order") == "down"
+    text = parameters.get("find") or None
+    is_reverse = parameters.get("order") == "down"
     index = parameters.get("index") or None
     match parameters.get("match"):
         case "prefix":
@@ -205,7 +208,8 @@ async def _queues(reader: DataReader, _parameters: _Parameters) -> dict[str, Any
 
 
 async def _jobs(reader: DataReader, parameters: _Parameters) -> dict[str, Any]:
-    queue, state = parameters.get("queue", ""), parameters.get("state")
+    queue = parameters.get("queue", "")
+    state = parameters.get("state")
     if queue not in _parts(await _reachable_tables(reader), _JOBS):
         raise Problem(Kind.NOT_FOUND, f"the service has no queue {queue!r:.100}")
     if state is not None and state not in _JOB_FILTERS:
@@ -214,7 +218,8 @@ async def _jobs(reader: DataReader, parameters: _Parameters) -> dict[str, Any]:
     page = await reader.scan(queue + _JOBS, wanted, after=parameters.get("after"), limit=PAGE_ROWS)
     failed = [row.key_text for row in page.rows if not row.error and row.row.get("failed_handler")]
     errors = await reader.ask(AskRowErrors(queue + _JOBS, failed), list[str]) if failed else []
-    counts, exceptions = await _job_counts(reader, queue), dict(zip(failed, errors, strict=True))
+    counts = await _job_counts(reader, queue)
+    exceptions = dict(zip(failed, errors, strict=True))
     return {"queue": queue, "state": state, "counts": counts, "page": page, "exceptions": exceptions}
 
 
@@ -244,7 +249,8 @@ async def _claims(reader: DataReader, part: str, holders: RowPage) -> dict[str, 
 
 
 async def _timers(reader: DataReader, parameters: _Parameters) -> dict[str, Any]:
-    pending_count, failed = (await reader.summary()).timers_pending, await reader.failed_timers()
+    pending_count = (await reader.summary()).timers_pending
+    failed = await reader.failed_timers()
     recent = failed.recent[::-1][:_FAILED_TIMERS_SHOWN]
     calls = await reader.ask(AskTimerCalls([timer.payload for timer in recent]), list[TimerCall])
     return {

@@ -107,7 +107,8 @@ def _formatted(directory: Path, status: NodeStatus, members: Members) -> tuple[I
         found = None
     if found is not None:
         return found, False
-    node, cluster = parse_node(members.next_node), bytes.fromhex(status.cluster_id)
+    node = parse_node(members.next_node)
+    cluster = bytes.fromhex(status.cluster_id)
     return format_directory(directory, node=node, cluster=cluster, membership=membership_of(members)), True
 
 
@@ -171,7 +172,8 @@ async def _changed(
     followed by another change is refused although it took effect, and discarding the directory would then leave a
     member that can never start.
     """
-    name, incarnation = node_name(identity.node), identity.incarnation.hex()
+    name = node_name(identity.node)
+    incarnation = identity.incarnation.hex()
     try:
         return await client.change_members(
             asked.voters,
@@ -298,9 +300,11 @@ async def _exchanged(
     The same change removes the old id, unless witnesses (voters that store the log but no state) would then make up
     half or more of the voters (M10).
     """
-    becoming, identity = rejoining.becoming, rejoining.identity
+    becoming = rejoining.becoming
+    identity = rejoining.identity
     assert becoming is not None
-    name, was = node_name(identity.node), node_name(becoming.was)
+    name = node_name(identity.node)
+    was = node_name(becoming.was)
     if name in (*members.voters, *members.learners):
         return members
     if members.incarnations.get(was, "") not in ("", becoming.was_incarnation.hex()):

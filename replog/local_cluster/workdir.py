@@ -50,7 +50,8 @@ def members_in(folder: Path, replicas: int, base_port: int | None) -> dict[NodeI
 
 def is_changed(folder: Path) -> bool:
     """Return whether a node has joined or left the cluster in ``folder`` since it was created."""
-    founders, before = _founders(folder), _addresses_before(folder)
+    founders = _founders(folder)
+    before = _addresses_before(folder)
     gone = [node for node in founders if node not in before and (folder / f"{node_name(node)}.log").exists()]
     return bool(gone) or not before.keys() <= set(founders)
 

@@ -76,7 +76,8 @@ class Authority:
                 "from a copy."
             )
         check_key(str(folder / KEY_FILE), is_of_ca=True)
-        self._key, self._own = key, own[0]
+        self._key = key
+        self._own = own[0]
 
     @classmethod
     def found(cls, folder: Path, cluster: str, *, days: int = AUTHORITY_DAYS) -> Authority:
@@ -176,7 +177,8 @@ class Authority:
         own = _authority_certificate(key, self.cluster, days)
         self._trust([own, *self._trusted])  # before anything is signed with it
         write_durably(self.folder / KEY_FILE, _key_bytes(key))
-        self._key, self._own = key, own
+        self._key = key
+        self._own = own
 
     def retire(self) -> None:
         """Finish a CA rotation: trust only the new CA from now on.

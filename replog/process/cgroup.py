@@ -47,9 +47,11 @@ def _limit_files(proc: Path) -> Iterator[Path]:
     for line in _lines(proc / "cgroup"):
         _, controllers, group = line.split(":", 2)
         if not controllers:
-            file_system, file_name = "cgroup2", "memory.max"
+            file_system = "cgroup2"
+            file_name = "memory.max"
         elif "memory" in controllers.split(","):
-            file_system, file_name = "cgroup", "memory.limit_in_bytes"
+            file_system = "cgroup"
+            file_name = "memory.limit_in_bytes"
         else:
             continue
         for root, mount_point in _mounts(proc, file_system):

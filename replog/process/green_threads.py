@@ -22,7 +22,8 @@ _LoopState = tuple[asyncio.AbstractEventLoop | None, tuple[Any, Any]]
 
 def green_library() -> str:
     """Return "gevent" or "eventlet" if that library has patched threads or sockets, and otherwise an empty string."""
-    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    gevent = sys.modules.get("gevent.monkey")
+    eventlet = sys.modules.get("eventlet.patcher")
     if gevent is not None and any(map(gevent.is_module_patched, ("threading", "socket", "select"))):
         return "gevent"
     if eventlet is not None and any(map(eventlet.is_monkey_patched, ("thread", "socket", "select"))):
@@ -50,7 +51,8 @@ def _own_loop_state() -> Iterator[None]:
     greenlet = sys.modules["greenlet"]
     if not isinstance(greenlet.gettrace(), _Swapper):
         greenlet.settrace(_Swapper(greenlet.gettrace()))
-    swapper, current = greenlet.gettrace(), greenlet.getcurrent()
+    swapper = greenlet.gettrace()
+    current = greenlet.getcurrent()
     swapper.inactive[current] = _swapped((None, (None, None)))
     try:
         yield

@@ -29,7 +29,8 @@ class ServiceManager:
     def __init__(self, environment: MutableMapping[str, str] = os.environ) -> None:
         address = environment.pop("NOTIFY_SOCKET", "")
         self._address = f"\0{address[1:]}" if address.startswith("@") else address
-        timeout_us, pid = environment.pop("WATCHDOG_USEC", ""), environment.pop("WATCHDOG_PID", "")
+        timeout_us = environment.pop("WATCHDOG_USEC", "")
+        pid = environment.pop("WATCHDOG_PID", "")
         is_watched = timeout_us.isdecimal() and pid in ("", str(os.getpid()))
         self._watchdog_s = int(timeout_us) / 1e6 if is_watched else 0.0
         self._socket: socket.socket | None = None
@@ -43,7 +44,8 @@ class ServiceManager:
         if not self._address:
             return
         interval_s = min(INTERVAL_S_MAX, self._watchdog_s / _PINGS_PER_TIMEOUT or INTERVAL_S_MAX)
-        is_ready_sent, reported = False, ""
+        is_ready_sent = False
+        reported = ""
         while True:
             is_ready_sent = is_ready_sent or self._send("READY=1")
             if (line := " ".join(status().split())) != reported and self._send(f"STATUS={line}"):

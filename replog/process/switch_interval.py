@@ -50,7 +50,8 @@ class SwitchInterval:
 
     def on_forked(self) -> None:
         """Restore the interval in a forked child, which runs none of its parent's replicas."""
-        self._lock, self._wanted_s = threading.Lock(), {}
+        self._lock = threading.Lock()
+        self._wanted_s = {}
         self._update()
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 from operator import itemgetter
@@ -172,17 +173,29 @@ def _lowest(versions: Sequence[int | None]) -> int | None:
 
 def _next_steps(status: UpgradeStatus, full: Sequence[MemberVersions]) -> Iterator[str]:
     """Yield what the operator must do to finish an upgrade. ``full`` lists the members that are not witnesses."""
+    yield from _finalize_steps(status)
+    yield from _activation_steps(status, full)
+    yield from _client_steps(status)
+
+
+def _finalize_steps(status: UpgradeStatus) -> Iterator[str]:
+    """Yield the next step if a member has a newer cluster version than the one in force."""
     clusters = {one.node: one.versions.cluster_max if one.versions else 0 for one in status.members}
-    machines = {one.node: one.versions.machine_max if one.versions else 0 for one in full}
     newest_cluster = max(clusters.values())
+    if newest_cluster <= status.cluster_version:
+        return
+    if lacking := [node for node, version in clusters.items() if version < newest_cluster]:
+        yield f"start {', '.join(lacking)} with the new release of replog, then run `replog upgrade finalize`."
+    elif any(one.versions and one.versions.prepared_version > status.cluster_version for one in status.members):
+        yield "finalizing was interrupted, and nodes cannot be rolled back; run `replog upgrade finalize` again."
+    else:
+        yield "when you no longer need to roll replog back, run `replog upgrade finalize`."
+
+
+def _activation_steps(status: UpgradeStatus, full: Sequence[MemberVersions]) -> Iterator[str]:
+    """Yield the next step if an activation needs the operator, or a member has a newer state machine version."""
+    machines = {one.node: one.versions.machine_max if one.versions else 0 for one in full}
     newest_machine = max(machines.values(), default=0)
-    if newest_cluster > status.cluster_version:
-        if lacking := [node for node, version in clusters.items() if version < newest_cluster]:
-            yield f"start {', '.join(lacking)} with the new release of replog, then run `replog upgrade finalize`."
-        elif any(one.versions and one.versions.prepared_version > status.cluster_version for one in status.members):
-            yield "finalizing was interrupted, and nodes cannot be rolled back; run `replog upgrade finalize` again."
-        else:
-            yield "when you no longer need to roll replog back, run `replog upgrade finalize`."
     can_abort = status.activating_version and status.cluster_version >= FULL_PREPARATIONS
     if status.activation_phase == "aborting":
         yield "run `replog upgrade abort`, which returns when the old code can run again."
@@ -200,6 +213,10 @@ def _next_steps(status: UpgradeStatus, full: Sequence[MemberVersions]) -> Iterat
             yield f"start {', '.join(lacking)} with state machine version {newest_machine}, then {activate}."
         else:
             yield f"when you no longer need to roll your code back, {activate}."
+
+
+def _client_steps(status: UpgradeStatus) -> Iterator[str]:
+    """Yield the next step if clients of an older state machine version still call."""
     recent = [version for version, age_s in status.client_versions.items() if age_s < RECENT_CALL_S]
     if older := [str(version) for version in recent if version < status.machine_version]:
         yield f"upgrade the clients of version {' and '.join(older)} before you raise min_version or delete old forms."
@@ -227,13 +244,21 @@ def describe_code(status: UpgradeStatus) -> str:
     for member in status.members:
         if member.versions is not None and member.versions.code:
             groups.setdefault(member.versions.code, []).append(member.node)
-    parts = [
-        f"{code}{f' on {nodes}' * (len(groups) > 1)}{' (in force)' * (code == status.code_in_force)}"
-        for code, nodes in ((code, ", ".join(nodes)) for code, nodes in groups.items())
-    ]
-    if parts and status.code_in_force and status.code_in_force not in groups:
+    if not groups:
+        return ""
+    parts = []
+    for code, nodes in groups.items():
+        part = code
+        if len(groups) > 1:
+            part += f" on {', '.join(nodes)}"
+        if code == status.code_in_force:
+            part += " (in force)"
+        parts.append(part)
+    if status.code_in_force and status.code_in_force not in groups:
         parts.append(f"{status.code_in_force} is in force")
-    return "; ".join([*parts, *["replies are guarded"] * (bool(parts) and status.is_guarded)])
+    if status.is_guarded:
+        parts.append("replies are guarded")
+    return "; ".join(parts)
 
 
 # --- finalize and activate ---
@@ -354,62 +379,131 @@ async def _repeat(
 ) -> tuple[UpgradeAnswer, bool]:
     """Repeat a request until its answer is final. Return that answer, and whether the leader had work to do for it.
 
-    A migration that had stopped before the first request is resumed once. ``what`` completes "cannot ..." in an error.
+    A migration that had stopped before the first request is resumed once. A migration that still runs at the timeout
+    is not an error: its last answer is returned. ``what`` completes "cannot ..." in an error.
     """
     deadline_s = anyio.current_time() + timeout_s
-    is_abort = request.action in (UpgradeAction.ABORT, UpgradeAction.ABORT_DRY_RUN)
-    first: UpgradeAnswer | None = None  # the first answer that said PROPOSED
-    last: UpgradeAnswer | None = None
-    earliest: UpgradeAnswer | None = None
-    unreached_since_s = None
+    reconnect_deadline_s = math.inf
+    history = _AnswerHistory()
     while True:
         answer = await leader.ask(request, deadline_s)
-        state = answer and answer.state
         now_s = anyio.current_time()
-        is_advancing = answer and last and state is last.state is UpgradeState.PROPOSED and answer != last
-        if is_advancing and (request.machine_version or is_abort):
-            deadline_s = now_s + timeout_s
-        last, earliest = answer or last, earliest or answer
-        if answer is not None and answer.warning and on_warning is not None:
-            on_warning(answer.warning)
-            on_warning = None
-        if answer is not None and state is UpgradeState.PROPOSED and first is None:
-            first, request = (
-                answer,
-                replace(request, aborts=answer.aborts if request.aborts is None else request.aborts),
-            )
-        if answer is not None and request.action is UpgradeAction.REINDEX and request.reindexes is None:
-            begun = {UpgradeState.PROPOSED: answer.reindexes, UpgradeState.MIGRATING: answer.reindexes - 1}
-            request = replace(request, reindexes=begun.get(answer.state))  # a reindex that is running already counts
-        if answer is not None and state is UpgradeState.DONE:
-            if is_abort and earliest is not None and answer.machine_version != earliest.machine_version:
-                raise Refused(f"cannot {what}: version {answer.machine_version} has taken effect meanwhile.")
-            return answer, first is not None
-        if answer is not None and state in (UpgradeState.PAUSED, UpgradeState.PASSED):
-            if first is not None or request.resume_after:
-                return answer, True
-            request = replace(request, resume_after=answer.failures)
-            continue
-        is_unreached = state is UpgradeState.UNREACHED or (answer is None and bool(leader.old_release))
-        unreached_since_s = (now_s if unreached_since_s is None else unreached_since_s) if is_unreached else None
-        is_given_up = unreached_since_s is not None and now_s >= min(unreached_since_s + _RECONNECT_S, deadline_s)
-        if state is UpgradeState.REFUSED or is_given_up:
-            raise Refused(f"cannot {what}: {answer.reason if answer else leader.old_release}.")
+        if answer is not None:
+            if _restarts_timeout(request, history.latest, answer):
+                deadline_s = now_s + timeout_s
+            history.add(answer)
+            if answer.warning and on_warning is not None:
+                on_warning(answer.warning)
+                on_warning = None  # warn only once
+            request = _with_counters(request, answer)
+
+            if answer.state is UpgradeState.DONE:
+                if _is_abort(request) and answer.machine_version != history.initial_machine_version:
+                    raise Refused(f"cannot {what}: version {answer.machine_version} has taken effect meanwhile.")
+                return answer, history.was_proposed
+            if answer.state is UpgradeState.REFUSED:
+                raise Refused(f"cannot {what}: {answer.reason}.")
+            if answer.state in (UpgradeState.PAUSED, UpgradeState.PASSED):
+                if history.was_proposed or request.resume_after:
+                    return answer, True
+                request = replace(request, resume_after=answer.failures)  # it had stopped before this call
+                continue
+
+        refusal = _temporary_refusal(answer, leader)
+        if refusal is None:
+            reconnect_deadline_s = math.inf
+        else:
+            reconnect_deadline_s = min(reconnect_deadline_s, now_s + _RECONNECT_S)
+            if now_s >= min(reconnect_deadline_s, deadline_s):
+                raise Refused(f"cannot {what}: {refusal}.")
         if now_s >= deadline_s:
             break
         if answer is not None and on_progress is not None:
             on_progress(answer.reason)
         await anyio.sleep(min(_POLL_INTERVAL_S, deadline_s - now_s))
-    if last is not None and last.state is UpgradeState.MIGRATING:
-        return last, first is not None
-    reason = answer.reason if answer is not None else leader.problem
-    if first is not None or leader.is_doubtful or (is_abort and last is not None):
-        may_go_on = request.machine_version and request.action is UpgradeAction.ACTIVATE
-        raise OutcomeUnknown.of_request(
-            f"the request to {what} was sent, but had not taken effect after {timeout_s:g} s: {reason}. Repeating it "
-            f"is safe.{' The cluster may go on with it; `replog upgrade abort` stops it.' if may_go_on else ''}"
-        )
-    raise Unavailable(f"cannot {what}: {reason}. Nothing was changed.")
+
+    if history.latest is not None and history.latest.state is UpgradeState.MIGRATING:
+        return history.latest, history.was_proposed
+    reason = leader.problem if answer is None else answer.reason
+    may_take_effect = _may_take_effect(request, history, leader)
+    raise _timeout_error(request, what, timeout_s, reason, may_take_effect=may_take_effect)
+
+
+@attrs.define
+class _AnswerHistory:
+    """What ``_repeat`` remembers of the leader's answers.
+
+    Attributes:
+        latest: The most recent answer; None before the first.
+        initial_machine_version: The state machine version in force according to the first answer.
+        was_proposed: Whether any answer said that the leader had begun to work on the request.
+    """
+
+    latest: UpgradeAnswer | None = None
+    initial_machine_version: int | None = None
+    was_proposed: bool = False
+
+    def add(self, answer: UpgradeAnswer) -> None:
+        if self.latest is None:
+            self.initial_machine_version = answer.machine_version
+        if answer.state is UpgradeState.PROPOSED:
+            self.was_proposed = True
+        self.latest = answer
+
+
+def _is_abort(request: UpgradeRequest) -> bool:
+    return request.action in (UpgradeAction.ABORT, UpgradeAction.ABORT_DRY_RUN)
+
+
+def _restarts_timeout(request: UpgradeRequest, previous: UpgradeAnswer | None, answer: UpgradeAnswer) -> bool:
+    """Return whether two consecutive answers show that a preparation or an abort has made progress."""
+    if previous is None or not (request.machine_version or _is_abort(request)):
+        return False
+    are_both_proposed = previous.state is UpgradeState.PROPOSED and answer.state is UpgradeState.PROPOSED
+    return are_both_proposed and answer != previous
+
+
+def _with_counters(request: UpgradeRequest, answer: UpgradeAnswer) -> UpgradeRequest:
+    """Add the cluster's counts of aborts and reindexes from when the work began, unless the request has them.
+
+    With these counts, the leader can tell a repeated request from a new one.
+    """
+    if request.aborts is None and answer.state is UpgradeState.PROPOSED:
+        request = replace(request, aborts=answer.aborts)
+    if request.action is UpgradeAction.REINDEX and request.reindexes is None:
+        if answer.state is UpgradeState.PROPOSED:
+            request = replace(request, reindexes=answer.reindexes)
+        elif answer.state is UpgradeState.MIGRATING:  # a reindex that is running already counts
+            request = replace(request, reindexes=answer.reindexes - 1)
+    return request
+
+
+def _temporary_refusal(answer: UpgradeAnswer | None, leader: _LeaderFinder) -> str | None:
+    """Return the reason for a refusal that may end when a node reconnects, or None if there is no such refusal."""
+    if answer is None:
+        return leader.old_release or None
+    return answer.reason if answer.state is UpgradeState.UNREACHED else None
+
+
+def _may_take_effect(request: UpgradeRequest, history: _AnswerHistory, leader: _LeaderFinder) -> bool:
+    """Return whether a request that has timed out may have changed the cluster, or may still do so."""
+    is_answered_abort = _is_abort(request) and history.latest is not None
+    return history.was_proposed or leader.is_doubtful or is_answered_abort
+
+
+def _timeout_error(
+    request: UpgradeRequest, what: str, timeout_s: float, reason: str, *, may_take_effect: bool
+) -> OutcomeUnknown | Unavailable:
+    """Return the error for a request that has timed out."""
+    if not may_take_effect:
+        return Unavailable(f"cannot {what}: {reason}. Nothing was changed.")
+    message = (
+        f"the request to {what} was sent, but had not taken effect after {timeout_s:g} s: {reason}. Repeating it "
+        "is safe."
+    )
+    if request.machine_version and request.action is UpgradeAction.ACTIVATE:
+        message += " The cluster may go on with it; `replog upgrade abort` stops it."
+    return OutcomeUnknown.of_request(message)
 
 
 async def request_proceed(
@@ -429,7 +523,7 @@ async def request_proceed(
     is_taken = False
     while True:
         answer = await leader.ask(ProceedRequest(1, tuple(without)), deadline_s)
-        state = answer and answer.state
+        state = None if answer is None else answer.state
         is_taken = is_taken or state is UpgradeState.PROPOSED
         if state is UpgradeState.DONE:
             if is_taken:
@@ -453,7 +547,8 @@ async def request_proceed(
 def _refuse_mixed_releases(status: UpgradeStatus) -> None:
     """Raise ``Refused`` during a rolling upgrade. A leader of the older release finds nothing to finalize then."""
     known = [(one.versions.cluster_max, one.node, one.release) for one in status.members if one.versions]
-    (oldest, node, release), (newest, _, new_release) = min(known), max(known)
+    oldest, node, release = min(known)
+    newest, _, new_release = max(known)
     if oldest < newest:
         raise Refused(
             f"cannot finalize the upgrade: {node} runs replog {release}, which lacks cluster version {newest}; "

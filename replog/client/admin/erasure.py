@@ -183,7 +183,10 @@ class _Erasure:
     def _leader(self) -> tuple[str, NodeStatus] | None:
         """Return the leader's address and status, if exactly one member claims to lead and it has applied a slot."""
         leaders = [one for one in self._answering.values() if one[1].role == "leader"]
-        return leaders[0] if len(leaders) == 1 and leaders[0][1].applied_through else None
+        if len(leaders) != 1:
+            return None
+        address, status = leaders[0]
+        return (address, status) if status.applied_through else None
 
     # --- the steps ---
 

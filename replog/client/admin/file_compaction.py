@@ -121,7 +121,8 @@ class _Compactor:
             try:
                 is_asked = is_asked or await self._request(store)
                 self.status = await ask_status(self.address, timeout=self.timeout_s, tls=self.tls)
-                now, earlier = self.status.compaction or CompactionStatus(), last.compaction or CompactionStatus()
+                now = self.status.compaction or CompactionStatus()
+                earlier = last.compaction or CompactionStatus()
                 if store not in now.running:
                     if now.ended.get(store) and (store in now.problems or await self._is_erased(store)):
                         return now.problems.get(store, "")

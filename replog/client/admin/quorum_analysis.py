@@ -100,7 +100,8 @@ class Connectivity:
         return count
 
     def _has_hub(self, neighbours: Mapping[str, frozenset[str]], hubs: Sequence[str], lost: frozenset[str]) -> bool:
-        return any(len(neighbours[hub] - lost) >= self.quorum for hub in hubs if hub not in lost)
+        reached = (neighbours[hub] - lost for hub in hubs if hub not in lost)
+        return any(len(voters) >= self.quorum for voters in reached)
 
     def _survives_at_least(self, sizes: Sequence[int]) -> int:
         """Return a lower bound on the voter failures that the cluster survives, when an exact search is too expensive.
@@ -108,10 +109,10 @@ class Connectivity:
         ``sizes`` holds, for each possible leader, the number of voters that it reaches, including itself. The cluster
         survives f failures if more than f possible leaders still reach a quorum after losing f peers.
         """
-        count = -1
-        while sum(size - (count + 1) >= self.quorum for size in sizes) > count + 1:
-            count += 1
-        return count
+        failures = 0
+        while sum(size - failures >= self.quorum for size in sizes) > failures:
+            failures += 1
+        return failures - 1
 
     def _neighbours(self) -> dict[str, frozenset[str]]:
         """Map each voter to the set of itself and the voters that it is connected to."""
@@ -191,7 +192,9 @@ class QuorumAnalysis:
         up = [member for member in self.members if member.up]
         reporters = [member for member in up if member.links.get(member.leader) == "" or _leads_somebody(member)]
         newest = max(reporters, key=lambda member: _ballot_key(member.ballot), default=None)
-        if newest is None or any(member.node == newest.leader and member.role != "leader" for member in up):
+        if newest is None:
+            return "", []
+        if any(member.node == newest.leader and member.role != "leader" for member in up):  # the node itself denies it
             return "", []
         return newest.leader, [member.node for member in reporters if member.leader == newest.leader]
 

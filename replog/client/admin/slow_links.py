@@ -62,7 +62,8 @@ def link_problems(members: Sequence[MemberReport]) -> Iterator[tuple[str, str]]:
 
 def _is_saturated(trip: RoundTrip, behind: set[str]) -> bool:
     """Return whether a round trip measures a queue and not a distance. The nodes in ``behind`` keep losing ground."""
-    first, second = trip.first, trip.second
+    first = trip.first
+    second = trip.second
     is_loaded = any(end.node in behind or end.is_fetching for end in (first, second))
     is_queued = trip.is_too_long and (is_loaded or trip.time_ms > _DISTANCE_MS_MAX)
     return is_queued or first.node in second.slow_links or second.node in first.slow_links

@@ -72,7 +72,8 @@ class StateReader:
         while True:
             try:
                 link, welcome = await dial(self._address, b"", ONE_SHOT_CLIENT_NAME, credentials=self._credentials)
-                self.terms, window = dict(welcome.terms), FlowControl(0, link.round_trip_s)
+                window = FlowControl(0, link.round_trip_s)
+                self.terms = dict(welcome.terms)
                 self._unread.clear()
                 try:
                     self._request_next(link)
@@ -159,7 +160,8 @@ class StateReader:
             self._asked.clear()
         if piece.position != (0 if is_other else self._position):
             return False
-        self.snapshot, self._position = piece.snapshot, piece.position + len(piece.data)
+        self.snapshot = piece.snapshot
+        self._position = piece.position + len(piece.data)
         self._received_at_s = anyio.current_time()
         return True
 

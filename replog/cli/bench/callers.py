@@ -62,7 +62,8 @@ async def typed_caller(sender: Sender, method: str, arguments: Mapping[str, Temp
     await service.methods(advice="use --submit, --query or --codec (for the shop, --codec shop_sm.calls)")
     examples = _examples(arguments)
     encoded = [await service.encode(method, example) for example in examples]
-    is_command, numbers = encoded[0][0], itertools.count(1)
+    is_command = encoded[0][0]
+    numbers = itertools.count(1)
     sender.check(is_command)
     varying = [name.removesuffix(":") for name in arguments if len({example[name] for example in examples}) > 1]
     needs_node = bool(varying) and await service.may_have_validator(method, varying)
@@ -87,7 +88,8 @@ def codec_caller(sender: Sender, module: str, method: str, arguments: Mapping[st
     find_modules_here()
     try:
         codec = importlib.import_module(module)
-        encode_call, rejection_name = codec.encode_call, codec.rejection_name
+        encode_call = codec.encode_call
+        rejection_name = codec.rejection_name
     except Exception as error:
         raise ConfigError(
             f"cannot load the codec {module}: {error}; name a module that has encode_call and rejection_name."
@@ -118,7 +120,8 @@ def payload_caller(sender: Sender, payload: Template, *, is_command: bool, is_he
     """Return a caller that sends raw bytes. Every reply is a success, because its meaning is unknown."""
     sender.check(is_command)
     payloads.single(payload.fill(1), is_hex=is_hex)
-    encode, numbers = bytes.fromhex if is_hex else os.fsencode, itertools.count(1)
+    encode = bytes.fromhex if is_hex else os.fsencode
+    numbers = itertools.count(1)
 
     async def call() -> tuple[int, str]:
         slot, _ = await sender.send(is_command, encode(payload.fill(next(numbers))))

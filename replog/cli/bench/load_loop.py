@@ -90,7 +90,8 @@ class LoadLoop:
 
     async def _arrive(self, calls: trio.Nursery, per_s: float) -> None:
         """Give each arrival to an idle caller, until cancelled."""
-        idle, due_s = list(self._callers), trio.current_time()
+        idle = list(self._callers)
+        due_s = trio.current_time()
 
         async def call(caller: Caller, began_s: float) -> None:
             await self._call(caller, began_s, trio.current_time)

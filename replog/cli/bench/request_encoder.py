@@ -49,24 +49,35 @@ def _by_parameter(arguments: Mapping[str, str]) -> dict[str, str]:
     return {name.removesuffix(":"): text for name, text in arguments.items()}
 
 
+def _simple_conversion(given: Sequence[Any], encoded: Sequence[Any]) -> _Convert | None:
+    """Return the first of ``_CONVERSIONS`` that maps each of ``given`` to its ``encoded`` form, or None."""
+    for convert in _CONVERSIONS:
+        with suppress(*_MISFITS):
+            if _pack(list(map(convert, given))) == _pack(encoded):
+                return convert
+    return None
+
+
+def _all_have_keys_of(model: Mapping[Any, Any], values: Sequence[Any]) -> bool:
+    return all(value.keys() == model.keys() for value in values)
+
+
 def _converter(given: Sequence[Any], encoded: Sequence[Any]) -> _Convert:
     """Return a function that maps each of ``given`` to its ``encoded`` form, or raise one of ``_MISFITS``."""
     first = encoded[0]
     if all(one == given[0] for one in given):
         return lambda _value: first
-    for convert in _CONVERSIONS:
-        with suppress(*_MISFITS):
-            if _pack(list(map(convert, given))) == _pack(encoded):
-                return convert
+    if (convert := _simple_conversion(given, encoded)) is not None:
+        return convert
     if isinstance(given[0], str):
         parsed = _converter(list(map(json.loads, given)), encoded)
         return lambda text: parsed(json.loads(text))
     # A record's constructor may compute an omitted field from one that varies.
-    if isinstance(first, dict) and all(one.keys() == first.keys() for one in given):
+    if isinstance(first, dict) and _all_have_keys_of(first, given):
         fields = {key: _converter([one[key] for one in given], [one[key] for one in encoded]) for key in first}
         return lambda value: {key: field(value[key]) for key, field in fields.items()}
     if isinstance(first, list) and isinstance(given[0], dict):  # a request has a dict as a list of pairs
-        if len(first) > 1 and any(one.keys() != given[0].keys() for one in given):
+        if len(first) > 1 and not _all_have_keys_of(given[0], given):
             raise ValueError("the node sorts the keys, and refuses equal ones")
         pairs = _converter([list(one.items()) for one in given], encoded)
         return lambda value: pairs(list(value.items()))

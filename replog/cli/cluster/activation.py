@@ -76,7 +76,8 @@ def activate(
     if version is None or backup is not None:
         status = trio.run(partial(ask_upgrade_status, endpoints, timeout_s=min(timeout, _STATUS_TIMEOUT_S)))
         version = version or version_to_activate(status)
-        backup_path = backup and _back_up(endpoints, backup, status, version)
+        if backup is not None:
+            backup_path = _back_up(endpoints, backup, status, version)
     if dry_run:
         _dry_run(endpoints, version, timeout, is_json=json)
         return
@@ -88,7 +89,10 @@ def activate(
         )
     with done():
         if json:
-            print_json(attrs.asdict(result) | ({} if backup is None else {"backup": backup_path and str(backup_path)}))
+            fields = attrs.asdict(result)
+            if backup is not None:
+                fields["backup"] = None if backup_path is None else str(backup_path)
+            print_json(fields)
             return
         state = "is now in force" if result.has_changed else "is already in force; nothing was changed"
         print_text(f"state machine version {result.machine_version} {state}")

@@ -206,7 +206,9 @@ def _expiry_problem(chain: Chain, days: int | None) -> str:
 
 def _is_expiring(link: ChainLink, chain: Chain, days: int | None) -> bool:
     """Return whether ``link`` expires within ``days``, or by default, whether its renewal is overdue."""
-    return datetime.now(UTC) >= chain.overdue_from(link) if days is None else _days_until(link.valid_until) < days
+    if days is None:
+        return datetime.now(UTC) >= chain.overdue_from(link)
+    return _days_until(link.valid_until) < days
 
 
 def _time_left(link: ChainLink) -> str:

@@ -82,7 +82,8 @@ def check(
                     ) from error
     if json:
         findings = {"changes": report.changes, "edits": report.edits, "steps": [*map(with_endpoints, report.steps)]}
-        print_json({"is_complete": report.is_complete, "deployed_version": deployed and deployed.version, **findings})
+        deployed_version = None if deployed is None else deployed.version
+        print_json({"is_complete": report.is_complete, "deployed_version": deployed_version, **findings})
     else:
         for line in _lines(
             report, f"the version in {source}" if deployed is None else f"version {deployed.version} in {source}"

@@ -11,7 +11,7 @@ from replog.cli_kit.printing import note
 from replog.errors import Compacted, ConfigError, Unavailable
 
 if TYPE_CHECKING:
-    from replog.cli.support.logged_calls import LoggedCall
+    from replog.cli.support.logged_calls import ArgumentConverter, LoggedCall
     from replog.client import Client
     from replog.client.admin.cluster_report import ClusterReport
 
@@ -96,13 +96,11 @@ async def _tail(
     timeout_s: float,
     is_json: bool,
 ) -> None:
-    from contextlib import aclosing
-
+    """Print the slots from ``from_slot`` on, or the last ``lines`` slots. With ``method``, print only its calls."""
     from replog.cli.support.logged_calls import ArgumentConverter
     from replog.client import connect
     from replog.client.admin.requests import ask_acknowledged
     from replog.client.admin.status_poll import survey
-    from replog.client.log_subscription import through_outages
 
     report = await survey(endpoints, timeout_s=timeout_s)
     acknowledged = await ask_acknowledged(endpoints, report.cluster_id) if report.leader else None
@@ -115,21 +113,34 @@ async def _tail(
         converter = ArgumentConverter(client, timeout_s)
         if method is not None:
             oldest = bounds(report, from_slot, last, acknowledged=last)[0]
-            matches = await _last_matches(client, method, oldest, last, lines if from_slot is None else 1)
+            count = lines if from_slot is None else 1  # with --from, one match shows that there is something to print
+            matches = await _last_matches(client, method, oldest, last, count)
             if not matches and (lines or from_slot):
                 _check_method(method, await converter.method_names())
                 note(f"no call of {method} is in the slots {oldest:,} to {last:,}")
-            first = from_slot or min(matches, default=last + 1)
             if not (matches or is_endless):
                 return
-        async with aclosing(client.follow(first)) as log:
-            async for entry in through_outages(log, note) if is_endless else log:
-                calls = _calls(entry.value, method)
-                if calls or method is None:
-                    await converter.convert(calls)
-                    _print_entry(entry.slot, entry.value, calls, is_json=is_json)
-                if entry.slot >= last and not is_endless:
-                    return
+            first = from_slot or min(matches, default=last + 1)
+        await _print_slots(client, converter, first, None if is_endless else last, method, is_json=is_json)
+
+
+async def _print_slots(
+    client: Client, converter: ArgumentConverter, first: int, last: int | None, method: str | None, *, is_json: bool
+) -> None:
+    """Print the slots from ``first`` to ``last``. If ``last`` is None, follow the log, also through outages."""
+    from contextlib import aclosing
+
+    from replog.client.log_subscription import through_outages
+
+    async with aclosing(client.follow(first)) as log:
+        entries = through_outages(log, note) if last is None else log
+        async for entry in entries:
+            calls = _calls(entry.value, method)
+            if calls or method is None:
+                await converter.convert(calls)
+                _print_entry(entry.slot, entry.value, calls, is_json=is_json)
+            if last is not None and entry.slot >= last:
+                return
 
 
 def _calls(value: bytes, method: str | None) -> list[LoggedCall]:
@@ -207,6 +218,8 @@ def _print_entry(slot: int, value: bytes, calls: list[LoggedCall], *, is_json: b
         print_json(entry_fields(slot, value) | decoded, is_line=True)
         return
     first = str(calls[0]) if calls else ""
-    print_line(line := entry_line(slot, value, first))
+    line = entry_line(slot, value, first)
+    print_line(line)
+    call_column = len(line) - len(first)
     for call in calls[1:]:
-        print_line(f"{slot:>11,}".ljust(len(line) - len(first)) + str(call))
+        print_line(f"{slot:>11,}".ljust(call_column) + str(call))

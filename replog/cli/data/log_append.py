@@ -48,7 +48,9 @@ def append(
         say = note
         if isinstance(cause := cause_of(error), ReplogError) and (appended.records or appended.unknown_lines):
             cause.exit_code = ExitCode.OUTCOME_UNKNOWN  # the other codes promise that nothing has changed
-            tail = f"replog log tail {name}" + f" --after {appended.last_position}" * bool(appended.records)
+            tail = f"replog log tail {name}"
+            if appended.records:
+                tail += f" --after {appended.last_position}"
             cause.add_note(
                 f"when the cluster has a leader, look for the unconfirmed lines with `{tail}`."
                 if appended.unknown_lines

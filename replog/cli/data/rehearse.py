@@ -103,16 +103,15 @@ def _decoded(difference: Difference | None, values: StoredValues) -> dict[str, A
     """Decode the differing command of a service, with its replies and rows. Return None for any other difference."""
     if difference is None or difference.payload is None or difference.version is None or not values.is_service:
         return None
-    payload, version = difference.payload, difference.version
+    payload = difference.payload
+    version = difference.version
 
     def reply(data: bytes | None, has_failed: bool) -> dict[str, Any]:
         if has_failed:
             return {"error": (data or b"").decode(errors="replace")}
-        return (
-            {"cursor": data and data.hex()}
-            if difference.is_migration_step
-            else values.reply(payload, data or b"", version)
-        )
+        if difference.is_migration_step:
+            return {"cursor": data.hex() if data else data}
+        return values.reply(payload, data or b"", version)
 
     method, arguments = ("migrate_step", {}) if difference.is_migration_step else values.call(payload, version)
     return {
@@ -171,14 +170,18 @@ def _print_call(difference: Difference, decoded: dict[str, Any]) -> None:
     else:
         print_line(f"DIFFERENT: {decoded['method']}, in slot {difference.slot:,} at offset {difference.offset}")
         print_line(f"call         {_shown(call_text(decoded['method'], decoded['arguments']))}")
-    ((old_kind, old),), ((new_kind, new),) = decoded["old"].items(), decoded["new"].items()
+    [(old_kind, old)] = decoded["old"].items()
+    [(new_kind, new)] = decoded["new"].items()
     old, new = _pair(as_text(old), as_text(new))
     print_line(f"old {old_kind:9}{old}")
     print_line(f"new {new_kind:9}{new}")
     for change, row in zip(difference.keys[:_SHOWN_KEYS_MAX], decoded["keys"], strict=False):
-        texts = None if change.old is None else as_text(row["old"]), None if change.new is None else as_text(row["new"])
-        is_hidden = texts[0] == texts[1]  # only the encoding differs
-        old, new = _pair(change.old, change.new, "deleted") if is_hidden else _pair(*texts, "deleted")
+        old_text = None if change.old is None else as_text(row["old"])
+        new_text = None if change.new is None else as_text(row["new"])
+        if old_text == new_text:  # only the encoding differs
+            old, new = _pair(change.old, change.new, "deleted")
+        else:
+            old, new = _pair(old_text, new_text, "deleted")
         print_line(f"key          {row['name']}")
         print_line(f"  old        {old if change.is_written_by_old else 'not written'}")
         print_line(f"  new        {new if change.is_written_by_new else 'not written'}")

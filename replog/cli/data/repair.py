@@ -135,7 +135,8 @@ def cancel_timer(
     import trio
 
     given = dict(argument.partition("=")[::2] for argument in arguments)
-    if len(given) < len(arguments) or not all("=" in argument for argument in arguments):
+    has_duplicates = len(given) < len(arguments)
+    if has_duplicates or not all("=" in argument for argument in arguments):
         raise ConfigError("each argument must have the form NAME=VALUE, and be given once.")
     trio.run(_cancel_timer, timer, given, _Options(dry_run, reason, endpoints, timeout, json))
 
@@ -148,7 +149,12 @@ async def _repair_row(table: str, key: str, row: str | None, etag: str | None, o
         slot = await _submit(repairs, plan.repair, options, "replog table get")
     before = plan.before
     after = plan.after
-    fields = {"table": table, "key": plan.key, "before": before and before.row, "after": after and after.row}
+    fields = {
+        "table": table,
+        "key": plan.key,
+        "before": None if before is None else before.row,
+        "after": None if after is None else after.row,
+    }
     if before is not None and before.error:
         fields |= {"before": None, "error": before.error, "stored": row_fields(before)["stored"]}
     lines = [f"{table} {json_text(plan.key)}", f"before: {row_text(before)}", f"after:  {row_text(after)}"]

@@ -72,7 +72,7 @@ def _print_tables(tables: list[TableInfo]) -> None:
     shown = new_table("table", "rows", "key", "row", "indexes", right=["rows"], whole=["table", "rows"])
     recipes: dict[str, list[str]] = {}
     for one in tables:
-        rows = f"{one.rows:,}{'+' * one.has_more_rows}"
+        rows = f"{one.rows:,}+" if one.has_more_rows else f"{one.rows:,}"
         if one.internal:
             recipes.setdefault(one.name.partition(".")[0], []).append(f"{one.name} ({rows})")
         else:

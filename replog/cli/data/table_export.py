@@ -152,7 +152,9 @@ async def _export(
                 if page.is_first and attempts:
                     _restart(sink, attempts)
                 if page.is_first:
-                    rows, slot, attempts = 0, page.slot, attempts + 1
+                    rows = 0
+                    slot = page.slot
+                    attempts += 1
                 lines = header_lines(kind, page.fields) if page.is_first else []
                 lines += row_lines(kind, page.fields, page.rows, page.spellings)
                 await trio.to_thread.run_sync(sink.write, lines, abandon_on_cancel=True)  # a pipe may be full for long

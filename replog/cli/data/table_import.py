@@ -21,7 +21,7 @@ from .table import TableName
 if TYPE_CHECKING:
     from replog.cli.support.import_columns import FileOptions
     from replog.cli.support.import_file import Lines
-    from replog.client.data.table_import import Findings, ImportReport, TableImport
+    from replog.client.data.table_import import Existing, Findings, ImportReport, TableImport
 
 _Flag = Annotated[bool, Parameter(negative=(), show_default=False)]
 _Headers = Annotated[list[str] | None, Parameter(negative=(), metavar="HEADER")]
@@ -96,9 +96,14 @@ def import_rows(
 
     if overwrite and skip_existing:
         raise ConfigError("give --overwrite or --skip-existing, not both.")
+    existing: Existing = "refuse"
+    if overwrite:
+        existing = "overwrite"
+    elif skip_existing:
+        existing = "skip"
     options = ImportOptions(
         prefix=prefix,
-        existing="overwrite" if overwrite else "skip" if skip_existing else "refuse",
+        existing=existing,
         checks_constraints=not skip_constraints,
         is_verbatim=verbatim,
         reason=checked_reason(reason),
@@ -138,7 +143,8 @@ def import_rows(
 
 def _mapping(texts: Sequence[str]) -> dict[str, str]:
     mapping = dict(text.partition("=")[::2] for text in texts)
-    if len(mapping) < len(texts) or not all("=" in text for text in texts):
+    has_duplicates = len(mapping) < len(texts)
+    if has_duplicates or not all("=" in text for text in texts):
         raise ConfigError("each --column must have the form FIELD=HEADER, and name another field.")
     return mapping
 
@@ -151,19 +157,18 @@ async def _check(job: TableImport, lines: Lines, kind: str | None, options: File
     """Check the file, and say what the import will do. Raise ``ConfigError`` or ``Refused`` if it must not begin."""
     from replog.cli.support.import_copy_text import unescaped
     from replog.cli.support.import_csv import CsvFile
-    from replog.cli.support.import_json import JsonFile, is_flat
-    from replog.service.tools.json.csv_cells import NONE_REFUSED
+    from replog.cli.support.import_json import JsonFile
 
-    report, header = job.report, list[str]()
-    first = next(((number, line) for number, line in lines if _json_line(line)), None)
-    start, lines = _json_line(first[1]) if first else "", itertools.chain([first] if first else [], lines)
-    is_json = kind == "jsonl" or (kind != "csv" and start[:1] in "{[")
-    if is_json and first and (options.null is not None or options.decimal_mark == "," or options.unescapes):
+    report = job.report
+    first_line, lines = _peek(lines)
+    is_json = _is_json(kind, first_line)
+    if is_json and first_line and _has_csv_options(options):
         raise ConfigError("the file is JSON, so leave out the options for CSV.")
     if is_json and kind == "text":
         lines = ((number, unescaped(line)) for number, line in lines)
-    names_columns = options.key or options.columns or options.ignored
-    has_columns = not is_json or bool(first and (names_columns or is_flat(start, job.table.fields)))
+    has_columns = not is_json or _has_json_columns(first_line, job.table.fields, options)
+
+    header: list[str] = []
     with rows_progress(f"checking {job.table.name}", may_redraw=True) as progress:
         if has_columns:
             file = JsonFile(lines, job.table.fields, options) if is_json else CsvFile(lines, job.table, options)
@@ -173,22 +178,75 @@ async def _check(job: TableImport, lines: Lines, kind: str | None, options: File
             if missing and not report.invalid.count:
                 note(f"the file has no column for {', '.join(missing)}, so each row gets the default")
         else:
-            await job.check(None, ((number, text) for number, line in lines if (text := _json_line(line))), progress)
+            await job.check(None, _json_lines(lines), progress)
+
     if report.invalid.count:
-        advice = ", or pass the options that the messages name" * report.invalid.names_options
-        advice += ", or pass --skip-constraints for old rows that the row type now refuses" * report.has_violations
-        if options.null and any(text.endswith(NONE_REFUSED) for _, _, text in report.invalid.kept):
-            advice += f". --null {shlex.quote(options.null)} applies to every column"
-        if not has_columns and job.table.fields is None:
-            advice += ". If PostgreSQL, SQLite or pandas wrote it, pass --key key"
-        raise _stopped(ConfigError, report.invalid, header, f"correct the file{advice}.")
+        raise _stopped(ConfigError, report.invalid, header, _invalid_advice(job, options, has_columns=has_columns))
     if report.has_old_check:
         note("the leader runs release 0.4, which takes ambiguous cells such as NULL or 1.200 as they are written")
     note(_plan_text(job))
     if report.conflicts.count:
-        is_open = report.different and job.options.existing == "refuse"
-        advice = "pass --overwrite to replace the rows that differ, or --skip-existing to keep them."
-        raise _stopped(Refused, report.conflicts, header, advice if is_open else "correct the file or the table.")
+        raise _stopped(Refused, report.conflicts, header, _conflict_advice(job))
+
+
+def _peek(lines: Lines) -> tuple[str, Lines]:
+    """Return the first line that is not blank, stripped, and the lines from that one on. It is "" in a blank file."""
+    for number, line in lines:
+        if text := _json_line(line):
+            return text, itertools.chain([(number, line)], lines)
+    return "", lines
+
+
+def _is_json(kind: str | None, first_line: str) -> bool:
+    """Return whether to read the file as JSON. Unless the format decides that, a blank file counts as JSON."""
+    if kind in ("jsonl", "csv"):
+        return kind == "jsonl"
+    return not first_line or first_line.startswith(("{", "["))
+
+
+def _has_csv_options(options: FileOptions) -> bool:
+    return options.null is not None or options.decimal_mark == "," or options.unescapes
+
+
+def _has_json_columns(first_line: str, fields: Sequence[str] | None, options: FileOptions) -> bool:
+    """Return whether the members of a JSON file's objects are columns. Otherwise the file has an export's format."""
+    from replog.cli.support.import_json import is_flat
+
+    if not first_line:
+        return False
+    names_columns = bool(options.key or options.columns or options.ignored)
+    return names_columns or is_flat(first_line, fields)
+
+
+def _invalid_advice(job: TableImport, options: FileOptions, *, has_columns: bool) -> str:
+    """Return what to do about a file with invalid rows."""
+    from replog.service.tools.json.csv_cells import NONE_REFUSED
+
+    report = job.report
+    advice = "correct the file"
+    if report.invalid.names_options:
+        advice += ", or pass the options that the messages name"
+    if report.has_violations:
+        advice += ", or pass --skip-constraints for old rows that the row type now refuses"
+    if options.null and any(text.endswith(NONE_REFUSED) for _, _, text in report.invalid.kept):
+        advice += f". --null {shlex.quote(options.null)} applies to every column"
+    if not has_columns and job.table.fields is None:
+        advice += ". If PostgreSQL, SQLite or pandas wrote it, pass --key key"
+    return f"{advice}."
+
+
+def _conflict_advice(job: TableImport) -> str:
+    """Return what to do about valid rows that conflict with the table's rows."""
+    if job.report.different and job.options.existing == "refuse":
+        return "pass --overwrite to replace the rows that differ, or --skip-existing to keep them."
+    return "correct the file or the table."
+
+
+def _json_lines(lines: Lines) -> Lines:
+    """Yield the lines that are not blank, stripped."""
+    for number, line in lines:
+        if text := _json_line(line):
+            yield number, text
 
 
 def _json_line(line: str) -> str:

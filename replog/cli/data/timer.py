@@ -69,7 +69,8 @@ async def _fetch(
 
     async with connect(endpoints, name="replog timer list") as client:
         reader = DataReader(client, timeout_s=timeout_s)
-        pending_count, failed = (await reader.summary()).timers_pending, await reader.failed_timers()
+        pending_count = (await reader.summary()).timers_pending
+        failed = await reader.failed_timers()
         timers: list[PendingTimer] = []
         while True:
             page = await reader.timers(method=method, after=after, limit=limit - len(timers))

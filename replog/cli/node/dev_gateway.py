@@ -65,6 +65,8 @@ class DevGateway:
         except OSError:
             listener = server.listening_socket(("127.0.0.1", 0))
         with listener:
-            self.url, self._port = server.url_of(listener), listener.getsockname()[1]
+            url = server.url_of(listener)
+            self._port = listener.getsockname()[1]
+            self.url = url
             task_status.started()
             await server.serve(app, listener)

@@ -74,7 +74,8 @@ def _load(state_machine: str) -> ImportResult:
     try:
         load_machine(state_machine)
     except ConfigError as error:
-        problem, cause = str(error), error.__cause__ or error
+        problem = str(error)
+        cause = error.__cause__ or error
         files += [frame.f_code.co_filename for frame, _ in traceback.walk_tb(cause.__traceback__)]
         files.append(cause.filename if isinstance(cause, SyntaxError) else None)
     files += [vars(module).get("__file__") for module in list(sys.modules.values()) if hasattr(module, "__dict__")]

@@ -192,7 +192,9 @@ async def _run(settings: ReplicaConfig, machine: StateMachine, recorder: Recorde
 
     def status(node: Node) -> str:
         problems = "; ".join(check.problem for check in (*live_checks(node), *ready_checks(node)) if check.problem)
-        return f"not ready: {problems}" if problems else "ready, leader" if node.replica.is_leading else "ready"
+        if problems:
+            return f"not ready: {problems}"
+        return "ready, leader" if node.replica.is_leading else "ready"
 
     async def serve_node() -> None:
         async with trio.open_nursery() as nursery:

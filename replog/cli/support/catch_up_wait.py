@@ -85,7 +85,8 @@ class _Progress:
     def advance(self, member: MemberReport, report: ClusterReport) -> bool:
         """Record a poll, and return whether the member has more of a snapshot or a smaller lag than ever before."""
         if member.fetched_bytes > self.fetched_bytes:
-            self.fetched_bytes, self.lag_slots = member.fetched_bytes, math.inf  # the lag grows during a transfer
+            self.fetched_bytes = member.fetched_bytes
+            self.lag_slots = math.inf  # the lag grows during a transfer
             return True
         is_lag_known = member.up and any(one.up and one.node == report.leader for one in report.members)
         if is_lag_known and not member.is_fetching and (lag := lag_of(member, report.members)) < self.lag_slots:
@@ -169,7 +170,8 @@ def progress_reporter(what: str) -> Iterator[Callable[[str], None]]:
     def report_progress(text: str) -> None:
         nonlocal message, printed_s
         if text != message and trio.current_time() >= printed_s + PROGRESS_INTERVAL_S:
-            message, printed_s = text, trio.current_time()
+            message = text
+            printed_s = trio.current_time()
             note(what + text)
 
     yield report_progress

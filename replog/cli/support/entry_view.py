@@ -96,7 +96,11 @@ def members_text(membership: Membership) -> str:
 
     def text(node: NodeId) -> str:
         info = membership.described_as(node)
-        kinds = ["learner"] * (node in membership.learners) + ["witness"] * info.is_witness
+        kinds = []
+        if node in membership.learners:
+            kinds.append("learner")
+        if info.is_witness:
+            kinds.append("witness")
         kind = f" ({', '.join(kinds)})" if kinds else ""
         return node_name(node) + kind + (f" at {info.address}" if info.address else "")
 
@@ -117,7 +121,8 @@ def _members(membership: Membership) -> dict[str, Any]:
 def _batch_summary(batch: Batch, size: int, first: str) -> str:
     submissions = [_submission(data) for data in batch.submissions]
     payloads = [payload for submission in submissions for payload in submission.get("payloads", ())]
-    parts = [f"{len(payloads)} {'command' if len(payloads) == 1 else 'commands'}"] if payloads else []
+    noun = "command" if len(payloads) == 1 else "commands"
+    parts = [f"{len(payloads)} {noun}"] if payloads else []
     parts += sorted({submission["kind"].replace("_", " ") for submission in submissions} - {"commands"})
     shown = f"  {first or preview(payloads[0])}" if payloads else ""
     return f"{', '.join(parts)}, {size:,} bytes{shown}"

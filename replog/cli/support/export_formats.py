@@ -25,7 +25,10 @@ _nested: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).enc
 
 def header_lines(kind: Format, fields: Sequence[str] | None) -> list[str]:
     """Return what precedes the rows. ``fields`` are those of the row's record, or None for any other row type."""
-    return [] if kind == "jsonl" else [_csv_line(key_header(fields), ["row"] if fields is None else fields)]
+    if kind == "jsonl":
+        return []
+    names = ["row"] if fields is None else fields
+    return [_csv_line(key_header(fields), names)]
 
 
 def key_header(fields: Sequence[str] | None) -> str:
@@ -73,14 +76,18 @@ def _csv_line(first: Any, others: Sequence[Any], *, quotes_all: bool = False) ->
     cells = [_quoted(_cell(first))]
     for data in others:  # None is an empty cell, and an empty string has quotes, as in PostgreSQL
         cell = _cell(data)
-        cells.append(_quoted(cell) if data is not None and (quotes_all or _NEEDS_QUOTES.search(cell)) else cell)
+        if data is not None and (quotes_all or _NEEDS_QUOTES.search(cell)):
+            cell = _quoted(cell)
+        cells.append(cell)
     return ",".join(cells) + "\n"
 
 
 def _cell(data: Any) -> str:
     if type(data) is str:
         return f"'{data}" if _FORMULA.match(data) and not _NUMBER.fullmatch(data) else data
-    return "" if data is None else str(data) if type(data) is int else _nested(data)
+    if data is None:
+        return ""
+    return str(data) if type(data) is int else _nested(data)
 
 
 def _quoted(cell: str) -> str:

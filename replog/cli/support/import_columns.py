@@ -62,17 +62,16 @@ class ColumnMatch:
         if unknown := sorted(options.columns.keys() - names):
             known = closest(unknown[0], names) or f"; its fields are {', '.join(names)}."
             raise ConfigError(f"--column: the row has no field {shown(unknown[0])}{known}")
-        advice = "check --key" if options.key else "name each column of the key with --key HEADER"
-        if not any(map(self._find, [*names, *options.columns.values()])):
-            advice += ", and delete any title above the header. COPY writes a header with HEADER, sqlite3 with -header"
+        advice = self._key_advice(names, options)
         self.key = [self._column(name, advice) for name in options.key or [key_header(fields)]]
         self.fields = {name: self._column(one, "check --column") for name, one in options.columns.items()}
-        self.ignored = {
-            at for name in options.ignored for at in self._find(name) or [self._column(name, "check --ignore")]
-        }
+        self.ignored = {at for name in options.ignored for at in self._ignored_columns(name)}
         taken = self.ignored | set(self.fields.values())
         for name in names:
-            if name not in self.fields and (set(self._find(name)) - taken or fields is None):
+            if name in self.fields:
+                continue
+            is_required = fields is None  # a record's field may have a default
+            if set(self._find(name)) - taken or is_required:
                 self.fields[name] = self._column(name, f"name the row's column with --column {name}=HEADER")
         self.used = {*self.key, *self.fields.values()}
         others = sorted(set(range(len(header))) - self.used - self.ignored)
@@ -82,6 +81,18 @@ class ColumnMatch:
             raise ConfigError(
                 "\n".join(f"line {line}, column {at + 1}: {no_field(header[at], free)}" for at in unmatched)
             )
+
+    def _key_advice(self, names: Sequence[str], options: FileOptions) -> str:
+        """Return the advice for a header that lacks a column of the key. ``names`` are the row's fields."""
+        advice = "check --key" if options.key else "name each column of the key with --key HEADER"
+        has_any_field = any(map(self._find, [*names, *options.columns.values()]))
+        if not has_any_field:
+            advice += ", and delete any title above the header. COPY writes a header with HEADER, sqlite3 with -header"
+        return advice
+
+    def _ignored_columns(self, name: str) -> list[int]:
+        """Return all columns that ``--ignore name`` stands for. Raise ``ConfigError`` if there is none."""
+        return self._find(name) or [self._column(name, "check --ignore")]
 
     def _find(self, name: str) -> list[int]:
         """Return the columns with this name. If there is none, letter case and the gaps between words do not matter."""

@@ -74,7 +74,10 @@ def _split(number: int, line: str, more: Lines, separator: str, *, is_padded: bo
             raise ConfigError(
                 f'line {number}, column {len(cells) + 1}: text follows the closing quote; inside quotes, write " as "".'
             )
-        cells.append(text if is_quoted else rest.rstrip(" ") if is_padded else rest)
+        if is_quoted:
+            cells.append(text)
+        else:
+            cells.append(rest.rstrip(" ") if is_padded else rest)
         if end < 0 or len(cells) > COLUMNS_MAX:
             return _Record(cells, quoted, line[at + len(rest) :])
         at = end + 1
@@ -88,7 +91,9 @@ def _quoted_cell(line: str, at: int, more: Lines, place: str) -> tuple[str, str,
         parts.append(found[0])
         if found.end() < len(line):
             return "".join(parts).replace('""', '"'), line, found.end() + 1
-        size, at, (_, line) = size + len(found[0]), 0, next(more, (0, ""))
+        size += len(found[0])
+        at = 0
+        _, line = next(more, (0, ""))
         if not line:
             break
     raise ConfigError(f"{place}: the quote is never closed; check that the file is complete.")
@@ -104,7 +109,8 @@ def _split_text(number: int, line: str, separator: str, null: str) -> _Record:
     if null != copy_text.NULL and copy_text.NULL in cells:
         raise ConfigError(f"line {number} has {copy_text.NULL}, which stands for None; leave out --null.")
     quoted = [at for at, cell in enumerate(cells) if cell != null]
-    return _Record([cell if cell == null else copy_text.unescaped(cell) for cell in cells], quoted, line[len(text) :])
+    texts = [cell if cell == null else copy_text.unescaped(cell) for cell in cells]
+    return _Record(texts, quoted, line[len(text) :])
 
 
 def _null_doubt(cell: str, *, is_quoted: bool) -> str:
@@ -195,6 +201,12 @@ class _DialectCheck:
             raise ConfigError(f"{doubt}; {copy_text.ADVICE}. {_UNQUOTED_ADVICE}. Otherwise pass --format csv.")
 
 
+def _with_text_defaults(options: FileOptions) -> FileOptions:
+    """Return the options for PostgreSQL's text format. It is read verbatim, because no spreadsheet has touched it."""
+    null = copy_text.NULL if options.null is None else options.null
+    return attrs.evolve(options, null=null, is_verbatim=True, decimal_mark=options.decimal_mark or ".")
+
+
 class CsvFile:
     """A file with separators between its cells.
 
@@ -207,9 +219,8 @@ class CsvFile:
 
     def __init__(self, lines: Lines, table: TableInfo, options: FileOptions) -> None:
         is_from_postgresql = options.kind == "text" and not options.is_verbatim
-        if options.kind == "text":  # no spreadsheet has touched it
-            null = copy_text.NULL if options.null is None else options.null
-            options = attrs.evolve(options, null=null, is_verbatim=True, decimal_mark=options.decimal_mark or ".")
+        if options.kind == "text":
+            options = _with_text_defaults(options)
         self._lines = lines
         self._options = options
         names = ["row"] if table.fields is None else table.fields
@@ -218,9 +229,18 @@ class CsvFile:
         unescapes = self._is_export or options.unescapes
         self.header = [(cell[1:] if unescapes and is_escaped(cell) else cell).strip() for cell in self._first.cells]
         self._is_suspect = not (self._is_export or options.is_verbatim)
+        """Whether another program may have written the file, so that ambiguous cells must be reported."""
         self._quotes_all = len(self._first.quoted) == len(self.header) > 1
-        self._match = match = ColumnMatch(number, self.header, table.fields, options)
-        style = CellStyle(
+        self._match = ColumnMatch(number, self.header, table.fields, options)
+        style = self._cell_style(unescapes=unescapes, is_from_postgresql=is_from_postgresql)
+        self.columns = Columns(self._match.key, self._match.fields, style)
+        self._nulls = _NullCheck(self._columns_with_null_words(names, table.spellings), quotes_all=self._quotes_all)
+        self._may_be_unquoted = self._resembles_text_format()
+
+    def _cell_style(self, *, unescapes: bool, is_from_postgresql: bool) -> CellStyle:
+        """Return how the node must read the cells, according to the options and the header."""
+        options = self._options
+        return CellStyle(
             unescapes=unescapes,
             is_suspect=self._is_suspect,
             is_null_explicit=options.null not in (None, QUOTED_EMPTY),
@@ -229,13 +249,27 @@ class CsvFile:
             may_group_digits=self._separator in ";\t" and self._is_suspect and not options.decimal_mark,
             is_from_postgresql=is_from_postgresql,
         )
-        self.columns = Columns(match.key, match.fields, style)
-        places = zip([match.key[0], *map(match.fields.get, names)], table.spellings, strict=False)
-        is_null_open = self._is_suspect and not unescapes and options.null in (None, QUOTED_EMPTY)
-        nullable = [(at, one) for at, one in places if is_null_open and at is not None and one.null_words]
-        self._nulls = _NullCheck(nullable, quotes_all=self._quotes_all)
-        is_like_text = (self._separator in "\t|" or options.null == copy_text.NULL) and not self._first.quoted
-        self._may_be_unquoted = is_like_text and self._is_suspect and not (options.kind or unescapes)
+
+    def _columns_with_null_words(
+        self, names: Sequence[str], spellings: Sequence[Spelling]
+    ) -> list[tuple[int, Spelling]]:
+        """Return the columns in which a word such as ``NA`` may stand for None, each with its spelling.
+
+        ``spellings`` has one entry for the key, and then one for each of the fields ``names``.
+        """
+        style = self.columns.style
+        if not self._is_suspect or style.unescapes or style.is_null_explicit:
+            return []
+        columns = [self._match.key[0], *map(self._match.fields.get, names)]
+        pairs = zip(columns, spellings, strict=False)
+        return [(at, spelling) for at, spelling in pairs if at is not None and spelling.null_words]
+
+    def _resembles_text_format(self) -> bool:
+        """Return whether the file may come from a program that quotes no cell, although no option says so."""
+        options = self._options
+        if not self._is_suspect or options.kind or self.columns.style.unescapes or self._first.quoted:
+            return False
+        return self._separator in "\t|" or options.null == copy_text.NULL
 
     def has_column(self, field: str) -> bool:
         return field in self.columns.fields
@@ -249,22 +283,27 @@ class CsvFile:
             number, line = self._next_line()
         if len(line) > _HEADER_CHARACTERS_MAX:
             raise ConfigError(f"line {number} is too long for a header; check that the file has line ends.")
-        ahead, size, quotes = [], 0, line.count('"')
+        ahead = []
+        size = 0
+        quotes = line.count('"')
         while quotes % 2 and size < _HEADER_CHARACTERS_MAX and (more := next(self._lines, None)):
             ahead.append(more)  # a name may have a line break
-            size, quotes = size + len(more[1]), quotes + more[1].count('"')
+            size += len(more[1])
+            quotes += more[1].count('"')
 
         def fit(separator: str) -> tuple[int, int]:
             """Return how many known names a separator finds in the header, and how many cells."""
             with suppress(ConfigError):
                 cells = _split(0, line, iter(ahead), separator, is_padded=True).cells
-                return len(set(map(folded, cells)) & set(map(folded, known))), len(cells)
+                found = set(map(folded, cells)) & set(map(folded, known))
+                return len(found), len(cells)
             return 0, 0
 
         self._separator = declared[1] if declared else max(_SEPARATORS, key=fit)
         first = _split(number, line, iter(ahead), self._separator, is_padded=False)
         named = [(at, cell) for at, cell in enumerate(first.cells) if at and cell]
-        self._is_padded = bool(named) and all(cell[0] == " " and at not in first.quoted for at, cell in named)
+        are_padded = [cell[0] == " " and at not in first.quoted for at, cell in named]
+        self._is_padded = bool(named) and all(are_padded)
         self._lines = itertools.chain(ahead, self._lines)
         self._first = _split(number, line, self._lines, self._separator, is_padded=self._is_padded)
         if len(self._first.cells) > COLUMNS_MAX:
@@ -280,7 +319,8 @@ class CsvFile:
     # --- the rows ---
 
     def _rows(self) -> Iterator[tuple[int, _Record]]:
-        separator, null = self._separator, self._options.null
+        separator = self._separator
+        null = self._options.null
         if self._options.kind == "text":
             yield from ((number, _split_text(number, line, separator, null or "")) for number, line in self._lines)
             return
@@ -302,7 +342,8 @@ class CsvFile:
         width = len(self.header)
         used = self._match.used
         null = self._options.null or ""
-        if is_null_quoted := len(null) > 1 and null[0] == null[-1] == '"':
+        is_null_quoted = len(null) > 1 and null[0] == null[-1] == '"'
+        if is_null_quoted:
             null = null[1:-1]
         named_width = max(used | self._match.ignored) + 1  # some programs end only the header with a separator
         last_number = 0
@@ -314,10 +355,7 @@ class CsvFile:
             if not end and (self._is_export or self._options.kind == "text"):
                 note(f"an export ends with a line end, and line {number} has none; check that the file is complete")
             if not named_width <= len(cells) <= width:
-                advice = "; put quotes around a cell that contains the separator" if len(cells) > width else ""
-                advice += f". {_UNQUOTED_ADVICE}" * self._may_be_unquoted
-                count = len(cells) if len(cells) <= COLUMNS_MAX else "too many"
-                invalid.add(number, f"the row has {count} cells, and the header has {width}{advice}")
+                invalid.add(number, self._width_problem(len(cells)))
                 continue
             if record[:2] == self._first[:2] and not self._options.is_verbatim:
                 invalid.add(number, "the row repeats the header; delete it, or pass --verbatim if it is a row")
@@ -326,10 +364,10 @@ class CsvFile:
             for text, at in self._problems(record):  # the node still checks the other cells
                 invalid.add(number, text, at)
             literal = () if is_null_quoted else quoted
-            content = [
-                None if at not in used or (cell == null and at not in literal) else self._text(cell)
-                for at, cell in enumerate(cells)
-            ]
+            content: list[str | None] = []
+            for at, cell in enumerate(cells):
+                is_none = at not in used or (cell == null and at not in literal)
+                content.append(None if is_none else self._text(cell))
             yield number, content
             last_number = number
             last_key = cells[self.columns.key[0]]
@@ -337,6 +375,17 @@ class CsvFile:
         if self._is_suspect and _TOTAL.fullmatch(last_key):
             text = f"{shown(last_key)} may label a row of totals; delete the row, or pass --verbatim if it is a key"
             invalid.add(last_number, text, self.columns.key[0])
+
+    def _width_problem(self, cell_count: int) -> str:
+        """Return the message for a row with too few or too many cells."""
+        width = len(self.header)
+        count = cell_count if cell_count <= COLUMNS_MAX else "too many"
+        text = f"the row has {count} cells, and the header has {width}"
+        if cell_count > width:
+            text += "; put quotes around a cell that contains the separator"
+        if self._may_be_unquoted:
+            text += f". {_UNQUOTED_ADVICE}"
+        return text
 
     def _is_empty(self, record: _Record) -> bool:
         """Return whether a row has no value. ``""`` is a value, unless the file puts quotes around every cell."""

@@ -78,7 +78,8 @@ def _members(line: int, tokens: Iterator[tuple[int, str]]) -> Members:
     depth = 0
     size = 0
     for _, token in tokens:
-        if token == '"' or (size := size + len(token)) > RECORD_CHARACTERS_MAX or len(members) > COLUMNS_MAX:
+        size += len(token)
+        if token == '"' or size > RECORD_CHARACTERS_MAX or len(members) > COLUMNS_MAX:
             break
         if depth or token not in ",}":
             depth += (token in "[{") - (token in "]}")
@@ -135,14 +136,15 @@ class JsonFile:
     def records(self, invalid: Findings) -> Iterator[tuple[int, Content]]:
         """Yield the used members of each object by their columns, or report the object in ``invalid``."""
         match = self._match
-        doubt = 0
+        first_backslash_line = 0
         names = [(name, at) for at, name in enumerate(self.header) if at not in match.unnamed]
         exact = dict(names)
         loose = {folded(name): at for name, at in names}
         for line, members in self._objects:
             cells: dict[int, str] = {}
             for name, text in members:
-                if (at := exact[name] if name in exact else loose.get(folded(name))) is None:
+                at = exact[name] if name in exact else loose.get(folded(name))
+                if at is None:
                     invalid.add(line, no_field(name, set(match.fields)))
                 elif at in cells:
                     invalid.add(line, f"the object has {shown(name)} twice", at)
@@ -150,8 +152,11 @@ class JsonFile:
                     cells[at] = text
                 if self._may_be_escaped and "\\" in text:  # COPY doubles every backslash of the JSON
                     is_doubled = "\\" not in text.replace("\\\\", "")
-                    self._may_be_escaped, doubt = is_doubled and _is_json(copy_text.unescaped(text)), doubt or line
+                    self._may_be_escaped = is_doubled and _is_json(copy_text.unescaped(text))
+                    first_backslash_line = first_backslash_line or line
             self._seen.update(cells)
             yield line, cells
-        if doubt and self._may_be_escaped:
-            raise ConfigError(f"line {doubt}: every backslash is doubled; {copy_text.ADVICE}, or else --format jsonl.")
+        if first_backslash_line and self._may_be_escaped:
+            raise ConfigError(
+                f"line {first_backslash_line}: every backslash is doubled; {copy_text.ADVICE}, or else --format jsonl."
+            )

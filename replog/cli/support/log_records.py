@@ -45,7 +45,8 @@ async def print_records(
             for record in records[:left]:
                 if record["position"] <= end:
                     _print_record(record, is_json=is_json)
-            if (left := left - len(records)) <= 0 or reader.position >= end or not (records or is_endless):
+            left -= len(records)
+            if left <= 0 or reader.position >= end or not (records or is_endless):
                 return
             records = await (_next_through_outages(reader) if is_endless else reader.read(left))
 

@@ -78,6 +78,10 @@ def _describe(event: dict[str, Any]) -> str:
     lines = [heading]
     for line in str(event.get("stack", "")).splitlines():
         lines.append(line)
-        if (frame := _FRAME_LINE.fullmatch(line)) and (source := linecache.getline(frame[1], int(frame[2])).strip()):
+        frame = _FRAME_LINE.fullmatch(line)
+        if frame is None:
+            continue
+        source = linecache.getline(frame[1], int(frame[2])).strip()
+        if source:
             lines.append(f"    {source}")
     return "\n".join(lines)

@@ -38,4 +38,5 @@ def changed_text(before: Any, after: Any) -> str:
     if not (isinstance(before, dict) and isinstance(after, dict)):
         return ""
     old, new = ({name: _encode(value) for name, value in row.items()} for row in (before, after))  # 1 == True
-    return ", ".join(name for name in old | new if old.get(name) != new.get(name)) or "nothing"
+    changed = [name for name in old | new if old.get(name) != new.get(name)]
+    return ", ".join(changed) or "nothing"

@@ -58,13 +58,17 @@ def show_slow(endpoints: tuple[str, ...], *, timeout_s: float, is_json: bool) ->
 def _table(slots: list[SlowSlot], *, width: int) -> Table:
     """Build the table of slow slots, using the columns that fit in ``width``."""
     rows = [_cells(slot) for slot in slots]
-    widths = {heading: max(len(heading), *(len(row[heading]) for row in rows)) for heading in rows[0]}
+    widths = {}
+    for heading in rows[0]:
+        cells = [row[heading] for row in rows]
+        widths[heading] = max(map(len, [heading, *cells]))
     if not any(slot.trace for slot in slots):
         del widths["TRACE"]
     if not any(slot.methods for slot in slots):
         del widths["METHODS"]
     for heading in _DROP_ORDER:
-        if sum(widths.values()) + 2 * (len(widths) - 1) > width:
+        gaps_width = 2 * (len(widths) - 1)
+        if sum(widths.values()) + gaps_width > width:
             del widths[heading]
     table = new_table(*widths, right=set(widths) - {"TIME UTC", "DECISIVE", "METHODS", "TRACE"})
     for row in rows:

@@ -53,9 +53,12 @@ class Column:
 def state_text(member: MemberReport, report: ClusterReport) -> str:
     """Return a member's STATE cell: ``ok``, or a description of its problem."""
     if not member.up:
-        state = (
-            "refused" if member.is_refusing else "not reached" if connected_peers_of(member, report.members) else "down"
-        )
+        if member.is_refusing:
+            state = "refused"
+        elif connected_peers_of(member, report.members):
+            state = "not reached"
+        else:
+            state = "down"
         return f"{state}: {member.problem}" if member.problem else state
     if member.cluster_id != report.cluster_id:
         return "of another cluster"
@@ -166,9 +169,10 @@ def round_trips_line(report: ClusterReport) -> str:
     trips = list(round_trips(report.members))
     label = "round trips"
     if len(trips) > _ROUND_TRIPS_SHOWN:
-        label, trips = "longest round trips", sorted(trips, key=lambda trip: -trip.time_ms)[:_ROUND_TRIPS_SHOWN]
+        label = "longest round trips"
+        trips = sorted(trips, key=lambda trip: -trip.time_ms)[:_ROUND_TRIPS_SHOWN]
     pairs = ", ".join(f"{trip.first.node}-{trip.second.node} {_milliseconds(trip.time_ms)}" for trip in trips)
-    return pairs and f"{label}: {pairs}"
+    return f"{label}: {pairs}" if pairs else ""
 
 
 def membership_line(membership: MembersReport) -> str:

@@ -117,7 +117,7 @@ class _Migration:
             applier.upkeep.end_trial(0)
         if report.warning:
             self.warnings.append(report.warning)
-        return report.problem and f"the cluster would refuse the activation: {report.problem}"
+        return f"the cluster would refuse the activation: {report.problem}" if report.problem else ""
 
     def run_steps(self, version: int) -> str:
         """Run the unfinished migration to ``version``, or its abort, to the end. Return why it failed, or ""."""
@@ -143,9 +143,14 @@ class _Migration:
     def _on_writes(self, command: Command, writes: Writes, is_step: bool) -> None:
         if not is_step:  # an overdue timer
             return
-        self._has_written, values = True, self._values
+        self._has_written = True
+        values = self._values
         for key, after in writes.items():
-            if (name := values.table_of(key)) is None or (before := self._store.get(key)) == after:
+            name = values.table_of(key)
+            if name is None:
+                continue
+            before = self._store.get(key)
+            if before == after:
                 continue
             table = self.tables.get(name) or self.tables.setdefault(name, ChangedTable(name=name))
             table.rows += 1

@@ -158,7 +158,8 @@ async def take_backup(
         sized = partial(_report_progress, progress, source.state_bytes - source.state_free_bytes)
         if directory is None:
             reader = StateReader(address, at_least=at_least, tls=tls)
-            snapshot, terms = await _read(reader, writer, sized), reader.terms
+            snapshot = await _read(reader, writer, sized)
+            terms = reader.terms
         else:
             snapshot = await copy_state(directory, writer, at_least=at_least, progress=sized)
             terms = await ask_compatibility(address, tls=tls)
@@ -359,6 +360,6 @@ def is_shared(own: NodeStatus, statuses: Sequence[NodeStatus], meta: Meta) -> bo
 
 
 def _digests(status: NodeStatus) -> set[tuple[int, str]]:
-    """Return the (slot, digest) pairs of a node's current state and of its last checkpoint, if they are verified."""
+    """Return the (slot, digest) pairs of a node's current and last compared state, if they are verified."""
     pairs = {(status.applied_through, status.digest), (status.checkpoint_slot, status.checkpoint_digest)}
     return {(slot, digest) for slot, digest in pairs if digest}

@@ -41,7 +41,8 @@ def compact_directory(
         closing(directory.open_log(limits)) as log,
         closing(directory.open_state(limits)) as state,
     ):
-        log_bytes_before, state_bytes_before = log.file_bytes, state.file_bytes
+        log_bytes_before = log.file_bytes
+        state_bytes_before = state.file_bytes
         _delete_old_slots(log, log.recover(), state)
         log_problem = _problem_of(log.shrink_file)
         state_problem = _problem_of(lambda: _compact_state(state, on_progress))

@@ -102,7 +102,9 @@ class _TracedMachine:
         if type(reply) is bytes or (is_step and reply is None):
             result = cast(bytes | None, reply)
             writes = list(staged.staged.items())
-            timers = [(name, one and (one.at_ms, one.payload)) for name, one in staged.timer_writes.items()]
+            timers = [
+                (name, None if one is None else (one.at_ms, one.payload)) for name, one in staged.timer_writes.items()
+            ]
             self.commands.append(
                 CommandTrace(offset, payload, is_step, result, False, writes, staged.is_rejected, version, timers)
             )
@@ -149,7 +151,8 @@ def _main(descriptor: str, backup: str, archive: str, state_machine: str, path: 
             def show_progress(_done: int, _all: int) -> None:
                 send(b"")
 
-            machine, source = load_state_machine(state_machine), stored_source(Path(backup), Path(archive))
+            machine = load_state_machine(state_machine)
+            source = stored_source(Path(backup), Path(archive))
             with source.temporary_state(show_progress) as store:
                 for trace in trace_replay(source, store, machine, show_progress):
                     send(msgspec.msgpack.encode(trace))

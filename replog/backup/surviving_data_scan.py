@@ -230,7 +230,8 @@ def _inspect(path: Path, tell: ProgressCallback) -> SurvivingDirectory:
         if not (path / IDENTITY_FILE).exists():
             distrust = distrust or "its identity file is missing"
         membership = newest(_membership(log, identity), read_members(path / STATE_FOLDER))
-        chosen_through, last = log.chosen_through, log.last_slot() or BEFORE_LOG
+        chosen_through = log.chosen_through
+        last = log.last_slot() or BEFORE_LOG
         records = [record for _, record in log.slots(chosen_through + 1, last + 1)]
         accepted = tuple(record for record in records if isinstance(record, AcceptedSlot))
         compacted_through = log.position().compacted_through

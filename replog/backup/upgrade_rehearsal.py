@@ -1,6 +1,6 @@
 """Rehearses a deploy: replays a backup and its log archive with new code, and finds where the results differ.
 
-The digests in the archive's headers and certificates show *that* the new code computes another state. The old code
+The archive's headers and digest certificates show *that* the new code computes another state. The old code
 shows *where*: it replays the same slots in a second process, so that it may have the same module names or another
 Python, and the two are compared command by command. The replay runs in temporary directories, and no cluster is
 contacted.

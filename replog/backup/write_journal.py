@@ -154,7 +154,8 @@ def journaled_replay(
         replay = None
         try:
             replay = source.begin(machine, store)
-            recorder, began_ms = _Recorder(replay, store, journal, key), replay.applier.log_time_ms
+            recorder = _Recorder(replay, store, journal, key)
+            began_ms = replay.applier.log_time_ms
             for slot, value in source.slots(progress):
                 replay.apply(slot, value)
                 recorder.follow_versions(slot)
@@ -176,7 +177,8 @@ def journaled_replay(
                 "use a newer backup."
             ) from None
         replay.finish()
-        last, verified = replay.applier.applied_through, replay.verified_through
+        last = replay.applier.applied_through
+        verified = replay.verified_through
         if verified == source.began_after < last:
             raise Refused(
                 f"the archive records no digest after slot {verified:,}, so nothing shows that this is the code that "

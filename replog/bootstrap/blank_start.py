@@ -42,7 +42,8 @@ class WaitLog:
     def note(self, reason: str) -> None:
         """Log ``reason`` unless it was logged recently."""
         if reason != self._reason or trio.current_time() >= self._logged_s + REPEAT_REASON_S:
-            self._reason, self._logged_s = reason, trio.current_time()
+            self._reason = reason
+            self._logged_s = trio.current_time()
             self._log.warning("bootstrap_waiting", reason=reason)
 
 

@@ -206,6 +206,12 @@ def _problem(answer: Answer) -> str:
 def _enter(
     placement: Placement, own: Candidate, running: list[Running], answers: Mapping[str, Answer]
 ) -> Wait | Format | Join:
+    """Decide how a candidate enters a cluster of which some nodes are running.
+
+    For example, ``web-1`` was n2 of the voters n1 to n3, and has lost its volume. Its new directory has another id, so
+    it cannot become n2 again (B2). It waits until n1 and n3 answer, have a leader and no longer hear n2. Then it asks
+    to join as the learner n4, which succeeds n2 (B3).
+    """
     geneses = {answer.genesis for answer in running} - {b""}
     if len(geneses) > 1:
         return Wait("nodes of two different clusters with this name answer; run `replog status` to tell them apart")
@@ -223,9 +229,9 @@ def _enter(
             f"`replog member add {placement.address} --label {placement.label}`"
         )
     # A single node may have been down for as long as a removed member existed, so a quorum must answer (B5).
-    if not (any(answer.has_leader for answer in running) and membership.is_quorum([one.node for one in running])):
+    if not _is_quorum_with_leader(running, membership):
         return Wait(_describe_no_quorum(running, answers))
-    if alive := [one for one in former if any(one == answer.node or one in answer.connected for answer in running)]:
+    if alive := [one for one in former if _is_alive(one, running)]:
         return Wait(f"{node_name(alive[0])} has the label {placement.label} too and is running; stop one of the two")
     node = membership.unused_from
     learners = (*(learner for learner in membership.learners if learner not in former), node)
@@ -233,6 +239,17 @@ def _enter(
     member = Member(node, placement.address, own.incarnation, is_witness)
     change = ConditionalChange(membership.version, membership.voters, learners, member)  # B3
     return Join(change, Format(node, membership, genesis, retired), former)
+
+
+def _is_quorum_with_leader(running: list[Running], membership: Membership) -> bool:
+    """Return whether the nodes that answered are a quorum, and one of them knows a leader."""
+    has_leader = any(answer.has_leader for answer in running)
+    return has_leader and membership.is_quorum([answer.node for answer in running])
+
+
+def _is_alive(node: NodeId, running: list[Running]) -> bool:
+    """Return whether ``node`` has answered, or is heard by a node that has."""
+    return any(node == answer.node or node in answer.connected for answer in running)
 
 
 def _describe_no_quorum(running: list[Running], answers: Mapping[str, Answer]) -> str:

@@ -36,6 +36,9 @@ def with_endpoints(advice: str, *, is_ambiguous: bool = False) -> str:
     named = "ADDRESS" if is_ambiguous else ",".join(named_endpoints.get())
 
     def complete(found: re.Match[str]) -> str:
-        return f"`{found[1]}{' ...' * bool(_WITHOUT_ARGUMENTS.fullmatch(found[1]))} --endpoints {shlex.quote(named)}`"
+        command = found[1]
+        if _WITHOUT_ARGUMENTS.fullmatch(command):
+            command += " ..."
+        return f"`{command} --endpoints {shlex.quote(named)}`"
 
     return _QUOTED.sub(complete, advice) if named else advice

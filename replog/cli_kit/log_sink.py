@@ -101,7 +101,9 @@ class LogSink(io.TextIOBase):
                     and not self._is_reporting
                     and text.endswith("\n")
                 ):
-                    unreported_count, self._unreported_count, self._is_reporting = self._unreported_count, 0, True
+                    unreported_count = self._unreported_count
+                    self._unreported_count = 0
+                    self._is_reporting = True
         if unreported_count:
             with contextlib.suppress(Exception):
                 self.on_lost(unreported_count)
@@ -144,7 +146,8 @@ class LogSink(io.TextIOBase):
         with contextlib.suppress(OSError, ValueError):
             while self._waiting and select.select([], [self._descriptor], [], 0)[1]:
                 line = self._waiting.popleft()
-                data, rest = line[:_PIPE_BUF], line[_PIPE_BUF:]
+                data = line[:_PIPE_BUF]
+                rest = line[_PIPE_BUF:]
                 if rest:
                     self._waiting.appendleft(rest)
                 self._waiting_bytes -= len(data)

@@ -79,7 +79,8 @@ def _is_blocking(stream: TextIO) -> bool:
 
 
 def _is_size(text: str) -> bool:
-    return text.isascii() and text.isdecimal() and len(text) < 5 and int(text) in SIZES
+    is_short_number = text.isascii() and text.isdecimal() and len(text) < 5
+    return is_short_number and int(text) in SIZES
 
 
 def stdout_console() -> Console:

@@ -214,7 +214,7 @@ def trouble_of(error: BaseException) -> tuple[str, str, ExitCode]:
     """Return the message, the advice and the exit code for an OS failure or resource exhaustion."""
     code = ExitCode.UNREACHABLE if exhaustion_errno(error) in _TRANSIENT_ERRNOS else ExitCode.USAGE
     remedy = remedy_of(error)
-    step = remedy and f"{remedy}."
+    step = f"{remedy}." if remedy else ""
     if not isinstance(error, OSError):
         return str(error) or "out of memory.", step, code
     name = os.fsdecode(error.filename) if isinstance(error.filename, bytes) else error.filename

@@ -77,7 +77,10 @@ def cleaning_up_on_termination() -> Iterator[None]:
     pid = os.getpid()
 
     def on_signal(number: int, frame: FrameType | None) -> None:
-        is_forced = received and number == signal.SIGTERM and time.monotonic() - received[0][1] >= DEBOUNCE_S
+        is_forced = False
+        if received and number == signal.SIGTERM:
+            _, first_received_s = received[0]
+            is_forced = time.monotonic() - first_received_s >= DEBOUNCE_S
         if is_forced or os.getpid() != pid:
             end_at_once(number)
         if not received:
@@ -85,7 +88,9 @@ def cleaning_up_on_termination() -> Iterator[None]:
             interrupt = signal.getsignal(signal.SIGINT)  # trio's handler defers the exception to a safe point
             (interrupt if callable(interrupt) else signal.default_int_handler)(signal.SIGINT, frame)
 
-    numbers = [signal.SIGTERM, *[SIGHUP] * (signal.getsignal(SIGHUP) is signal.SIG_DFL)]
+    numbers = [signal.SIGTERM]
+    if signal.getsignal(SIGHUP) is signal.SIG_DFL:
+        numbers.append(SIGHUP)
     before = {number: signal.signal(number, on_signal) for number in numbers}
     try:
         with _sigint_handled():

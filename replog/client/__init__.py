@@ -52,4 +52,6 @@ from .watch import WatchBatch as WatchBatch
 
 # Aliases for the defaults of ``ClientOptions``.
 _DEFAULTS = ClientOptions()
-TIMEOUT_S, CALL_BYTES_MAX, UNSENT_BYTES_MAX = _DEFAULTS.timeout_s, _DEFAULTS.call_bytes_max, _DEFAULTS.unsent_bytes_max
+TIMEOUT_S = _DEFAULTS.timeout_s
+CALL_BYTES_MAX = _DEFAULTS.call_bytes_max
+UNSENT_BYTES_MAX = _DEFAULTS.unsent_bytes_max

@@ -160,7 +160,8 @@ class LogSubscription:
         """
         if self._waiting_since_s is None:
             self._waiting_since_s = anyio.current_time() - self._unreachable_s
-        self._unreachable_s, self._dialled_at_s = 0.0, math.inf
+        self._unreachable_s = 0.0
+        self._dialled_at_s = math.inf
         try:
             with anyio.CancelScope() as self._search:
                 return await self._reach_until(self._waiting_since_s + self._options.timeout_s)

@@ -77,7 +77,8 @@ class AbandonedSessions:
 
     def on_connected(self) -> None:
         """Schedule all close requests for immediate sending on a new connection."""
-        self._is_sent, self._retry.at_s = False, math.inf
+        self._is_sent = False
+        self._retry.at_s = math.inf
         self._foreign.clear()
 
     def on_refused(self, now_s: float, refusal: SubmissionRefused | None = None) -> None:

@@ -22,8 +22,12 @@ _TIMEOUT_MARGIN: Final = 1.25
 
 The margin is needed because the shedder knows only roughly when that call began.
 """
-_KEPT_S, _DOUBLING_S, _FORGOTTEN_S = 20.0, 5.0, 40.0
-"""After the last wasteful window, the estimate is kept, then grows, and is finally forgotten.
+_KEPT_S: Final = 20.0
+"""After the last wasteful window, the estimate is kept for this long."""
+_DOUBLING_S: Final = 5.0
+"""Then it doubles at this interval."""
+_FORGOTTEN_S: Final = 40.0
+"""At this age, the estimate is forgotten.
 
 Shedding prevents the cancellations, so only a longer queue can show whether those callers are still there.
 """

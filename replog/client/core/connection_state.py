@@ -250,7 +250,8 @@ class Connection:
         if not (is_served or self._is_halted) and (cut := self._endpoints.cut_link()):
             return cut
         if not self.is_linked:
-            return self._endpoints.situation() + f" {_HALT_ADVICE}" * self._is_halted
+            situation = self._endpoints.situation()
+            return f"{situation} {_HALT_ADVICE}" if self._is_halted else situation
         if self._is_halted:
             return f"Connected to {self.address}. {_HALT_ADVICE}"
         if self.state is Phase.SERVED:

@@ -98,7 +98,8 @@ class _Ping:
 
     def follow(self, flow: ConnectionByteCounters, now_s: float) -> None:
         if self._end < 0:
-            self._end, self._delivered = flow.delivered + flow.waiting, flow.delivered
+            self._end = flow.delivered + flow.waiting
+            self._delivered = flow.delivered
             self.times = RESENT_TIMES
         elif self._delivered < min(self._end, flow.delivered):
             self._delivered = flow.delivered

@@ -161,7 +161,8 @@ class Resending:
         if is_needless:
             return []
         self._before = self._began, self._acknowledged_below
-        self._began, self._acknowledged_below = again[0], pending.first
+        self._began = again[0]
+        self._acknowledged_below = pending.first
         if is_probe:
             self.held_from = again[0] + 1
         elif len(again) > self._window:

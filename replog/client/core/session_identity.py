@@ -88,7 +88,8 @@ class Identity:
         start = size = 0
         for end, payload in enumerate(payloads):
             weight = len(payload) + _PAYLOAD_OVERHEAD_BYTES
-            if end > start and (size + weight > limit or end - start >= PIECE_COMMANDS_MAX):
+            is_full = size + weight > limit or end - start >= PIECE_COMMANDS_MAX
+            if is_full and end > start:
                 chunks.append(self.commands(first + start, payloads[start:end], acknowledged_below))
                 start = end
                 size = 0

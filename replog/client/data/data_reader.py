@@ -121,7 +121,9 @@ class DataReader:
         self, table: str, wanted: RowFilter | None = None, *, after: str | None = None, limit: int = 100
     ) -> RowPage:
         """Return a page of at most 1,000 rows and about 1 MiB. ``after`` is the ``next`` of the previous page."""
-        wanted, cursor, limit = wanted or RowFilter(), _cursor(after), _limit(limit)
+        wanted = wanted or RowFilter()
+        cursor = _cursor(after)
+        limit = _limit(limit)
         if await self.is_service():
             return await self.ask(data_queries.AskPage(table, wanted, cursor, limit), RowPage)
         selected = _byte_range(table, wanted).after(cursor, is_reverse=wanted.is_reverse)

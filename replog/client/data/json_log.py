@@ -84,7 +84,8 @@ async def encode_extend(client: Client, name: str, values: Sequence[bytes], vers
 async def _call(client: Client, **fields: object) -> Answer:
     answer: Answer = msgspec.msgpack.decode(await client.query(pack((f"{QUERY_PREFIX}call_as", fields))), type=Answer)
     if isinstance(answer, Refusal):
-        raise ConfigError(re.sub(r"^values\[0\]", "value", answer.message) + "." * (answer.message[-1] != "?"))
+        message = re.sub(r"^values\[0\]", "value", answer.message)
+        raise ConfigError(message if message[-1] == "?" else f"{message}.")
     return answer
 
 
@@ -149,7 +150,9 @@ class JsonLogReader:
         records: list[JsonRecord] = json.loads(answer.json)
         self._may_skip = False
         if records:
-            self._after, self.position = records[-1]["cursor"], records[-1]["position"]
+            cursor = records[-1]["cursor"]
+            self.position = records[-1]["position"]
+            self._after = cursor
         else:
             self._last = self.position
         return records

@@ -245,7 +245,9 @@ class Lender:
         """
         if (loan := self.loan) is not None:
             progress = loan.progress
-            if progress is self._checked or (progress[1] is None and _readable(loan.link.fileno())(0)):
+            _, in_flight = progress
+            is_unused = progress is self._checked
+            if is_unused or (in_flight is None and _readable(loan.link.fileno())(0)):
                 self.recall()
             self._checked = progress
 

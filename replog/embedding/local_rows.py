@@ -96,7 +96,8 @@ class LocalRows:
     def _add(self, row: weakref.ref[TrackedRow]) -> None:
         self._tracked = [one for one in (*self._tracked, row) if one()]
         if not self._node.is_stopped:
-            self._compared_slot, self._node.after_turn = -1, self._after_turn
+            self._compared_slot = -1
+            self._node.after_turn = self._after_turn
             self._node.put(CommitsAwaited(is_awaited=True))
 
     def _after_turn(self) -> None:
@@ -118,7 +119,9 @@ class LocalRows:
             self._compared_slot = slot
             for row in rows:
                 if (value := self._node.state_store.get(row.key)) != row.value:
-                    row.value, row.changed_slot = value, slot + self._node.applier.is_inside_slot
+                    changed_slot = slot + self._node.applier.is_inside_slot
+                    row.value = value
+                    row.changed_slot = changed_slot
                     changed.add(row)
         for row in changed:
             row.is_current = is_current
@@ -128,7 +131,10 @@ class LocalRows:
         driver = self._node.driver
         replica = self._node.replica
         if driver.position.verified_through >= self._goal:
-            self._goal, self._overdue_at_s = replica.goal, driver.now_s + WAIT_S_MAX
+            goal = replica.goal
+            overdue_at_s = driver.now_s + WAIT_S_MAX
+            self._goal = goal
+            self._overdue_at_s = overdue_at_s
         if (leader := replica.leader) is None or replica.unreached_leader is not None:
             return False
         profile = driver.upgrades.profiles.get(leader)

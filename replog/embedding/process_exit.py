@@ -27,7 +27,9 @@ def mark_store_failure(error: BaseException) -> None:
 
 def store_failure_in(error: BaseException | None) -> BaseException | None:
     """Return the marked exception in ``error``, which may be a group."""
-    return None if error is None else next((leaf for leaf in leaves(error) if _STORE_FAILURE in vars(leaf)), None)
+    if error is None:
+        return None
+    return next((leaf for leaf in leaves(error) if _STORE_FAILURE in vars(leaf)), None)
 
 
 def exit_soon(error: BaseException) -> None:

@@ -65,8 +65,10 @@ def _holder(directory: Path) -> str:
 
 def _is_other_worker(process: str) -> bool:
     """Return whether a process has the same parent and command line as this one, as far as ``/proc`` shows."""
+    if not process.isdecimal() or process == str(os.getpid()):
+        return False
     with suppress(OSError):
-        return process.isdecimal() and process != str(os.getpid()) and _origin(process) == _origin("self")
+        return _origin(process) == _origin("self")
     return False
 
 

@@ -34,7 +34,8 @@ class Caller:
 
     @roles.validator
     def _check_roles(self, _attribute: object, roles: object) -> None:
-        if not isinstance(roles, list | tuple | set | frozenset) or not all(role in CALLER_ROLES for role in roles):
+        collection_types = (list, tuple, set, frozenset)
+        if not isinstance(roles, collection_types) or not all(role in CALLER_ROLES for role in roles):
             raise ValueError('roles must be a list of "read" and "write", as in ["read"]')
 
 

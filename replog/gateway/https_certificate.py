@@ -58,7 +58,9 @@ class HttpsCertificate:
         if not self._are_files or (seen := self._stamp()) == self._used:
             return
         try:
-            context, chain, now = self._load(), self._read_chain(), datetime.now(UTC)
+            context = self._load()
+            chain = self._read_chain()
+            now = datetime.now(UTC)
             # A public CA's chain may end in an expired certificate that browsers ignore. The old chain has it too.
             for link in chain.links if now < old.valid_until else chain.links[:1]:
                 check_dates(f"{chain.describe(link)} in {self._certificate}", link, "have your CA renew it")

@@ -146,7 +146,8 @@ class LimitedProtocol(HttpToolsProtocol):
                 self.parser.feed_data(data)
                 return
             except httptools.HttpParserUpgrade as upgrade:
-                method, version = self.parser.get_method(), self.parser.get_http_version().encode()
+                method = self.parser.get_method()
+                version = self.parser.get_http_version().encode()
                 if method == b"CONNECT":
                     raise httptools.HttpParserError("this server is not a proxy") from None
                 headers = b"".join(b"%s: %s\r\n" % header for header in self.headers if header[0] != b"upgrade")
@@ -177,7 +178,8 @@ class LimitedProtocol(HttpToolsProtocol):
             if not self.cycle.keep_alive:
                 self.cycle.transport = _ClosedBy(self.transport, self._close_after_response)  # type: ignore[assignment]
             limit = self.limit_concurrency
-            if limit is not None and max(len(self.connections), len(self.tasks)) >= limit and self._wants_events():
+            is_at_limit = limit is not None and max(len(self.connections), len(self.tasks)) >= limit
+            if is_at_limit and self._wants_events():
                 self.transport.abort()  # a browser reconnects after this, but not after uvicorn's 503
 
     def on_message_complete(self) -> None:

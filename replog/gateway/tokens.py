@@ -60,7 +60,8 @@ class TokenFile:
         except ConfigError as error:
             if str(error) != self._failure:
                 _log.error("gateway_tokens_refused", reason=str(error))
-            self._callers, self._failure = {}, str(error)
+            self._callers = {}
+            self._failure = str(error)
 
     def _read(self) -> dict[bytes, Caller]:
         """Return the callers by the hashes of their tokens. The time of a lookup then reveals no token."""
@@ -80,7 +81,8 @@ class TokenFile:
             if not isinstance(entry, dict):
                 raise ConfigError(f"{self._path}: entry {number} is not below a line [NAME]; {_EXAMPLE}.")
             try:
-                tokens, caller = _tokens_of(entry), Caller(name, entry["roles"])
+                tokens = _tokens_of(entry)
+                caller = Caller(name, entry["roles"])
             except ValueError as error:
                 # An entry without a token is named by its number: the user may have put the token in place of the name.
                 where = f"[{name:.100}]" if "token" in entry else f"entry {number}"
@@ -95,6 +97,10 @@ class TokenFile:
         return callers
 
 
+def _is_token(value: object) -> bool:
+    return isinstance(value, str) and len(value) >= TOKEN_CHARACTERS_MIN and _TOKEN.fullmatch(value) is not None
+
+
 def _tokens_of(entry: dict[str, Any]) -> list[str]:
     if any(isinstance(value, dict) for value in entry.values()):
         raise ValueError('a name with a dot needs quotes, as in ["billing.eu"]')
@@ -103,7 +109,7 @@ def _tokens_of(entry: dict[str, Any]) -> list[str]:
             'a caller must have exactly the keys token and roles, as in token = "..." and roles = ["read"]'
         )
     tokens = entry["token"] if isinstance(entry["token"], list) else [entry["token"]]
-    if not all(isinstance(one, str) and len(one) >= TOKEN_CHARACTERS_MIN and _TOKEN.fullmatch(one) for one in tokens):
+    if not all(map(_is_token, tokens)):
         raise ValueError(
             f"a token must be a string of at least {TOKEN_CHARACTERS_MIN} letters, digits or -._~+/ without spaces; "
             "create one with `openssl rand -hex 32`"

@@ -48,7 +48,8 @@ def form_fields(arguments: Schema, definitions: Mapping[str, Schema]) -> list[Fo
 def _field(name: str, schema: Schema, definitions: Mapping[str, Schema], *, is_required: bool) -> FormField:
     every = _branches(schema, definitions)
     branches = [one for one in every if one.get("type") != "null"] or every
-    first, types = branches[0], {one.get("type") for one in branches}
+    first = branches[0]
+    types = {one.get("type") for one in branches}
     names = dict.fromkeys(_type_name(one) for one in branches if one is first or "pattern" not in one)
     is_any = {"string", "array", "object"} <= types
     type_name = "any JSON" if is_any else " or ".join(names)
@@ -56,7 +57,8 @@ def _field(name: str, schema: Schema, definitions: Mapping[str, Schema], *, is_r
         name=name, kind="json", type_name=type_name, is_required=is_required, is_nullable=len(branches) < len(every)
     )
     values = [value for one in branches for value in one.get("enum", (True, False))]
-    if all("enum" in one or one.get("type") == "boolean" for one in branches) and len(values) <= _CHOICES_MAX:
+    is_enumerable = all("enum" in one or one.get("type") == "boolean" for one in branches)
+    if is_enumerable and len(values) <= _CHOICES_MAX:
         choices = {json.dumps(value): value if isinstance(value, str) else json.dumps(value) for value in values}
         return attrs.evolve(field, kind="choice", choices=choices)
     if types == {"string"}:

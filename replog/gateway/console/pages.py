@@ -34,8 +34,10 @@ COUNTED_ROWS: Final = 1_000
 """A count reads the rows, so the list of tables stops counting here."""
 _FAILED_TIMERS_SHOWN: Final = 16
 _TIMEOUT_S: Final = 5.0
-_JOBS, _HOLDERS = ".jobs", ".holders"
-"""The console recognises a ``Queue`` or a ``Locks`` by a table whose name ends like this, as in ``mail.jobs``."""
+_JOBS: Final = ".jobs"
+"""The console recognises a ``Queue`` by a table whose name ends like this, as in ``mail.jobs``."""
+_HOLDERS: Final = ".holders"
+"""The same for a ``Locks``."""
 _JOB_FILTERS: Final = {
     # The index lists a ready job under "ready" or "moved back". This range covers both.
     "ready": RowFilter(index="by_state", start="moved back", stop="s"),
@@ -108,7 +110,8 @@ class Console:
 
     async def _methods(self, _reader: DataReader, _parameters: _Parameters) -> dict[str, Any]:
         description = await self._connection.describe()
-        self._service, by_part = description.service, defaultdict(list)
+        self._service = description.service
+        by_part = defaultdict(list)
         for method in description.methods:
             by_part[method.name.rpartition(".")[0]].append(method)
         return {"description": description, "by_part": sorted(by_part.items())}

@@ -62,7 +62,9 @@ def _visible(value: object) -> object:
 
     The output of a template macro is ``Markup`` and stays as it is, because its values were already replaced.
     """
-    return _INVISIBLE.sub(lambda found: f"\\u{ord(found[0]):04x}", value) if type(value) is str else value
+    if type(value) is not str:
+        return value
+    return _INVISIBLE.sub(lambda found: f"\\u{ord(found[0]):04x}", value)
 
 
 def _json_text(data: object, indent: int | None = None) -> str:

@@ -465,7 +465,8 @@ def _check(replicas: object, state_machine: object, base_port: object, settings:
         raise TypeError(f'state_machine must be an importable "module:Class" string, not {state_machine!r:.100}')
     if type(replicas) is not int or not 1 <= replicas <= REPLICAS_MAX:
         raise ValueError(f"replicas must be an int from 1 to {REPLICAS_MAX}, usually 3 or 5, not {replicas!r:.100}")
-    if base_port is not None and (type(base_port) is not int or not 0 < base_port <= PORT_MAX + 1 - replicas):
+    base_port_max = PORT_MAX + 1 - replicas
+    if base_port is not None and (type(base_port) is not int or not 0 < base_port <= base_port_max):
         raise ValueError(f"base_port must be the first of {replicas} valid ports, like 7101, not {base_port!r:.100}")
     if not isinstance(settings, Mapping):
         raise TypeError(f"settings must be a mapping, like {{'node': {{...}}}}, not {settings!r:.100}")

@@ -42,7 +42,9 @@ def members_in(folder: Path, replicas: int, base_port: int | None) -> dict[NodeI
     before = _addresses_before(folder)
     if is_changed(folder):
         return before
-    founders = _founders(folder) or tuple(NodeId(number) for number in range(1, replicas + 1))
+    founders = _founders(folder)
+    if not founders:
+        founders = tuple(NodeId(number) for number in range(1, replicas + 1))
     are_free = all(is_free(split_address(address)[1]) for address in before.values())
     is_as_founded = before.keys() == set(founders)  # false if formatting was interrupted; it is finished now
     return before if is_as_founded and base_port is None and are_free else _addresses(founders, base_port)
@@ -58,7 +60,8 @@ def is_changed(folder: Path) -> bool:
 
 def _formatted(folder: Path) -> list[NodeId]:
     names = [path.parent.name for path in folder.glob(f"n*/{IDENTITY_FILE}")]
-    return sorted(NodeId(int(name[1:])) for name in names if name[1:].isdecimal())
+    numbers = [name[1:] for name in names]
+    return sorted(NodeId(int(number)) for number in numbers if number.isdecimal())
 
 
 def cluster_in(folder: Path) -> bytes:
@@ -91,7 +94,8 @@ def _founders(folder: Path) -> tuple[NodeId, ...]:
 def _addresses_before(folder: Path) -> dict[NodeId, str]:
     """Return each node's previous address from its configuration file, omitting nodes that have none."""
     members = {node: _settings_before(folder, node).get("members", {}) for node in _formatted(folder)}
-    return {node: str(known[node_name(node)]) for node, known in members.items() if known.get(node_name(node))}
+    addresses = {node: known.get(node_name(node)) for node, known in members.items()}
+    return {node: str(address) for node, address in addresses.items() if address}
 
 
 def machine_in(folder: Path) -> str:
@@ -119,7 +123,9 @@ def _settings_before(folder: Path, node: NodeId) -> dict[str, Any]:
 
 
 def _addresses(nodes: Sequence[NodeId], base_port: int | None) -> dict[NodeId, str]:
-    ports = free_ports(len(nodes)) if base_port is None else [base_port + node - 1 for node in nodes]
+    if base_port is not None:
+        return {node: f"127.0.0.1:{base_port + node - 1}" for node in nodes}
+    ports = free_ports(len(nodes))
     return {node: f"127.0.0.1:{port}" for node, port in zip(nodes, ports, strict=True)}
 
 

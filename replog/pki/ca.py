@@ -138,8 +138,10 @@ class Authority:
         uri = x509.UniformResourceIdentifier(identity_uri(self.cluster, kind, name))
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if kind == "node" else [])]
         key = generate_private_key(SECP256R1())
+        subject = _named(f"{kind} {name}")
+        valid_until = min(_after(days), self.valid_until)
         certificate = (
-            _builder(key, _named(f"{kind} {name}"), self._own.subject, min(_after(days), self.valid_until))
+            _builder(key, subject, self._own.subject, valid_until)
             .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -215,12 +217,13 @@ def _command(name: str, folder: Path) -> str:
 
 
 def _check_name(kind: str, name: str) -> None:
-    is_node_id = _NODE.fullmatch(name) and len(name) < 12 and int(name[1:]) < NODE_MAX
+    is_like_node_id = _NODE.fullmatch(name) is not None
+    is_node_id = is_like_node_id and len(name) < 12 and int(name[1:]) < NODE_MAX
     if kind == "node" and not (is_node_id or is_label(name)):
         raise ConfigError(
             f"{name!r:.100} is not a node name; nodes are called n1, n2 and so on, or have a label like web-0."
         )
-    if kind == "client" and (_NODE.fullmatch(name) or name[:1] in ("", ".", "-")):
+    if kind == "client" and (is_like_node_id or name[:1] in ("", ".", "-")):
         raise ConfigError(
             f"{name!r:.100} is not a valid client name; start with a letter, and avoid node names such as n1."
         )

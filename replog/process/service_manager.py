@@ -48,7 +48,8 @@ class ServiceManager:
         reported = ""
         while True:
             is_ready_sent = is_ready_sent or self._send("READY=1")
-            if (line := " ".join(status().split())) != reported and self._send(f"STATUS={line}"):
+            line = " ".join(status().split())
+            if line != reported and self._send(f"STATUS={line}"):
                 reported = line
             if self._watchdog_s and is_alive():
                 self._send("WATCHDOG=1")

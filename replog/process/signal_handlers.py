@@ -28,4 +28,7 @@ def _is_handler(caller: FrameType, frame: FrameType) -> bool:
     if any(name not in values for name in names):  # it has deleted an argument, so the slower search must decide
         return any(getattr(signal.getsignal(one), "__code__", None) is frame.f_code for one in signal.valid_signals())
     further = values.get(rest or "")
-    return any(one is caller for one in (*map(values.get, names), *(further if type(further) is tuple else ())))
+    arguments = [*map(values.get, names)]
+    if type(further) is tuple:
+        arguments += further
+    return any(one is caller for one in arguments)

@@ -40,7 +40,7 @@ from replog.wire.watch_messages import WatchChanges, WatchProgress
 
 from .connection_state import Connection, Phase
 from .endpoints import Endpoints
-from .fast_path import FastPath, Request
+from .idle_exchange import IdleExchange, Request
 from .keepalive import Verdict
 from .reads import PendingRequest, Read, Reads
 from .session import ClientSession
@@ -127,15 +127,15 @@ class ClientProtocol:
         read.behind = self.session.abandoned_through
         self.reads.add(read)
 
-    # --- the fast path ---
+    # --- requests that a blocking caller sends itself ---
 
-    def fast_path(self) -> FastPath | None:
-        """Return a fast path if the client is idle and healthy. Call ``resume`` before the next ``take`` or event."""
+    def idle_exchange(self) -> IdleExchange | None:
+        """Return an exchange if the client is idle and healthy. Call ``resume`` before the next ``take`` or event."""
         session = self.session
         has_unsent = self.watches.has_unsent or self.reads.cancelled
         if self.is_waited_for or has_unsent or self.reads.is_retrying or not session.is_settled:
             return None
-        return FastPath(
+        return IdleExchange(
             identity=session.identity if session.is_ready and not self._options.timing else None,
             first_sequence=session.unanswered_from,
             read_id=self.reads.take_id(),
@@ -143,10 +143,10 @@ class ClientProtocol:
             request_bytes_max=session.command_bytes_max,
         )
 
-    def resume(self, path: FastPath, sequence: int, request: Request | None) -> None:
-        """End a fast path that got the replies below ``sequence``, and adopt the request that it may have sent."""
+    def resume(self, exchange: IdleExchange, sequence: int, request: Request | None) -> None:
+        """End an exchange that got the replies below ``sequence``, and adopt the request that it may have sent."""
         if isinstance(request, Read):
-            self.reads.adopt(path.read_id, request)
+            self.reads.adopt(exchange.read_id, request)
             request = None
         self.session.resume(sequence, request)
 

@@ -64,7 +64,7 @@ class Pending:
         return min(self.first, self.unresolved_from or self.first)
 
     def adopt(self, call: Call) -> None:
-        """Record a call of one command that the fast path has sent under the next sequence number."""
+        """Record a call of one command that an ``IdleExchange`` has sent under the next sequence number."""
         call.first_sequence = self.next_sequence
         self.calls[call.first_sequence] = call
         self.bytes += len(call.payloads[0])

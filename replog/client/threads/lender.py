@@ -2,8 +2,8 @@
 
 The two switches to the event loop's thread and back cost more CPU than the rest of a call. So while calls come one at a
 time, the event loop stops reading the connection. A caller sends its request and reads the reply itself
-(``core.fast_path``). The event loop recalls the loan as soon as it has other work for the connection, and continues the
-request that is in flight. A caller that gets anything but a prompt, successful reply asks for that itself.
+(``core.idle_exchange``). The event loop recalls the loan as soon as it has other work for the connection, and continues
+the request that is in flight. A caller that gets anything but a prompt, successful reply asks for that itself.
 
 A caller can be stopped at any instruction, by a signal handler or a finalizer that raises, blocks or calls the client.
 Three rules make that harmless:
@@ -25,7 +25,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from replog.client.core.fast_path import FastPath, Request
+from replog.client.core.idle_exchange import IdleExchange, Request
 from replog.client.core.protocol import ClientProtocol
 from replog.client.core.reads import Answer
 from replog.client.pending_submits import Receipt
@@ -66,10 +66,10 @@ class Loan:
         wait_s_max: How long a caller waits for a reply before it leaves the request to the event loop.
     """
 
-    def __init__(self, link: Link, path: FastPath, wakeup: socket.socket, wait_s_max: float) -> None:
+    def __init__(self, link: Link, exchange: IdleExchange, wakeup: socket.socket, wait_s_max: float) -> None:
         self.link = link
-        self.path = path
-        self.progress: tuple[int, Request | None] = (path.first_sequence, None)
+        self.exchange = exchange
+        self.progress: tuple[int, Request | None] = (exchange.first_sequence, None)
         """The lowest sequence number without a reply, and the request that may be in flight."""
         self.unsent = b""
         """The end of the request, if the socket did not accept all of it."""
@@ -126,7 +126,7 @@ class Loan:
         # Data on an idle connection may say that it has closed. A command that was never sent has a certain outcome.
         if self.is_recalled or other is not None or self._is_readable(0):
             return False
-        message = self.path.message(request, sequence)
+        message = self.exchange.message(request, sequence)
         if message is None:
             return False
         frame = encode_frame(Kind.CLIENT, (message,))
@@ -147,7 +147,7 @@ class Loan:
             _raise_if_from_handler(error.__cause__)
             self.error = error
             return None
-        result = self.path.result(request, sequence, messages)
+        result = self.exchange.result(request, sequence, messages)
         if result is None:
             self.unhandled = frames
         else:
@@ -209,10 +209,10 @@ class Lender:
                 return
             self._woken = None
             self._wakeup.recv(1)
-        if (path := self._protocol.fast_path()) is not None:
+        if (exchange := self._protocol.idle_exchange()) is not None:
             link.pause()
             link.use_own_buffers()
-            self.loan = self._unfinished = Loan(link, path, self._wakeup, self._wait_s_max)
+            self.loan = self._unfinished = Loan(link, exchange, self._wakeup, self._wait_s_max)
 
     def recall(self) -> None:
         """End the loan, if there is one, and bring the protocol up to date with what the callers have sent."""
@@ -222,7 +222,7 @@ class Lender:
         if not loan.end():
             loan.link.abandon()
         sequence, request = loan.progress
-        self._protocol.resume(loan.path, sequence, request)
+        self._protocol.resume(loan.exchange, sequence, request)
         if request is not None:
             request.waiter.is_queued = True
             self._woken = loan

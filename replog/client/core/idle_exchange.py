@@ -1,7 +1,7 @@
-"""The fast path: one command or query at a time on an idle client, without a change to the protocol's state (sans-IO).
+"""Exchanges one request and its reply at a time on an idle client, without a change to the protocol's state (sans-IO).
 
 A blocking caller uses it in its own thread, where a signal handler can raise at any instruction. A half-finished update
-would corrupt the session, so a ``FastPath`` is immutable. It only builds the request and recognises its successful
+would corrupt the session, so an ``IdleExchange`` is immutable. It only builds the request and recognises its successful
 reply. In every other case ``ClientProtocol.resume`` adopts the request as if the protocol had sent it, so the rules for
 retries, redirects and timeouts exist once.
 """
@@ -24,11 +24,11 @@ Request = Call | Read
 
 
 @attrs.frozen(kw_only=True)
-class FastPath:
+class IdleExchange:
     """What an idle client needs to send a request. It is valid until ``ClientProtocol.resume``.
 
     Attributes:
-        identity: The open session, or None if only queries can take this path.
+        identity: The open session, or None if only queries can be sent this way.
         first_sequence: The sequence number of the first command. The user counts on from it.
         read_id: The id of every query. One id is enough, because each query is answered before the next is sent.
         are_reads_local: ``ClientOptions.follower_reads``.
@@ -42,7 +42,7 @@ class FastPath:
     request_bytes_max: float
 
     def message(self, request: Request, sequence: int) -> ClientMessage | None:
-        """Return the message that carries ``request``, or None if the request cannot take this path."""
+        """Return the message that carries ``request``, or None if the request cannot be sent this way."""
         if isinstance(request, Read):
             if len(request.request) > self.request_bytes_max:
                 return None

@@ -17,8 +17,8 @@ MUTANTS = (
     _mutant(
         "a write through down ignores the row that it replaces",
         "service/tables/down_check.py",
-        "stored_key and frame.state.get(stored_key), data",
-        "None, data",
+        "replaced = frame.state.get(stored_key) if stored_key else None",
+        "replaced = None",
         "service/test_round_trips.py",
     ),
     _mutant("a trial skips keys when it resumes", TRIAL, 'key + b"\\0"', 'key[:-1] + b"\\xff"', LEADER_TESTS),

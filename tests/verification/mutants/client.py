@@ -44,7 +44,7 @@ MUTANTS = (
     _shedding_mutant(
         "shedding counts the reads of a lost connection",
         "reads",
-        "self.cancelled, self._answered_below = [], self._sent_below",
+        "self.cancelled = []\n        self._answered_below = self._sent_below",
         "self.cancelled = []",
     ),
     _polling_mutant("an idle client keeps polling", "await self._wait_while_idle()", "pass"),
@@ -57,7 +57,7 @@ MUTANTS = (
     _lending_mutant(
         "an idle blocking client keeps checking its lent connection",
         "client/threads/lender.py",
-        "progress is self._checked or ",
+        "is_unused or ",
         "",
     ),
     _lending_mutant(
@@ -74,13 +74,13 @@ MUTANTS = (
     ),
     _lending_mutant(
         "a blocking caller returns the error text of a failed command as its reply",
-        "client/core/fast_path.py",
+        "client/core/idle_exchange.py",
         "sequence, 1)\n            and not reply.failed",
         "sequence, 1)",
     ),
     _lending_mutant(
         "a blocking caller accepts an answer from before its min_slot",
-        "client/core/fast_path.py",
+        "client/core/idle_exchange.py",
         "reply.applied_through >= request.min_slot",
         "True",
     ),
@@ -158,7 +158,7 @@ MUTANTS = (
     _mutant(
         "a caller is woken again by a late reply",
         "client/pending_submits.py",
-        "self.error, self.left = error, 0",
+        "self.error = error\n        self.left = 0",
         "self.error = error",
     ),
     _mutant("a failed command of a group gets a receipt", PENDING, "(group.calls or message.failed)", "group.calls"),

@@ -496,7 +496,7 @@ MUTANTS = (
                 "if not self.suspected_rollbacks:\n            for",
                 "if True:\n            for",
             ),
-            Change(STANDING, " or self._is_doubted or ", " or "),
+            Change(STANDING, " or self._is_rollback_suspected or ", " or "),
         ),
     ),
     Mutant(
@@ -560,7 +560,7 @@ MUTANTS = (
             Change(
                 LOG_TIME,
                 "        stamp_ms = self._current_ms(self._believed_ms)\n",
-                "        stamp_ms = self._own_lead_ms + self._now_s * 1000\n",
+                "        stamp_ms = self._own_clock.lead_ms + self._now_s * 1000\n",
             ),
             Change(LOG_TIME, "        assert stamp_ms >= self._stamp_ms, (stamp_ms, self._stamp_ms)  # P11\n", ""),
         ),
@@ -572,7 +572,7 @@ MUTANTS = (
             Change(
                 LOG_TIME,
                 "        return known[-count] if len(known) >= count else None\n",
-                "        return self._own_lead_ms if len(known) >= count else None\n",
+                "        return self._own_clock.lead_ms if len(known) >= count else None\n",
             ),
         ),
     ),
@@ -584,7 +584,7 @@ MUTANTS = (
     Mutant(
         "a step of all clocks is believed at once",
         0,
-        (Change(LOG_TIME, "            self._weigh_step(before_ms)\n", "            self._believe_wall_clock()\n"),),
+        (Change(LOG_TIME, "self._weigh_step(wall_lead_ms)", "own_clock.believe(wall_lead_ms)"),),
     ),
     Mutant(
         "a node reports the clock that it doubts",
@@ -1433,7 +1433,13 @@ MUTANTS = (
     Mutant(
         "a leader counts as silent while its large message is still arriving",
         0,
-        (Change(HEARING, "self._options.leader_patience_rounds, True", "0, False"),),
+        (
+            Change(
+                HEARING,
+                "self._options.leader_patience_rounds\n            peer.is_inside_message = True",
+                "0\n            peer.is_inside_message = False",
+            ),
+        ),
     ),
     Mutant(
         "a leader counts followers only by their replies, not by their heartbeats",

@@ -165,7 +165,7 @@ MUTANTS = (
     _mutant(
         "V7: a tie is broken under a permanent guard",
         CERTIFIER,
-        "(is_tie or has_waited_long) and not needs_quorum",
+        "(is_tie or has_waited_long) and not _needs_quorum(census)",
         "(is_tie or has_waited_long)",
     ),
     _mutant(
@@ -228,7 +228,7 @@ MUTANTS = (
     _mutant(
         "V8: every certificate without a trusted node raises the alert",
         REVIEW,
-        "Basis.UNVERIFIED if is_in_doubt else Basis.UNREVEALED",
+        "Basis.UNVERIFIED if may_have_revealed else Basis.UNREVEALED",
         "Basis.UNVERIFIED",
     ),
     _mutant(

@@ -58,7 +58,7 @@ def _mutant(place: Target, name: str, old: str, new: str) -> Mutant:
 
 MUTANTS = (
     _mutant(IDENTITY, "a reformatted node votes after a restart", "        if is_permanent:", "        if False:"),
-    _mutant(IDENTITY, "a paused founder counts as unreachable", "if event.is_listening else", "if False else"),
+    _mutant(IDENTITY, "a paused founder counts as unreachable", "if event.is_listening:", "if False:"),
     _mutant(
         IDENTITY,
         "a leftover node of another cluster makes a node abstain",
@@ -70,8 +70,8 @@ MUTANTS = (
     _mutant(
         GRAPH,
         "quorum analysis counts voters that the leader cannot reach",
-        "len(neighbours[hub] - lost) >=",
-        "len(neighbours) - len(lost) >=",
+        "len(voters) >= self.quorum for voters in reached",
+        "len(neighbours) - len(lost) >= self.quorum for voters in reached",
     ),
     _mutant(
         GRAPH,

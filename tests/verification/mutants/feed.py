@@ -130,8 +130,8 @@ MUTANTS = (
     _mutant(
         "a watch delivers unverified changes",
         "node/clients/watchers.py",
-        "is_state_full = self._position.verified_through,",
-        "is_state_full = self._position.applied_through,",
+        "through = self._position.verified_through\n        is_state_full",
+        "through = self._position.applied_through\n        is_state_full",
         WATCH_TESTS,
     ),
     _mutant(

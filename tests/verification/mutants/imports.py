@@ -25,8 +25,8 @@ MUTANTS = (
         (
             Change(
                 "service/tools/json/csv_cells.py",
-                'found[1]) if bare is None else None if bare == "NULL"',
-                'found[1]) if bare is None and found[1] != "NULL" else None if bare in (None, "NULL")',
+                "            yield re.sub(",
+                '            yield None if quoted == "NULL" else re.sub(',
             ),
         ),
         tests=TESTS,

@@ -44,7 +44,7 @@ MUTANTS = (
     _mutant("begins in an overfull slot", RUNS, "first + max(0, ", "first + max(-9, "),
     _mutant("exceeds the slot's replies", RUNS, "run.replies_bytes + REPLIES_PIECE_BYTES", "run.replies_bytes"),
     _mutant("takes a session that it evicts", RUNS, "has_room(REPLIES_PIECE_BYTES)", "has_room(0)"),
-    _mutant("does not count its replies", RUNS, "[reply], len(reply)", "[reply], 0"),
+    _mutant("does not count its replies", RUNS, "run.weight = len(reply)", "run.weight = 0"),
     _mutant("lets its sessions expire", RUNS, "self._sessions.touch(session, run.slot, time_ms)", "pass"),
     _mutant("skips the commands that it left out", RUNS, "return len(replies)", "return len(joined)"),
 )

@@ -90,7 +90,7 @@ MUTANTS = (
         "an inline write runs during a checkpoint",
         "storage/log/writer.py",
         "        if not self._write_lock.acquire(blocking=False):\n"
-        "            return False  # a checkpoint is under way\n",
+        "            return False  # a journal checkpoint is under way\n",
         "        self._write_lock.acquire(blocking=False)\n",
     ),
     _mutant(

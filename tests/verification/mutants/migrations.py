@@ -109,8 +109,8 @@ MUTANTS = (
     _mutant(
         "a scan of a second copy has the wrong bounds",
         INDEX,
-        "start and source + start, stop and source + stop",
-        "start, stop",
+        "start = source + start\n            if stop:\n                stop = source + stop",
+        "pass",
     ),
     _mutant("a preparation continues with other indexes", STEPS, ' if cursor.startswith(checksum) else b"")', ")"),
     _mutant(
@@ -217,7 +217,7 @@ MUTANTS = (
         "saved.slot",
         ("tests/unit/backup/test_unfinished_restore.py",),
     ),
-    _mutant("a writer outruns the steps", "node/deploys/step_pacer.py", "1, self._steps_due()", "1, 1", OPERATED),
+    _mutant("a writer outruns the steps", "node/deploys/step_pacer.py", "due = self._steps_due()", "due = 1", OPERATED),
     _mutant("a late entry undoes an abort", GATE, " or entry.aborts != before.aborts", "", TRIED),
     _mutant("a dry run puts its version in force", GATE, "    if progress.is_dry_run:\n", "    if False:\n", TRIED),
     _mutant(

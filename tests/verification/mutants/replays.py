@@ -47,8 +47,8 @@ MUTANTS = (
     _mutant(
         "a restore saves no progress if a command follows the last digest",
         "apply/offline_replay.py",
-        "self._first_run_slot or slot, slot",
-        "slot, slot",
+        "self._first_run_slot = self._first_run_slot or slot",
+        "self._first_run_slot = slot",
         ("tests/unit/backup/test_unfinished_restore.py",),
     ),
 )

@@ -66,7 +66,7 @@ MUTANTS = (
     _mutant(
         "a count ignores the second copy of an index",
         "service/tables/index.py",
-        "count(source + shared, first and source + first, last and source + last)",
+        "count(source + shared, start_in_source, stop_in_source)",
         "count(shared, first, last)",
         MODEL,
     ),
@@ -88,8 +88,8 @@ MUTANTS = (
     _mutant(
         "the size of a rejection counts towards the limits on replies",
         EXECUTOR,
-        "run.admit_rejection(reply), FAILURE_BYTES_MAX",
-        "run.admit_rejection(reply), size",
+        "run.admit_rejection(reply)\n                    size = FAILURE_BYTES_MAX",
+        "run.admit_rejection(reply)",
     ),
     _mutant(
         "the rejection of a query that is submitted as a command is compared",

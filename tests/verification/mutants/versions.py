@@ -138,8 +138,8 @@ MUTANTS = (
     _mutant(
         "an activation ignores learners",
         REQUESTS,
-        "for node in membership.members if node not in membership.witnesses)\n        for name",
-        "for node in membership.voters if node not in membership.witnesses)\n        for name",
+        "for node in membership.members if node not in membership.witnesses)\n        if reason := _lacking",
+        "for node in membership.voters if node not in membership.witnesses)\n        if reason := _lacking",
         NODE_TESTS,
     ),
     _mutant(

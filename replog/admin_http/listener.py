@@ -162,7 +162,8 @@ class AdminListener:
             self._failures_suppressed += 1
             return
         self._log.warning("admin_failed", reason=_reason(error), more=self._failures_suppressed)
-        self._failure_logged_s, self._failures_suppressed = now_s, 0
+        self._failure_logged_s = now_s
+        self._failures_suppressed = 0
 
 
 class _Link:
@@ -229,5 +230,6 @@ def _reason(error: BaseException) -> str:
 
 
 def _address_of(name: tuple[Any, ...]) -> str:
-    host, port = name[0], name[1]
+    host = name[0]
+    port = name[1]
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

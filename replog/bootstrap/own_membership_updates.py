@@ -19,7 +19,8 @@ from .requests import placement_of, request_change
 
 def check_identity(config: ReplicaConfig, identity: Identity) -> None:
     """Raise ``ConfigError`` if a formatted directory belongs to another cluster or label than the settings name."""
-    options, path = config.bootstrap, config.data_dir
+    options = config.bootstrap
+    path = config.data_dir
     if identity.cluster != cluster_bytes(options.cluster):
         raise ConfigError(
             f"[bootstrap] cluster is {options.cluster}, but {path} belongs to cluster {identity.cluster.hex()}; mount "
@@ -56,7 +57,8 @@ async def keep_membership(node: Node) -> None:
     The node asks the leader to make it a voter at its configured address, and to remove older members with its label.
     A node that distrusts its disk asks for nothing, because it may be a copy that would take its original's address.
     """
-    placement, waits = placement_of(node.config.bootstrap), WaitLog(node.log)
+    placement = placement_of(node.config.bootstrap)
+    waits = WaitLog(node.log)
     while True:
         await pause()
         membership = node.replica.membership

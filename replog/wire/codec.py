@@ -280,7 +280,9 @@ class FrameSplitter:
         """Return the complete frames at the start of ``data`` and their total size in bytes."""
         frames: list[tuple[Kind, bytes]] = []
         view = memoryview(data)
-        start, size, starts = 0, len(view), self._starts
+        start = 0
+        size = len(view)
+        starts = self._starts
         while size - start >= HEADER_BYTES:
             begin = start + HEADER_BYTES
             first, length, crc = _START_LENGTH_CRC.unpack_from(view, start)

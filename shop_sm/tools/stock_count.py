@@ -39,7 +39,8 @@ class StockCount:
     """
 
     def __init__(self, sender: Sender, reference: str) -> None:
-        self._sender, self._reference = sender, reference
+        self._sender = sender
+        self._reference = reference
         self.pending: dict[int, AdjustStock] = {}
         self.shortages = LineMessages()
 
@@ -60,7 +61,8 @@ class StockCount:
                 raise Refused(f"nothing was imported: {error}") from None
         for (one, units), sku, shelf in zip(counts, skus, shelves, strict=True):
             line = one.line
-            reason, free = f"Counted {units}", units - shelf.open_units
+            reason = f"Counted {units}"
+            free = units - shelf.open_units
             if shelf.booked_reason is None:
                 self.pending[line] = AdjustStock(sku, max(free, 0) - shelf.on_hand, self._reference, reason)
                 if free < 0:

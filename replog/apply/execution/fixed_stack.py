@@ -150,7 +150,8 @@ class _Thread:
         except BaseException:  # a signal handler raised; the call continues with no caller waiting
             self.is_abandoned = True
             raise
-        result, error = self._result, self._error
+        result = self._result
+        error = self._error
         self._result = self._error = None
         if error is not None:
             raise error

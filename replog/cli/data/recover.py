@@ -97,7 +97,8 @@ def apply(
     from replog.storage.datadir.ownership import ownership_warnings
 
     warn(*ownership_warnings(directory))
-    planned, (loaded, machine) = read_plan(plan), _load(config)
+    planned = read_plan(plan)
+    (loaded, machine) = _load(config)
     warnings = list(planned.warnings)
     identity, stood, replayed = recover(planned, directory, archive=archive, tell=note, warn=warnings.append, **machine)
     warn(*warnings)
@@ -154,7 +155,8 @@ def verify(
     """
     from replog.backup.disaster_recovery import read_plan, verify_recovered
 
-    planned, (_, machine) = read_plan(plan), _load(config)
+    planned = read_plan(plan)
+    (_, machine) = _load(config)
     warnings = list(planned.warnings)
     stood, replayed = verify_recovered(planned, directory, archive=archive, tell=note, warn=warnings.append, **machine)
     warn(*warnings)

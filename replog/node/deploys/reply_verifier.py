@@ -83,10 +83,16 @@ class ReplyVerifier:
         hurry: Callable[[Slot], None],
         is_newer_state_known: Callable[[], bool],
     ) -> None:
-        self._replica, self._position, self._clients = replica, position, clients
-        self._options, self._log = options, log
-        self._send, self._deliver, self._pause_submissions = send, deliver, pause_submissions
-        self._hurry, self._is_newer_state_known = hurry, is_newer_state_known
+        self._replica = replica
+        self._position = position
+        self._clients = clients
+        self._options = options
+        self._log = log
+        self._send = send
+        self._deliver = deliver
+        self._pause_submissions = pause_submissions
+        self._hurry = hurry
+        self._is_newer_state_known = is_newer_state_known
         self.code = self._position.applier.code
         """This node's code fingerprint."""
         self.recovery = DivergenceRecovery(replica, options, self.code, send, log)
@@ -168,7 +174,8 @@ class ReplyVerifier:
 
     def on_chosen(self, records: Sequence[AcceptedSlot], now_s: float) -> None:
         """Ask the voters for their state digests once slots with commands are chosen, if this node is the leader."""
-        certifier, state = self._certifier, self._state
+        certifier = self._certifier
+        state = self._state
         if certifier and state and not all(holds_only_verification(record.value) for record in records):
             certifier.on_chosen(state, now_s)
 
@@ -184,7 +191,8 @@ class ReplyVerifier:
         self._follow_code_state(applier.code_state)
         if applier.refutation is not None:
             return
-        withheld, verified_through = self._withheld, applier.verified_through
+        withheld = self._withheld
+        verified_through = applier.verified_through
         while withheld and withheld[0][0] <= verified_through:
             self._deliver(*withheld.popleft())
         self._clients.reads.release_verified()
@@ -212,9 +220,12 @@ class ReplyVerifier:
 
     def on_proceed(self, request: ProceedRequest) -> UpgradeAnswer:
         """Stop waiting for the absent members that an operator names, on the leader (V8)."""
-        certifier, halt, applier = self._certifier, self.halt, self._position.applier
+        certifier = self._certifier
+        halt = self.halt
+        applier = self._position.applier
         if certifier is None or halt is None:
-            chain, established_at = applier.digest_chain(()), self._replica.established_at
+            chain = applier.digest_chain(())
+            established_at = self._replica.established_at
             is_current = established_at is not None and applier.applied_through >= established_at
             is_undecided = not is_current or chain.trusted_through < chain.unguarded_through
             return UpgradeAnswer(request.request, UpgradeState.WAITING if is_undecided else UpgradeState.DONE)
@@ -240,7 +251,10 @@ class ReplyVerifier:
         That is so once the slots before ``prepare_to_stop`` are flushed or can be flushed, and this node, if it leads,
         has logged their agreed digest. It is also true if waiting would not help, as without a quorum.
         """
-        applier, replica, state, slot = self._position.applier, self._replica, self._state, self._stop_slot
+        applier = self._position.applier
+        replica = self._replica
+        state = self._state
+        slot = self._stop_slot
         if not self.code or state is None or applier.refutation is not None or applier.is_stateless:
             return True
         if slot is None:
@@ -258,7 +272,8 @@ class ReplyVerifier:
 
         A node that has done so before it stops is trusted for all slots that were chosen with its vote.
         """
-        replica, applier = self._replica, self._position.applier
+        replica = self._replica
+        applier = self._position.applier
         is_following = replica.leader not in (None, replica.node) and replica.leader in replica.peers_connected
         goal = replica.accepted_through if is_following else BEFORE_LOG
         return applier.refutation is not None or applier.applied_through >= goal
@@ -271,7 +286,8 @@ class ReplyVerifier:
         Raises:
             StateDiverged: A quorum that runs this node's code has certified another state.
         """
-        applier, state = self._position.applier, self._state
+        applier = self._position.applier
+        state = self._state
         refutation = applier.refutation
         if refutation is not None:
             self._clients.reads.refuse_waiting()
@@ -359,7 +375,8 @@ class ReplyVerifier:
 
     def _on_refuted(self, refutation: Refutation, now_s: float) -> None:
         if not refutation.is_explained:
-            digest, other = refutation.digest.hex(), refutation.certified_digest.hex()
+            digest = refutation.digest.hex()
+            other = refutation.certified_digest.hex()
             self._log.warning("state_diverged", slot=refutation.last_slot, digest=digest, other=other)
             raise divergence_error(refutation.last_slot, digest, other)
         self._is_refutation_handled = True

@@ -76,11 +76,13 @@ class Handshake:
 
         A new peer is accepted only once its data directory id is stored durably.
         """
-        own, refusal = self._identity, self.decision().refusal_of(hello)
+        own = self._identity
+        refusal = self.decision().refusal_of(hello)
         if not hello.node or hello.cluster != own.cluster:
             return refusal
         if not self.known_peers.incarnations:  # after a crash, a node that has had peers may briefly seem to be alone
-            membership, genesis = self._driver.replica.membership, self._driver.applier.genesis
+            membership = self._driver.replica.membership
+            genesis = self._driver.applier.genesis
             self.has_met_first_cluster |= proves_second_founding(hello, own.node, membership, genesis)
         return refusal or self.known_peers.remember(NodeId(hello.node), hello.incarnation)
 
@@ -99,7 +101,9 @@ class Handshake:
         While plaintext connections are allowed, a client is not told its authenticated name, so that its sessions
         continue if it reconnects without TLS.
         """
-        own, config, restored = self._own_hello(), self._config, self._driver.applier.restored
+        own = self._own_hello()
+        config = self._config
+        restored = self._driver.applier.restored
         return Welcome(  # only a peer gets the hashes in the profile, which are derived from rows
             own.cluster,
             own.node,

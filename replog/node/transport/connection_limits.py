@@ -167,7 +167,8 @@ class ConnectionLimiter:
         that it has at least two more than the new client's identity or address.
         """
         self._pending.discard(link)
-        host, name = _host_of(link), str(link.principal) if link.principal.kind else ""
+        host = _host_of(link)
+        name = str(link.principal) if link.principal.kind else ""
         if name and 0 < self._a_name_max <= self._clients.count(name):
             return f"{name} has reached its limit of {self._a_name_max:,} connections (name_connections_max)"
         if 0 < self._an_address_max <= self._clients_by_host.count(host):

@@ -108,7 +108,9 @@ class PeerDialer:
         lookup answers. Time spent on a failed attempt counts towards the delay. The address that last worked is tried
         first.
         """
-        wait_s, turn, is_down = self._redial_first_s, 0, False
+        wait_s = self._redial_first_s
+        turn = 0
+        is_down = False
         while True:
             # A peer that is down is redialled without the usual wait. If it comes back reformatted it may not know this
             # node, and it has to be refused before it votes (P9).

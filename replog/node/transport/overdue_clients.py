@@ -47,7 +47,8 @@ class OverdueClients:
 
     def on_handshake(self, link: Link) -> None:
         """Record and log the certificate of a client's new connection, if it is overdue."""
-        now, (name, host) = datetime.now(UTC), _client_of(link)
+        now = datetime.now(UTC)
+        (name, host) = _client_of(link)
         if (chain := link.chain) is not None and chain.overdue(now):
             until = now + timedelta(seconds=_LOOKS_KEPT * reload_interval_s(chain))
             self._shown.setdefault((name, host), {})[chain.valid_until] = _Shown(chain, until)
@@ -62,7 +63,8 @@ class OverdueClients:
 
     def review(self) -> dict[str, datetime]:
         """Forget what is no longer shown, and repeat the daily warnings. Return each identity's earliest expiry."""
-        now, ends = datetime.now(UTC), dict[str, datetime]()
+        now = datetime.now(UTC)
+        ends = dict[str, datetime]()
         links = self._connected() if self._shown else ()
         expired = {_client_of(link) for link in links if link.chain is not None and link.chain.valid_until < now}
         for (name, host), certificates in list(self._shown.items()):

@@ -69,7 +69,8 @@ class TlsPolicy:
         If both TLS and plaintext are allowed, redials alternate between them at each address. Raises ``Untrusted`` or
         ``LinkClosed``.
         """
-        credentials, address = self.credentials, link.peer_address
+        credentials = self.credentials
+        address = link.peer_address
         if credentials is None:
             return
         if address in self._plain_next:

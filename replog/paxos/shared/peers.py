@@ -185,7 +185,9 @@ class Peer:
 
     def hear(self, reply: HeartbeatReply, round_heard: int, *, asked_at_s: float) -> None:
         """Record the peer's heartbeat reply."""
-        self.reply, self.heard_round, self.asked_at_s = reply, round_heard, asked_at_s
+        self.reply = reply
+        self.heard_round = round_heard
+        self.asked_at_s = asked_at_s
         self.applied_through = reply.applied_through
         self.held_through = max(self.held_through, reply.chosen_through)
         if not reply.is_abstaining:
@@ -213,9 +215,11 @@ class Peer:
         self.is_link_closed = True
         self.silent_quarters = self.arriving_rounds = self.pause_ms = 0
         self.is_inside_message = False
-        self.follows, self.follows_round = BALLOT_ZERO, -1
+        self.follows = BALLOT_ZERO
+        self.follows_round = -1
         self.reply, self.link, self.is_reached = None, LinkQuality(), False
-        self.has_pending_read, self.window = False, None
+        self.has_pending_read = False
+        self.window = None
         self.awaits = BEFORE_LOG
         self.clear_in_flight()
 

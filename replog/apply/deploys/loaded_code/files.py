@@ -176,7 +176,8 @@ class FileReader:
         outer = outer_file(path)
         if outer not in self._archives:
             self._archives[outer] = zipfile.ZipFile(outer)
-        root, inner = zipfile.Path(self._archives[outer]), path[len(outer) :].strip(os.sep)
+        root = zipfile.Path(self._archives[outer])
+        inner = path[len(outer) :].strip(os.sep)
         return root / inner if inner else root
 
 

@@ -120,7 +120,8 @@ def _called_imports(tree: ast.Module, functions: set[str], known: dict[str, str]
     nodes = list(ast.walk(tree))
     aliases = {node.asname: node.name for node in nodes if isinstance(node, ast.alias) and node.asname}
     calls = {node.func: node for node in nodes if isinstance(node, ast.Call)}
-    names, unknown = set(), ""
+    names = set()
+    unknown = ""
     for node in nodes:
         match node:
             case ast.Name(id=name, ctx=ast.Load()):

@@ -216,7 +216,9 @@ class Journal:
         self.path = file.path
         self.ring = ring
         self._file = file
-        self._sequence, self._end, self._last = mark.covered, mark.end, mark.last
+        self._sequence = mark.covered
+        self._end = mark.end
+        self._last = mark.last
         self.pending_bytes_max = min(PENDING_BYTES_MAX, ring.size_bytes // 4)
         self._is_writing = False
         self.release()
@@ -234,7 +236,8 @@ class Journal:
         """
         assert not self._is_writing  # J5
         self._is_writing = True
-        sequence, place = self._sequence + 1, self.ring.place_after(self._end)
+        sequence = self._sequence + 1
+        place = self.ring.place_after(self._end)
         data = self.ring.frame(sequence, body)
         blocks = len(data) // BLOCK_BYTES
         skipped = 0 if place == self._end else self.ring.blocks - self._end

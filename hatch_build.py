@@ -17,7 +17,20 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 MANUAL_PATTERNS = ("docs/**/*", "examples/**/*", "[A-Z]*.md", "shop_sm/**/README.md")
-MANUAL_ENDINGS = (".md", ".svg", ".png", ".py", ".sh", ".toml", ".json", ".yaml", ".yml", ".service", "Dockerfile")
+MANUAL_ENDINGS = (
+    ".md",
+    ".svg",
+    ".png",
+    ".py",
+    ".js",
+    ".sh",
+    ".toml",
+    ".json",
+    ".yaml",
+    ".yml",
+    ".service",
+    "Dockerfile",
+)
 PICTURE = re.compile(r"!\[[^\]]*\]\([^)]+\)\n*")
 RELATIVE_LINK = re.compile(r"\[([^\]]+)\]\((?!\w+:)([^)]+)\)")
 

@@ -3,6 +3,12 @@
 Commands use neither way, and nor does a query that was submitted to the log (``Reader.is_local``). A batch with an
 unusual row is left to the table's own codec. Such a row may await its migration, or have a field that the class has
 dropped.
+
+A row is not copied either if the caller has an older version of its type, or if a record in it is one of these:
+
+- A record with a converter, a ``__post_init__``, a written constructor or a compared field with ``init=False``.
+- A pydantic dataclass, a ``TypedDict``, or a record that contains itself.
+- A record in a set, or in a union with more than ``None``.
 """
 
 from __future__ import annotations

@@ -51,7 +51,6 @@ docs: .venv/.docs  ## build the manual as a site in build/site, with warnings as
 
 map: env  ## regenerate the reference pages and the other tables that come from the code
 	$(BIN)/python -m tests.repository.reference
-	$(BIN)/python -m tests.repository.doc_tables --write
 
 env: .venv/.made  ## create .venv with the development tools, pinned by version and hash
 

@@ -1,6 +1,10 @@
 """Random membership changes towards any set of one to five voters. New nodes join as learners first.
 
 Only requests that an operator could make are used.
+
+Among a run's fault counts, ``change_members`` is the number of requests sent to a leader, including refused ones.
+``members_changed`` is the number of changes learned, summed over the nodes. The keys that start with ``member_`` count
+the nodes that chosen changes affected, and those with ``witness_`` the witnesses among them.
 """
 
 from __future__ import annotations

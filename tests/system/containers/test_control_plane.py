@@ -1,4 +1,8 @@
-"""What Kubernetes does with examples/kubernetes.yaml and the rollout script."""
+"""What Kubernetes does with examples/kubernetes.yaml and the rollout script.
+
+The tests are skipped unless ``etcd``, ``kubectl`` and Kubernetes' API server, scheduler and controller manager are on
+``PATH``. conda-forge has them.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 The measurements use one store of ``--rows`` rows. The last part transfers a state of ``--transfer-rows`` rows of 1,000
 bytes.
+
+Memory means anonymous memory (``RssAnon``). Mapped pages of ``data.mdb`` also count as resident (``RssFile``), but they
+are page cache that the kernel can reclaim.
 """
 
 from __future__ import annotations

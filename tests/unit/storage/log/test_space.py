@@ -1,6 +1,6 @@
 """The log file stays within a derived bound, and a full disk delays writes instead of failing them.
 
-``docs/internals/log-storage.md`` derives the bound: the pages for the retained slots and one compaction step, three
+``pages_bound`` and ``file_bound`` derive the bound: the pages for the retained slots and one compaction step, three
 times the turnover of one transaction, and the preallocated space.
 """
 

@@ -113,7 +113,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
           resources:
-            # The limit covers the sum under "Memory" in docs/operate/deploy.md. A CPU limit would pause the node.
+            # The limit covers the sum under "Memory" in docs/operate/sizing.md. A CPU limit would pause the node.
             requests: {cpu: "1", memory: 1Gi}
             limits: {memory: 3Gi}
           securityContext:

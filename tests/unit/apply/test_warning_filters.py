@@ -94,6 +94,17 @@ def test_the_error_filters_return_to_their_places_among_those_that_were_added() 
     assert warnings.filters == [first, *before, last]
 
 
+def test_an_error_filter_that_replaces_another_between_two_commands_is_disabled_too() -> None:
+    def apply(state: State, command: Command) -> bytes:
+        warnings.warn("deprecated", DeprecationWarning, stacklevel=1)
+        return b"done"
+
+    run = Run(apply)
+    assert run(b"a") == [b"done"]
+    warnings.filters[0] = ("error", None, DeprecationWarning, None, 0)
+    assert run(b"b") == [b"done"]
+
+
 def test_filters_that_were_reset_during_a_command_stay_away() -> None:
     during_a_command(warnings.filters.clear)
     assert warnings.filters == []

@@ -11,6 +11,7 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
+import attrs
 import msgspec
 import pytest
 
@@ -220,6 +221,15 @@ def test_the_backup_at_the_start_of_the_window_stays_while_an_older_one_does(log
     assert f"{start.name} holds" in done.err  # under this policy, no later backup gets old enough to replace it
     old.unlink()
     assert prune("--archive-days", 8, "--json", keep="1d").fields["deleted"] == [start.name]
+
+
+def test_each_cluster_keeps_the_start_of_its_own_window(monkeypatch):
+    monkeypatch.setattr(retention, "_is_intact", lambda _path: True)
+    first = [nightly(day) for day in (30, 8, 0)]
+    second = [attrs.evolve(nightly(day), cluster_id="cd") for day in (31, 9, 1)]
+    backups = sorted(first + second, reverse=True)
+    dropped = {first[1], second[1]}
+    assert set(needed_for_window(backups, dropped, 21, Verifier())) == dropped
 
 
 def test_a_corrupt_backup_at_the_start_of_the_window_is_reported(logs, shelf, folder, prune):

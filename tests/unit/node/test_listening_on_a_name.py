@@ -6,6 +6,7 @@ import errno
 import os
 import socket
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -94,6 +95,15 @@ async def test_an_ipv6_address_in_use_is_not_skipped(monkeypatch: pytest.MonkeyP
         pytest.raises(OSError, match=os.strerror(errno.EADDRINUSE)),
     ):
         await bound_ips(unused_ports[0])
+
+
+async def test_a_link_local_address_keeps_its_zone(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kernel refuses such an address without its zone, and the node would then skip it."""
+    opening = AsyncMock(return_value=[Mock()])
+    monkeypatch.setattr(trio, "open_tcp_listeners", opening)
+    give_addresses(monkeypatch, "fe80::1%1")
+    await open_listeners(NAME, 7101, backlog=1)
+    opening.assert_awaited_once_with(7101, host="fe80::1%1", backlog=1)
 
 
 async def test_a_kernel_without_ipv6_listens_on_ipv4(monkeypatch: pytest.MonkeyPatch, unused_ports: list[int]) -> None:

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from replog.process.logger import Logger
+from replog.process.logger import Logger, logging_fields
 
 
 @pytest.mark.parametrize("is_importable", [True, False])
@@ -35,3 +35,17 @@ def test_a_configured_structlog_gets_every_level():
     with capture_logs() as events:
         Logger("test").info("quiet")
     assert [one["event"] for one in events] == ["quiet"]
+
+
+def test_only_a_logger_that_was_bound_in_the_block_keeps_its_fields():
+    """A replica's threads use such loggers, and the host's task may use a client after its replica has stopped."""
+    from structlog.testing import capture_logs
+
+    plain = Logger("test")
+    with capture_logs() as events:
+        with logging_fields(directory="acme"):
+            bound = plain.bind(node="n1")
+            plain.info("inside")
+        bound.info("bound")
+        plain.info("outside")
+    assert [one.get("directory") for one in events] == ["acme", "acme", None]

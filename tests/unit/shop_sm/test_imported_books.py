@@ -54,6 +54,7 @@ def test_included_tax_is_reported_as_missing(shop: Shop, run_import: Import) -> 
     [
         ("pending,fulfilled,EUR,1,120,20,120,0", "1.00"),
         ("partially_refunded,fulfilled,EUR,1,120,20,120,30", "16.00"),
+        ("partially_refunded,fulfilled,EUR,1,120,20,120,20", "17.67"),
         ("partially_refunded,fulfilled,EUR,1,120,20,120,120", "1.00"),
         ("partially_refunded,fulfilled,EUR,1,120,20,120,150", "1.00"),
         ("paid,fulfilled,EUR,-1,120,-20,-120,0", "-19.00"),

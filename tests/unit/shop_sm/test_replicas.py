@@ -12,14 +12,14 @@ import pytest
 import trio
 
 from replog import NodeStatus, ask_status
-from replog.errors import Refused
+from replog.errors import Refused, Unavailable
 from replog.recipes import Store
 from replog.state_machine import StateView
 from shop_sm import Shop, ShopClient, commands, replicas
 from shop_sm.cli.connection import open_shop
 from shop_sm.commands import COMMANDS_VERSION
 from shop_sm.queries import CommandsQuery, decode_query
-from shop_sm.replicas import CheckedLog, Survey, survey_replicas, wait_for_replicas
+from shop_sm.replicas import CheckedLog, Survey, other_machine, survey_replicas, wait_for_replicas
 from tests.polling import eventually
 from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
 from tests.unit.node.machines import Ledger
@@ -136,3 +136,10 @@ async def test_an_error_from_a_subclass_of_the_shop_is_not_blamed_on_its_name(tm
         with pytest.raises(Refused, match="the original"):
             async with open_shop([cluster[1].address], DEADLINE_S):
                 raise Refused("the original")
+
+
+async def test_a_shop_that_has_lost_its_leader_is_not_called_another_application() -> None:
+    log = AsyncMock()
+    log.status.return_value.versions.machine = "shop_sm:Shop"
+    log.query.side_effect = Unavailable("no leader")
+    assert await other_machine(log, DEADLINE_S) == ""

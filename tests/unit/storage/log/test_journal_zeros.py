@@ -163,6 +163,25 @@ def test_a_new_journal_is_written_once_and_equals_one_that_a_start_has_stamped(
     assert journal(directory).read_bytes() == created
 
 
+def test_a_new_journal_is_fsynced_whole_before_it_gets_its_name(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a power cut, a marked journal with missing stamps would count as corrupt (J1)."""
+    owner = read_identity(directory)
+    journal(directory).unlink()
+    synced: list[bytes] = []
+    monkeypatch.setattr("replog.storage.log.journal.file.fsync", lambda _, path: synced.append(path.read_bytes()))
+    rename = Path.rename
+
+    def checked_rename(partial: Path, target: Path) -> Path:
+        assert synced == [partial.read_bytes()]
+        return rename(partial, target)
+
+    monkeypatch.setattr(Path, "rename", checked_rename)
+    create_journal(journal(directory), owner, RING_BYTES)
+    assert synced == [journal(directory).read_bytes()]
+
+
 def test_a_short_write_leaves_no_new_journal(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The journal would be marked, although some of its sectors have no stamp."""
     owner = read_identity(directory)

@@ -101,3 +101,12 @@ class Sparse(TypedDict):
 def test_an_empty_cell_for_a_missing_key_does_not_show_how_none_is_written(run_import: Import) -> None:
     done = run_import(target := service(int, Sparse), "rows", "key,name,count\n1,NULL,\n")
     assert (done.code, state_of(target), "--null NULL" in done.err) == (2, {}, True), done.err
+
+
+@pytest.mark.parametrize(("header", "is_blamed"), [("key|row", True), ('"key"|"row"', False), ("key,row", False)])
+def test_a_row_of_the_wrong_width_is_blamed_on_a_program_that_does_not_quote(
+    run_import: Import, header: str, is_blamed: bool
+) -> None:
+    done = run_import(service(int, str), "rows", f"{header}\n1\n")
+    assert (done.code, "the row has 1 cells" in done.err) == (2, True), done.err
+    assert ("without quoting" in done.err) == is_blamed

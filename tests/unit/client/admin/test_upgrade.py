@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from replog.client.admin import upgrade
-from replog.errors import OutcomeUnknown, Unavailable
+from replog.errors import OutcomeUnknown, Refused, Unavailable
 from replog.net.rpc import RpcResult
 from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeState
 from replog.wire.version_negotiation import WIRE_VERSION_5
@@ -62,3 +62,49 @@ async def test_an_action_is_not_sent_to_a_node_that_would_take_it_for_an_activat
     with pytest.raises(Unavailable):
         await send(["127.0.0.1:1"], timeout_s=1)
     assert needed == {WIRE_VERSION_5}
+
+
+def answer_in_turn(monkeypatch, answers):
+    """Make the leader give the next of ``answers`` after a second. Return a list that collects the requests."""
+    remaining = iter(answers)
+    requests = []
+
+    async def ask(_finder, request, _deadline_s):
+        requests.append(request)
+        await trio.sleep(1)
+        return next(remaining)
+
+    monkeypatch.setattr(upgrade._LeaderFinder, "ask", ask)
+    return requests
+
+
+UNREACHED = UpgradeAnswer(1, UpgradeState.UNREACHED, "n3 is not connected")
+PROPOSED = UpgradeAnswer(1, UpgradeState.PROPOSED, machine_version=1)
+ACTIVATED = UpgradeAnswer(1, UpgradeState.DONE, machine_version=2)
+
+
+async def test_a_member_gets_time_to_reconnect_each_time_it_disconnects(monkeypatch, autojump_clock):
+    answer_in_turn(monkeypatch, [UNREACHED, *[PROPOSED] * 10, UNREACHED, ACTIVATED])
+    result = await upgrade.request_upgrade(["127.0.0.1:1"], 2, timeout_s=60)
+    assert result.machine_version == 2
+
+
+async def test_a_member_that_stays_disconnected_ends_the_wait(monkeypatch, autojump_clock):
+    answer_in_turn(monkeypatch, [*[UNREACHED] * 10, ACTIVATED])
+    with pytest.raises(Refused, match=UNREACHED.reason):
+        await upgrade.request_upgrade(["127.0.0.1:1"], 2, timeout_s=60)
+
+
+async def test_an_abort_fails_if_the_version_takes_effect_meanwhile(monkeypatch, autojump_clock):
+    answer_in_turn(monkeypatch, [PROPOSED, ACTIVATED])
+    with pytest.raises(Refused, match="version 2"):
+        await upgrade.request_abort(["127.0.0.1:1"], timeout_s=60)
+
+
+@pytest.mark.parametrize(("state", "earlier_count"), [(UpgradeState.PROPOSED, 5), (UpgradeState.MIGRATING, 4)])
+async def test_a_repeated_reindex_counts_only_the_earlier_ones(monkeypatch, autojump_clock, state, earlier_count):
+    """With a higher count, the leader would take the repeated request for a new one."""
+    begun = UpgradeAnswer(1, state, reindexes=5)
+    requests = answer_in_turn(monkeypatch, [begun, ACTIVATED])
+    await upgrade.request_reindex(["127.0.0.1:1"], timeout_s=60)
+    assert [request.reindexes for request in requests] == [None, earlier_count]

@@ -13,7 +13,7 @@ from replog.node.deploys.conversion_comparison import ConversionComparison, Conv
 from replog.node.interface.events import PeerProfileChanged
 from replog.service.versions import trial
 from replog.wire.upgrade_messages import UpgradeRequest, UpgradeState
-from replog.wire.version_negotiation import Profile, TrialId
+from replog.wire.version_negotiation import WIRE_VERSION_5, WIRE_VERSION_6, Profile, TrialId
 from tests.unit.node.drivers import Drivers
 from tests.verification.changes.cluster import Cluster
 
@@ -155,3 +155,11 @@ def test_a_member_that_restarts_with_other_code_is_compared_again() -> None:
     pair.start_member(second(lambda row: row % 49))
     pair.exchange()
     assert "n2" in pair.comparison.problem
+
+
+@pytest.mark.parametrize(("wire_max", "awaited"), [(WIRE_VERSION_5, []), (WIRE_VERSION_6, ["n2"])])
+def test_the_trial_waits_for_a_sample_only_if_the_release_can_send_one(wire_max, awaited) -> None:
+    pair = Pair()
+    pair.comparison.collect(pair.own, {"n2": Profile(wire_max=wire_max)})
+    assert pair.comparison.awaited == awaited
+    assert "n2" in pair.comparison.warning

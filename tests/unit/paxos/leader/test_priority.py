@@ -48,6 +48,17 @@ def test_leadership_moves_to_the_preferred_node_once_it_is_stable_and_stays_ther
     assert (cluster.last.is_leading, cluster.transfers) == (True, transfers)
 
 
+def test_the_leader_waits_for_the_highest_priority_although_a_lower_one_is_stable_first() -> None:
+    cluster = Prioritized(0, 0, 2)
+    (middle,) = (node for node in cluster.nodes[:2] if node is not cluster.first_leader)
+    middle.driver.replica._election.priority = 1
+    cluster.last.is_partitioned = True
+    cluster.wait(WAIT_S / 2)
+    cluster.last.is_partitioned = False
+    cluster.until(lambda: middle.is_leading or cluster.last.is_leading)
+    assert cluster.last.is_leading
+
+
 @pytest.mark.slow
 def test_equal_priorities_cause_no_leadership_transfer() -> None:
     cluster = Prioritized(5, 5, 5)

@@ -14,14 +14,14 @@ import trio
 from replog.errors import Refused
 from replog.node.server import Node
 from replog.node.transport.copy_decision import Finding, Occupant, finding_of
-from replog.node.transport.copy_guard import ASK_TIMEOUT_S, occupant_at
+from replog.node.transport.copy_guard import OCCUPANT_TIMEOUT_S, occupant_at
 from replog.paxos.ballot import node_name
 from replog.storage.datadir.copy_mark import mark_as_copy
 from replog.wire.codec import Hello
 
 CONFIRMED_AFTER_S: Final = 5.0
 """The time between two answers that prove a copy. In that time an outdated process learns that it must abstain."""
-PAUSE_MAX_S: Final = 300.0
+ASK_PAUSE_MAX_S: Final = 300.0
 """The longest pause between two questions at an address at which nobody answers."""
 
 
@@ -33,7 +33,7 @@ async def refuse_if_original_runs(node: Node) -> None:
     address = _own_address(node)
     if address == node.driver.peer_handler.address_book.own_address:
         return
-    occupant = await _occupant_at(node, address, ASK_TIMEOUT_S)
+    occupant = await _occupant_at(node, address, OCCUPANT_TIMEOUT_S)
     if finding_of(node.process, occupant, None) is Finding.ANOTHER:
         raise _marked(node, address)
 
@@ -58,7 +58,7 @@ async def stop_if_copy(node: Node) -> None:
             pause_s = CONFIRMED_AFTER_S
         previous = occupant
         await trio.sleep(pause_s)
-        pause_s = min(2 * pause_s, PAUSE_MAX_S)
+        pause_s = min(2 * pause_s, ASK_PAUSE_MAX_S)
 
 
 def _own_address(node: Node) -> str:

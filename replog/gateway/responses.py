@@ -17,9 +17,9 @@ from .limited_protocol import READ_BYTES_MIN, READ_WITHIN_S
 from .problems import Kind, Problem
 
 SMALL_BYTES_MAX: Final = 64 * 1024
-UNSENT_BYTES_MAX: Final = 128 * 2**20
+UNSENT_RESPONSE_BYTES_MAX: Final = 128 * 2**20
 """The most bytes of large responses and events that wait for their readers."""
-UNSENT_RESULT_BYTES_MAX: Final = 2 * UNSENT_BYTES_MAX
+UNSENT_RESULT_BYTES_MAX: Final = 2 * UNSENT_RESPONSE_BYTES_MAX
 """The same limit for the result of a command that was applied. It is higher, because a repeat may not be safe."""
 SENDER_KEY: Final = "replog.sender"
 _HEADERS: Final = [(b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff")]
@@ -35,7 +35,7 @@ class ResponseBudget:
     def reserved(self, size_bytes: int, *, is_applied: bool) -> Iterator[None]:
         """Count a response while it is sent. Raise a ``Problem`` if it does not fit."""
         if self._unsent_bytes and self._unsent_bytes + size_bytes > (
-            UNSENT_RESULT_BYTES_MAX if is_applied else UNSENT_BYTES_MAX
+            UNSENT_RESULT_BYTES_MAX if is_applied else UNSENT_RESPONSE_BYTES_MAX
         ):
             cause = f"the gateway cannot buffer {size_bytes:,} bytes until other callers have read their responses"
             if is_applied:

@@ -29,10 +29,15 @@ from replog.wire.client_messages import (
 from replog.wire.codec import FrameError
 from replog.wire.status import NodeStatus, decode_status
 
-TIMEOUT_S = 2.0
+ADMIN_REQUEST_TIMEOUT_S = 2.0
 
 
-async def ask_status(address: str, *, timeout: float = TIMEOUT_S, tls: TlsChoice = None) -> NodeStatus:  # noqa: ASYNC109
+async def ask_status(
+    address: str,
+    *,
+    timeout: float = ADMIN_REQUEST_TIMEOUT_S,  # noqa: ASYNC109
+    tls: TlsChoice = None,
+) -> NodeStatus:
     """Return the status of one node. Also available as ``get_node_status``.
 
     Args:
@@ -59,7 +64,7 @@ async def _status_of(address: str, timeout_s: float, tls: TlsChoice | Credential
 async def ask_statuses(
     addresses: Iterable[str],
     *,
-    timeout: float = TIMEOUT_S,  # noqa: ASYNC109
+    timeout: float = ADMIN_REQUEST_TIMEOUT_S,  # noqa: ASYNC109
     tls: TlsChoice = None,
 ) -> dict[str, NodeStatus]:
     """Return the status of the given nodes and of all members that they report, by address.
@@ -109,7 +114,7 @@ async def _ask_all(
 async def ask_cluster(
     endpoints: Sequence[str],
     *,
-    timeout: float = TIMEOUT_S,  # noqa: ASYNC109
+    timeout: float = ADMIN_REQUEST_TIMEOUT_S,  # noqa: ASYNC109
     tls: TlsChoice = None,
 ) -> dict[str, NodeStatus]:
     """Return the status of every reachable node of the cluster at ``endpoints``, by address.
@@ -144,7 +149,7 @@ async def ask_compatibility(address: str, *, tls: TlsChoice = None) -> dict[str,
     Raises:
         Unavailable: The node did not answer.
     """
-    answer = await ask(address, Ping(1), Pong, timeout_s=TIMEOUT_S, may_extend=True, tls=tls)
+    answer = await ask(address, Ping(1), Pong, timeout_s=ADMIN_REQUEST_TIMEOUT_S, may_extend=True, tls=tls)
     reply_of(answer)
     assert answer.welcome is not None, answer
     return dict(answer.welcome.terms)
@@ -176,7 +181,14 @@ async def report_backup_progress(
         for address in addresses:
             tasks.start_soon(
                 partial(
-                    ask, address, message, Pong, timeout_s=TIMEOUT_S, may_extend=True, tls=credentials, cluster=cluster
+                    ask,
+                    address,
+                    message,
+                    Pong,
+                    timeout_s=ADMIN_REQUEST_TIMEOUT_S,
+                    may_extend=True,
+                    tls=credentials,
+                    cluster=cluster,
                 )
             )
 
@@ -185,7 +197,7 @@ async def ask_query(
     address: str,
     request: bytes,
     *,
-    timeout: float = TIMEOUT_S,  # noqa: ASYNC109
+    timeout: float = ADMIN_REQUEST_TIMEOUT_S,  # noqa: ASYNC109
     tls: TlsChoice = None,
 ) -> Answer:
     """Run a stale query on one node, against its local state, however far that lags. Also available as ``query_node``.
@@ -251,7 +263,7 @@ async def ask_leader_slot(statuses: Mapping[str, NodeStatus], tls: TlsChoice) ->
     for address, status in statuses.items():
         if status.role == "leader":
             answer = await ask(
-                address, Query(1, False, []), QueryAnswers, timeout_s=TIMEOUT_S, may_extend=True, tls=tls
+                address, Query(1, False, []), QueryAnswers, timeout_s=ADMIN_REQUEST_TIMEOUT_S, may_extend=True, tls=tls
             )
             if answer.reply is not None:
                 return answer.reply.applied_through

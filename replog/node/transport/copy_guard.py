@@ -22,7 +22,7 @@ from replog.wire.codec import Hello
 from .copy_decision import Admission, Occupant, admission_of
 from .tls_policy import TlsPolicy
 
-ASK_TIMEOUT_S: Final = 1.0
+OCCUPANT_TIMEOUT_S: Final = 1.0
 """How long an address may take to answer. The restart of a member that nobody can dial takes this much longer."""
 PROCESSES_MAX: Final = 1_024
 """How many processes the guard remembers. It forgets the one that has not called for the longest time."""
@@ -67,7 +67,7 @@ class CopyGuard:
         self._connected = connected
         self._trust = trust
         self._log = log
-        self._timeout_s = min(ASK_TIMEOUT_S, greeting_timeout_s / 3)
+        self._timeout_s = min(OCCUPANT_TIMEOUT_S, greeting_timeout_s / 3)
         self._latest: dict[NodeId, bytes] = {}
         """The process of each peer's current or last connection."""
         self._histories: dict[tuple[NodeId, bytes], _History] = {}

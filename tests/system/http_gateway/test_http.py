@@ -399,7 +399,7 @@ def test_a_stream_that_is_not_read_is_ended(start_gateway: Start, monkeypatch: p
 
 
 def test_slow_readers_share_a_budget(start_gateway: Start, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replog.gateway.responses.UNSENT_BYTES_MAX", 20_100_000)
+    monkeypatch.setattr("replog.gateway.responses.UNSENT_RESPONSE_BYTES_MAX", 20_100_000)
     monkeypatch.setattr("replog.gateway.responses.UNSENT_RESULT_BYTES_MAX", 20_300_000)
     for module in ("responses", "limited_protocol"):
         monkeypatch.setattr(f"replog.gateway.{module}.READ_WITHIN_S", 10 * DEADLINE_S)

@@ -74,7 +74,7 @@ async def test_the_logged_address_counts_if_processes_answer_at_both(n1, autojum
 
 async def test_an_answer_at_the_logged_address_ends_the_wait_for_the_other(n1, autojump_clock):
     n1.answers["logged:1"] = ORIGINAL
-    with trio.fail_after(copy_guard.ASK_TIMEOUT_S / 2):
+    with trio.fail_after(copy_guard.OCCUPANT_TIMEOUT_S / 2):
         assert await n1.admits(b"original")
 
 

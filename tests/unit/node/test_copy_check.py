@@ -95,6 +95,13 @@ async def test_only_a_node_that_seems_to_have_moved_asks_before_it_listens(node,
     assert (node.config.data_dir / COPY_MARK_FILE).exists()
 
 
+async def test_a_copy_with_an_address_of_its_own_keeps_asking_at_the_logged_one(node, autojump_clock, monkeypatch):
+    answer(monkeypatch, None, OTHER, OTHER)
+    node.driver.peer_handler.address_book.own_address = "configured:1"
+    await copy_check.stop_if_copy(node)
+    node.fail.assert_called_once()
+
+
 async def test_a_removed_node_has_no_address_to_ask(node, autojump_clock, monkeypatch):
     times_s = answer(monkeypatch, OTHER)
     node.driver.peer_handler.address_book.addresses = {}

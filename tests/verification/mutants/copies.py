@@ -11,6 +11,7 @@ _OWN_ADDRESS = "tests/unit/node/test_copy_check.py"
 DECISION = Target("node/transport/copy_decision.py", ("tests/unit/node/transport/test_copy_decision.py",))
 GUARD = Target("node/transport/copy_guard.py", ("tests/unit/node/transport/test_copy_guard.py",))
 TRANSPORT = Target("node/transport/transport.py", (_NODES,))
+GREETING = Target("node/transport/transport.py", ("tests/unit/node/transport/test_changes_during_a_handshake.py",))
 RUNNER = Target("embedding/runner.py", (_NODES,))
 REJOIN = Target("storage/datadir/rejoin.py", (_NODES,))
 CHECK = Target("embedding/copy_check.py", (_OWN_ADDRESS,))
@@ -45,6 +46,24 @@ MUTANTS = (
     ),
     _mutant(
         TRANSPORT, "the newest connection of a member wins", "if await self._refuse_if_copy(link, hello):", "if False:"
+    ),
+    _mutant(
+        GUARD,
+        "a member without room for a client seems down",
+        "if welcome is None:",
+        "if not welcome or welcome.refusal:",
+    ),
+    _mutant(
+        GREETING,
+        "a change during the check for a copy is not announced",
+        "link.write(encode_frame(Kind.WELCOME, current))",
+        "pass",
+    ),
+    _mutant(
+        GREETING,
+        "a caller is judged only before the check for a copy",
+        "refusal = self._refusal_of_hello(link, hello)  #",
+        "pass  #",
     ),
     _mutant(HANDSHAKE, "a node that abstains does not say so", "self._driver.peer_handler.distrusts_disk,", "False,"),
     _mutant(RUNNER, "a copy never asks at its own address", "nursery.start_soon(stop_if_copy, node)", "pass"),

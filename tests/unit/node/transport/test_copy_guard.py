@@ -91,6 +91,24 @@ async def test_a_member_that_nobody_can_dial_keeps_its_place_until_its_connectio
     assert await n1.admits(b"restarted")
 
 
+async def test_of_two_processes_that_call_at_once_only_one_is_accepted_if_nobody_answers(n1, autojump_clock):
+    accepted = []
+
+    async def call(process):
+        if await n1.admits(process):
+            accepted.append(process)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(call, b"original")
+        nursery.start_soon(call, b"copy")
+    assert len(accepted) == 1
+
+
+async def test_a_member_that_has_no_room_for_another_client_still_counts_as_running(n1, autojump_clock):
+    n1.answers["logged:1"] = replace(ORIGINAL, refusal="all client connections are in use")
+    assert not await n1.admits(b"copy")
+
+
 async def test_a_known_process_reconnects_without_a_question(n1, autojump_clock):
     assert await n1.admits(b"original")
     n1.asked.clear()

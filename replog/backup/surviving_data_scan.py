@@ -157,13 +157,17 @@ def _judged(remnants: tuple[SurvivingDirectory, ...], backup: BackupFile | None 
 def _refuse_quorum(found: Survey) -> None:
     """Raise ``Refused`` if the surviving nodes form a quorum and so need no recovery."""
     remains = [remnant.remains for remnant in found.remnants if remnant.has_log]
-    if has_quorum(found.judgement.memberships, remains):
-        raise Refused(
-            f"recovery refused: the surviving nodes {', '.join(node_name(one.node) for one in remains)} are a quorum "
-            f"of {len(found.membership.voters)} voters. If these are their current disks, nothing is lost: start "
-            "these nodes; they need no recovery. If they are snapshots, do not start them, and survey only the newest "
-            f"one; see {DOCS}/operate/copies.md."
-        )
+    if not has_quorum(found.judgement.memberships, remains):
+        return
+    names = ", ".join(node_name(one.node) for one in remains)
+    advice = "For a separate cluster with this data, restore a backup"
+    if len(remains) > 1:
+        advice = "If they are snapshots, do not start them, and survey only the newest one"
+    raise Refused(
+        f"recovery refused: the surviving nodes {names} are a quorum of {len(found.membership.voters)} voters. If "
+        "these are their current disks, nothing is lost: start these nodes; they need no recovery. "
+        f"{advice}; see {DOCS}/operate/copies.md."
+    )
 
 
 def _inspect_all(

@@ -63,10 +63,10 @@ def admission_of(
         return Admission.ACCEPT
     if occupant.process == caller:
         return Admission.ACCEPT
+    # All runs of an earlier release share the empty id, so an accepted one says nothing about the next.
+    was_member = bool(caller) and earlier is Admission.ACCEPT
     # A member that has moved can lose its old address to the old host for a while. It must get in again afterwards.
-    may_be_member = earlier is Admission.ACCEPT or occupant.is_abstaining
-    # All runs of an earlier release share the empty id, so one copy must not count against the others.
-    if may_be_member or not caller:
+    if was_member or occupant.is_abstaining:
         return Admission.REFUSE_WHILE_OCCUPIED
     return Admission.REFUSE_COPY
 

@@ -137,8 +137,13 @@ def _reason(admission: Admission, name: str, address: str) -> str:
     match admission:
         case Admission.ACCEPT:
             return ""
-        case Admission.REFUSE_COPY | Admission.REFUSE_WHILE_OCCUPIED:
+        case Admission.REFUSE_COPY:
             return f"{name} already runs at {address}, so the caller has a copy of its disk; stop the copy"
+        case Admission.REFUSE_WHILE_OCCUPIED:
+            return (
+                f"another process answers as {name} at {address}. If {name} has moved, stop that process and run "
+                "`replog member set-address`; otherwise stop the caller, which has a copy of its disk"
+            )
         case Admission.REFUSE_WHILE_CONNECTED:
             return f"another process is still connected as {name}; if this persists, one of them is a copy"
         case Admission.REFUSE_KNOWN_COPY:

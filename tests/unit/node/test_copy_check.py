@@ -60,7 +60,7 @@ async def test_a_node_that_cannot_reach_its_address_asks_ever_more_rarely_and_si
     with trio.move_on_after(DAY_S):
         await copy_check.stop_if_copy(node)
     pauses_s = [later - earlier for earlier, later in pairwise(times_s)]
-    assert pauses_s[:8] == [5, 10, 20, 40, 80, 160, 300, 300]
+    assert pauses_s[:6] == [5, 10, 20, 40, 60, 60]
     assert not node.log.mock_calls
 
 

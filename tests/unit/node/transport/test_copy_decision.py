@@ -31,9 +31,8 @@ def test_if_nobody_answers_only_a_rival_connection_or_a_known_copy_keeps_the_cal
 def test_a_caller_is_remembered_as_a_copy_only_if_it_cannot_be_the_member():
     remembered = {call for call in CALLS if admission_of(*call) is Admission.REFUSE_COPY}
     beside_a_voter = {call for call in CALLS if call[1] in [Occupant(other) for other in set(PROCESSES) - {call[0]}]}
-    once_accepted = {call for call in CALLS if call[3] is Admission.ACCEPT}
-    of_an_earlier_release = {call for call in CALLS if call[0] == b""}
-    assert remembered == beside_a_voter - once_accepted - of_an_earlier_release
+    once_accepted = {call for call in CALLS if call[0] and call[3] is Admission.ACCEPT}
+    assert remembered == beside_a_voter - once_accepted
 
 
 def test_a_node_stops_asking_only_when_it_has_met_itself():

@@ -187,7 +187,7 @@ class Watchers:
         """The watchers that have an open snapshot."""
         self._unserved: list[_Watcher] = []
         """Those whose next page the last step left unread. That wait does not count towards their deadlines."""
-        self._reading: _Watcher | None = None
+        self._in_first_page: _Watcher | None = None
         """The watcher whose first page is partly read. It goes first, because its undo log slows every write."""
         self._awaited: dict[_Watcher, int] = {}
         """The watchers whose clients wait for a slot, and that slot."""
@@ -545,36 +545,54 @@ class Watchers:
     # --- snapshots ---
 
     def _send_pages(self, now_s: float, through: Slot, is_over: Callable[[], bool], *, may_open: bool) -> bool:
-        """Send snapshot pages to watchers. Return True if this iteration's time or byte limit left some unsent."""
-        held = self._in_phase[_Phase.PAGE_HELD]
-        for watcher in [watcher for watcher in held if watcher.position.slot <= through]:
+        """Send snapshot pages to watchers. Return True if this iteration's time or byte limit left some unsent.
+
+        Args:
+            through: The newest verified slot. A page that shows a later slot is held until that slot is verified.
+            is_over: Returns whether this iteration has spent its time.
+            may_open: Whether a snapshot of several pages may be opened, which takes an LMDB reader.
+        """
+        verified = [watcher for watcher in self._in_phase[_Phase.PAGE_HELD] if watcher.position.slot <= through]
+        for watcher in verified:
             self._release(watcher)
+        still_held = self._in_phase[_Phase.PAGE_HELD]
+        may_begin_snapshots = not (still_held or self._position.applier.is_inside_slot)
+
         wanting = list(self._in_phase[_Phase.PAGE_WANTED])
-        if not (held or self._position.applier.is_inside_slot):  # no snapshot begins while pages are held
+        if may_begin_snapshots:
             wanting = self._with_new_snapshots(wanting)
-        elif self._reading is not None:  # its undo log can be read at any time, but a new snapshot must wait
-            wanting = [self._reading, *wanting]
+        elif self._in_first_page is not None:  # its undo log can be read at any time, but a new snapshot must wait
+            wanting = [self._in_first_page, *wanting]
             may_open = False
+        if not wanting:
+            return False
+        return self._read_pages(wanting, now_s, through, is_over, may_open=may_open)
+
+    def _read_pages(
+        self, wanting: list[_Watcher], now_s: float, through: Slot, is_over: Callable[[], bool], *, may_open: bool
+    ) -> bool:
+        """Give each watcher one time slice to read its page, and send the finished pages. See ``_send_pages``."""
         is_budget_spent = False
         is_more = False
         for watcher in wanting:
-            if watcher.link.unsent_bytes and watcher is not self._reading:
-                continue
+            if watcher.link.unsent_bytes and watcher is not self._in_first_page:
+                continue  # its connection is full
             if is_budget_spent:
                 return True
-            needs_snapshot = watcher.phase is _Phase.SNAPSHOT_WANTED
-            was_large = watcher.is_large
-            page = self._begin_snapshot(watcher, now_s, may_open) if needs_snapshot else self._next_page(watcher)
+            was_waiting_to_open = watcher.is_large
+            if watcher.phase is _Phase.SNAPSHOT_WANTED:
+                page = self._begin_snapshot(watcher, now_s, may_open)
+            else:
+                page = self._next_page(watcher)
+
             if page is not None:
-                if watcher.is_export and watcher in self._snapshot_deadlines:
-                    self._snapshot_deadlines[watcher] = now_s + EXPORT_PAUSE_S_MAX
-                self._send_page(watcher, page, through)
-            elif watcher is self._reading:
-                return True
+                self._send_page(watcher, page, now_s, through)
+            elif watcher is self._in_first_page:
+                return True  # the feed reads one first page at a time, so no other may begin before this one ends
             elif watcher.phase is _Phase.PAGE_WANTED:
-                is_more = True  # its page needs another time slice
-            elif was_large:
-                continue  # it still waits, and has read nothing
+                is_more = True  # its snapshot is open, and the page needs another time slice
+            elif was_waiting_to_open:
+                continue  # it still waits and has read nothing, so it has spent none of the budget
             is_budget_spent = self._turn_bytes >= TURN_BYTES or is_over()
         return is_more
 
@@ -589,7 +607,7 @@ class Watchers:
         large = [watcher for watcher in new if watcher.is_large]
         if large and self._has_readers_for(large[0]):
             ready.append(large.pop(0))
-        ready.sort(key=lambda watcher: (watcher is not self._reading, watcher.queued_after))
+        ready.sort(key=lambda watcher: (watcher is not self._in_first_page, watcher.queued_after))
         return ready + large  # thousands may wait for an LMDB reader, and only a last page frees one
 
     def _begin_snapshot(self, watcher: _Watcher, now_s: float, may_open: bool) -> FeedPage | None:
@@ -599,7 +617,7 @@ class Watchers:
         page = None
         if not watcher.is_large:
             page = self._feed.first_page(prefix, applied_through, self._options.watch_page_bytes)
-            self._reading = watcher if page is None else None
+            self._in_first_page = watcher if page is None else None
             if page is None:
                 return None
         if page is None or not page.is_last:
@@ -626,7 +644,10 @@ class Watchers:
     def _next_page(self, watcher: _Watcher) -> FeedPage | None:
         return self._feed.next_page(watcher.number, self._options.watch_page_bytes)
 
-    def _send_page(self, watcher: _Watcher, page: FeedPage, through: Slot) -> None:
+    def _send_page(self, watcher: _Watcher, page: FeedPage, now_s: float, through: Slot) -> None:
+        """Send a page, or hold it if it shows a slot after ``through``. Each page renews an export's deadline."""
+        if watcher.is_export and watcher in self._snapshot_deadlines:
+            self._snapshot_deadlines[watcher] = now_s + EXPORT_PAUSE_S_MAX
         is_first, watcher.is_first_page = watcher.is_first_page, False
         position = watcher.position = page.position
         if page.is_last:
@@ -646,9 +667,9 @@ class Watchers:
     def _close_snapshot(self, watcher: _Watcher) -> None:
         if self._snapshot_deadlines.pop(watcher, None) is not None:
             self._feed.close_snapshot(watcher.number)
-        elif watcher is self._reading:
+        elif watcher is self._in_first_page:
             self._feed.close_snapshot(FIRST_PAGE)
-            self._reading = None
+            self._in_first_page = None
 
     def _expire_snapshots(self, now_s: float) -> None:
         for watcher in [watcher for watcher, at_s in self._snapshot_deadlines.items() if at_s <= now_s]:

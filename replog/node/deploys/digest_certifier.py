@@ -115,10 +115,11 @@ class DigestCertifier:
         self._ask_all_at_s = math.inf
         self._unsent: deque[VerificationEntry] = deque()
         self._send_at_s = math.inf
-        self._proposed: Point | None = None
+        self._proposed_certificate: Point | None = None
         """The newest certificate that this leader has proposed and not yet applied."""
-        self._proposed_rule: VerificationEntry | None = None
-        self._repeat_at_s = self._repeat_rule_at_s = 0.0
+        self._proposed_code_state: VerificationEntry | None = None
+        """The ``Guard`` or ``CodeInForce`` entry that this leader has proposed, until it has taken effect."""
+        self._repeat_at_s = self._repeat_code_state_at_s = 0.0
         self._awaited_slot = BEFORE_LOG
         """The newest uncertified slot when ``_wait`` began. Members that have not applied it are lagging."""
         self._wait = _Wait(now_s)
@@ -132,6 +133,7 @@ class DigestCertifier:
         """The wait for progress of the snapshot transfers, while this leader is outnumbered."""
         self._transfer_wait_s_max = options.verify_wait_s
         self._is_snapshot_futile = False
+        """Whether this leader's next results could refute a member again that has just installed a snapshot."""
         self.is_outnumbered = False
         """Whether the state must not change, because the voters with the code in force are copying it (V9)."""
         self.newest_effective = BEFORE_LOG
@@ -230,50 +232,71 @@ class DigestCertifier:
             self._replica.submit(msgspec.msgpack.encode(Guard()), frees_space=True)
 
     def step(self, applier: ApplierPort, state: CodeState, now_s: float) -> None:
-        """Ask the members for their state digests if that is due, and propose an agreed digest or a change of code."""
+        """Ask the members for their state digests if that is due, and propose an agreed digest or a change of code.
+
+        Usually replies leave at once, and the digests are compared later. While replies are *guarded*, as in a deploy,
+        each reply waits for a digest certificate, so the work is urgent.
+
+        For example, n1 leads three voters and has applied slot 9, and slot 7 is certified. One step asks n2 and n3. A
+        later step finds that n2 has n1's digest after slot 9, and proposes a digest certificate for that slot. Once it
+        is applied and both members are up to date, n1 is *settled*: it stops asking until it applies another slot.
+        """
         replica = self._replica
         self.has_proposed = False
         self._skip_own_pause(now_s)
-        if self._proposed_rule is not None and _has_taken_effect(self._proposed_rule, state):
-            self._proposed_rule = None
-        is_waiting = applier.verified_through < applier.applied_through
-        is_urgent = state.is_guarded or is_waiting or self.is_stopping
+        if self._proposed_code_state is not None and _has_taken_effect(self._proposed_code_state, state):
+            self._proposed_code_state = None
+        is_result_waiting = applier.verified_through < applier.applied_through
+        is_urgent = state.is_guarded or is_result_waiting or self.is_stopping
+
+        # Ask for digests.
         if self.is_settled:
-            self._unsettle(now_s)
+            self._resume_asking(now_s)  # schedules the next request, at most one heartbeat interval from now
             if not is_urgent and now_s < self._tick_at_s:
-                return  # the slots of one interval share a certificate
-        self._ask_all_if_due(applier, state, now_s, is_waiting=is_waiting, is_urgent=is_urgent)
+                return  # wait for that request, so that the slots of one interval share a digest certificate
+        self._ask_all_if_due(applier, state, now_s, is_result_waiting=is_result_waiting, is_urgent=is_urgent)
+
+        # Decide nothing until this node leads and has applied the slots of all earlier ballots.
         established_at = replica.established_at
         if established_at is None or applier.applied_through < established_at:
             self._wait = _Wait(now_s)
-            self._submit(now_s)
+            self._submit(now_s)  # an entry that an earlier step has queued would otherwise keep ``deadline_s`` due
             return
-        if self._proposed is not None and (self._proposed.slot <= state.certified_slot or now_s >= self._repeat_at_s):
-            self._proposed = None
-        base = self._proposed or Point(state.certified_slot, state.certified_digest)
+
+        # Compare the reports, and queue the entries that follow from them.
+        proposed = self._proposed_certificate
+        if proposed is not None and (proposed.slot <= state.certified_slot or now_s >= self._repeat_at_s):
+            self._proposed_certificate = None  # it is applied, or counts as lost
+        base = self._proposed_certificate or Point(state.certified_slot, state.certified_digest)
         census = self._take_census(applier, base, now_s, is_urgent=is_urgent)
         self._certify(census, applier, base, now_s, is_urgent=is_urgent)
-        self._set_rule(census, state, now_s)
+        self._update_code_state(census, state, now_s)
+
+        # A leader whose code is not in force can refute the voters whose code is. A snapshot helps them only once the
+        # leader has stopped changing its state, and has flushed it (V9).
         self.is_outnumbered = self._is_outnumbered(census, state, now_s)
-        is_state_final = self.is_outnumbered and applier.durable_through >= self.newest_effective
-        self._is_snapshot_futile = self._code != state.in_force and not is_state_final
-        is_refused = not self._submit(now_s)
-        self.is_paused = (is_refused and is_urgent) or self._must_pause(applier, state, is_waiting=is_waiting)
+        is_frozen_and_flushed = self.is_outnumbered and applier.durable_through >= self.newest_effective
+        self._is_snapshot_futile = self._code != state.in_force and not is_frozen_and_flushed
+
+        # Submit the entries, and decide whether to pause commands and whether to go on asking.
+        is_queue_full = not self._submit(now_s)
+        self.is_paused = self._must_pause(
+            applier, state, is_result_waiting=is_result_waiting, is_urgent_entry_refused=is_queue_full and is_urgent
+        )
         if not is_urgent and self._has_nothing_to_learn(applier, state):
             self.is_settled = True
             self._tick_at_s = math.inf
 
     def _ask_all_if_due(
-        self, applier: ApplierPort, state: CodeState, now_s: float, *, is_waiting: bool, is_urgent: bool
+        self, applier: ApplierPort, state: CodeState, now_s: float, *, is_result_waiting: bool, is_urgent: bool
     ) -> None:
-        """Ask all members for their digests at each heartbeat interval, and sooner if no request is under way.
+        """Ask all members for their digests once per heartbeat interval, and sooner in two cases.
 
-        Args:
-            is_waiting: Whether an applied slot waits for a digest certificate.
-            is_urgent: Whether to ask all members also if the voters that ``on_chosen`` asked are late.
+        - No request is under way: this ballot has sent none, or a result waits that the last request did not cover.
+        - The work is urgent, and the few voters that ``on_chosen`` asked first are late.
         """
         replica = self._replica
-        is_unasked = not self._requests or (is_waiting and applier.verified_through >= self._asked_through)
+        is_unasked = not self._requests or (is_result_waiting and applier.verified_through >= self._asked_through)
         are_first_voters_late = now_s >= self._ask_all_at_s
         is_due = (is_unasked and replica.is_leading) or now_s >= self._tick_at_s
         if is_due or (are_first_voters_late and is_urgent):
@@ -283,11 +306,14 @@ class DigestCertifier:
         if now_s >= self._ask_all_at_s:
             self._ask_all_at_s = math.inf
 
-    def _must_pause(self, applier: ApplierPort, state: CodeState, *, is_waiting: bool) -> bool:
-        """Return whether to hold back new commands. ``is_waiting`` says that a slot waits for a digest certificate."""
+    def _must_pause(
+        self, applier: ApplierPort, state: CodeState, *, is_result_waiting: bool, is_urgent_entry_refused: bool
+    ) -> bool:
+        """Return whether to hold back new commands."""
         return (
-            applier.applied_through - applier.verified_through >= UNCERTIFIED_SLOTS_MAX
-            or (is_waiting and applier.is_buffer_full)  # no node can flush before a digest certificate
+            is_urgent_entry_refused  # commands would compete with the entry for room in the core's queue
+            or applier.applied_through - applier.verified_through >= UNCERTIFIED_SLOTS_MAX
+            or (is_result_waiting and applier.is_buffer_full)  # no node can flush before a digest certificate
             or (self.is_stopping and state.is_guarded)
             or self.is_outnumbered
             or self.halt is not None
@@ -308,7 +334,8 @@ class DigestCertifier:
 
     def _has_nothing_to_learn(self, applier: ApplierPort, state: CodeState) -> bool:
         """Return whether all is certified, and each connected member is up to date and runs the code in force."""
-        if self.newest_effective > state.certified_slot or self._unsent or self._proposed or self._proposed_rule:
+        has_open_entries = self._unsent or self._proposed_certificate or self._proposed_code_state
+        if self.newest_effective > state.certified_slot or has_open_entries:
             return False
         expected = self._requests, state.in_force, applier.applied_through
         for node, peer in self._replica.peers.items():
@@ -321,7 +348,7 @@ class DigestCertifier:
                 return False
         return True
 
-    def _unsettle(self, now_s: float) -> None:
+    def _resume_asking(self, now_s: float) -> None:
         """Resume asking. A member that was not asked must not count as silent."""
         self.is_settled = False
         self._tick_at_s = min(self._tick_at_s, now_s + self._replica.options.heartbeat_interval_s)
@@ -398,7 +425,7 @@ class DigestCertifier:
             return
         found = agreed(base, census.chains, replica.membership.voters, census.needed)
         basis = Basis.FEWER
-        if found is None and is_urgent and self._proposed is None:
+        if found is None and is_urgent and self._proposed_certificate is None:
             found, basis = self._decide_alone(census, state, base, self._wait.waited_s(now_s))
         if found is None:
             return
@@ -406,7 +433,7 @@ class DigestCertifier:
             basis = Basis.QUORUM
         codes = {census.codes[node] for node in found.nodes if node in census.codes}
         code = codes.pop() if len(codes) == 1 else ""
-        self._proposed = found.point
+        self._proposed_certificate = found.point
         self._repeat_at_s = now_s + REPEAT_S
         self._awaited_slot = newest
         self._wait = _Wait(now_s)
@@ -480,7 +507,7 @@ class DigestCertifier:
         report = None if node == self._replica.node else self._members[node].report
         return report is None or report.applied_through >= self._awaited_slot
 
-    def _set_rule(self, census: _Census, state: CodeState, now_s: float) -> None:
+    def _update_code_state(self, census: _Census, state: CodeState, now_s: float) -> None:
         """Queue a log entry that matches the code that the voters run, if one is needed.
 
         If a voter's code is not the one in force, the entry makes replies wait for agreed digests (the guard). Once a
@@ -499,9 +526,9 @@ class DigestCertifier:
             is_certified = census.chains[self._replica.node].unguarded_through <= state.certified_slot
             if has_quorum and is_certified and (code != state.in_force or not stays_guarded):
                 entry = CodeInForce(code, stays_guarded)
-        if entry is not None and (entry != self._proposed_rule or now_s >= self._repeat_rule_at_s):
-            self._proposed_rule = entry
-            self._repeat_rule_at_s = now_s + REPEAT_S
+        if entry is not None and (entry != self._proposed_code_state or now_s >= self._repeat_code_state_at_s):
+            self._proposed_code_state = entry
+            self._repeat_code_state_at_s = now_s + REPEAT_S
             self._queue(entry, now_s)
 
     def _is_outnumbered(self, census: _Census, state: CodeState, now_s: float) -> bool:

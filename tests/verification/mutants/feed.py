@@ -86,8 +86,8 @@ MUTANTS = (
     _mutant(
         "a watch takes its snapshot inside a slot",
         WATCHERS,
-        "if not (held or self._position.applier.is_inside_slot):",
-        "if not held:",
+        "not (still_held or self._position.applier.is_inside_slot)",
+        "not still_held",
         WATCH_TESTS,
     ),
     _mutant(

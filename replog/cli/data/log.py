@@ -112,10 +112,11 @@ async def _tail(
     async with connect(endpoints, name="replog log tail") as client:
         converter = ArgumentConverter(client, timeout_s)
         if method is not None:
-            oldest = bounds(report, from_slot, last, acknowledged=last)[0]
+            oldest = _oldest_slot(report) if from_slot is None else from_slot
             count = lines if from_slot is None else 1  # with --from, one match shows that there is something to print
             matches = await _last_matches(client, method, oldest, last, count)
-            if not matches and (lines or from_slot):
+            wants_past_calls = bool(lines or from_slot)
+            if not matches and wants_past_calls:
                 _check_method(method, await converter.method_names())
                 note(f"no call of {method} is in the slots {oldest:,} to {last:,}")
             if not (matches or is_endless):
@@ -200,13 +201,18 @@ def bounds(report: ClusterReport, from_slot: int | None, lines: int, *, acknowle
             error.add_note(step)
         raise error
     last = max(acknowledged, *(member.chosen_through or 0 for member in up))
-    oldest = min(member.compacted_through or 0 for member in up) + 1
+    oldest = _oldest_slot(report)
     if from_slot is None:
         return max(oldest, last - lines + 1), last
     if from_slot < oldest:
         message = f"slot {from_slot:,} is compacted away on every node; the log begins at slot {oldest:,}."
         raise Compacted(message, first_slot=oldest)
     return from_slot, last
+
+
+def _oldest_slot(report: ClusterReport) -> int:
+    """Return the oldest slot that a responding node still has in its log. At least one must have responded."""
+    return min(member.compacted_through or 0 for member in report.members if member.up) + 1
 
 
 def _print_entry(slot: int, value: bytes, calls: list[LoggedCall], *, is_json: bool) -> None:

@@ -164,7 +164,7 @@ async def _check(job: TableImport, lines: Lines, kind: str | None, options: File
     is_json = _is_json(kind, first_line)
     if is_json and first_line and _has_csv_options(options):
         raise ConfigError("the file is JSON, so leave out the options for CSV.")
-    if is_json and kind == "text":
+    if is_json and kind == "text":  # PostgreSQL's COPY wrote one JSON value a line, and escaped its backslashes
         lines = ((number, unescaped(line)) for number, line in lines)
     has_columns = not is_json or _has_json_columns(first_line, job.table.fields, options)
 
@@ -178,7 +178,7 @@ async def _check(job: TableImport, lines: Lines, kind: str | None, options: File
             if missing and not report.invalid.count:
                 note(f"the file has no column for {', '.join(missing)}, so each row gets the default")
         else:
-            await job.check(None, _json_lines(lines), progress)
+            await job.check(None, _non_blank_lines(lines), progress)
 
     if report.invalid.count:
         raise _stopped(ConfigError, report.invalid, header, _invalid_advice(job, options, has_columns=has_columns))
@@ -192,7 +192,7 @@ async def _check(job: TableImport, lines: Lines, kind: str | None, options: File
 def _peek(lines: Lines) -> tuple[str, Lines]:
     """Return the first line that is not blank, stripped, and the lines from that one on. It is "" in a blank file."""
     for number, line in lines:
-        if text := _json_line(line):
+        if text := _stripped(line):
             return text, itertools.chain([(number, line)], lines)
     return "", lines
 
@@ -242,14 +242,14 @@ def _conflict_advice(job: TableImport) -> str:
     return "correct the file or the table."
 
 
-def _json_lines(lines: Lines) -> Lines:
+def _non_blank_lines(lines: Lines) -> Lines:
     """Yield the lines that are not blank, stripped."""
     for number, line in lines:
-        if text := _json_line(line):
+        if text := _stripped(line):
             yield number, text
 
 
-def _json_line(line: str) -> str:
+def _stripped(line: str) -> str:
     return line.strip("\ufeff \t\r\n")
 
 

@@ -47,7 +47,7 @@ class _Record(NamedTuple):
 
     cells: list[str]
     quoted: list[int]
-    end: str
+    line_end: str
 
 
 def _split(number: int, line: str, more: Lines, separator: str, *, is_padded: bool) -> _Record:
@@ -111,6 +111,13 @@ def _split_text(number: int, line: str, separator: str, null: str) -> _Record:
     quoted = [at for at, cell in enumerate(cells) if cell != null]
     texts = [cell if cell == null else copy_text.unescaped(cell) for cell in cells]
     return _Record(texts, quoted, line[len(text) :])
+
+
+def _without_quotes(text: str) -> tuple[str, bool]:
+    """Return ``text`` without the quotes around it, and whether it had them."""
+    if len(text) > 1 and text[0] == text[-1] == '"':
+        return text[1:-1], True
+    return text, False
 
 
 def _null_doubt(cell: str, *, is_quoted: bool) -> str:
@@ -225,12 +232,16 @@ class CsvFile:
         self._options = options
         names = ["row"] if table.fields is None else table.fields
         number = self._read_header([key_header(table.fields), *names, *options.key, *options.columns.values()])
-        self._is_export = is_export_header(self._first.cells, self._first.quoted) and not self._is_padded
+        self._is_export = (
+            is_export_header(self._header_record.cells, self._header_record.quoted) and not self._is_padded
+        )
         unescapes = self._is_export or options.unescapes
-        self.header = [(cell[1:] if unescapes and is_escaped(cell) else cell).strip() for cell in self._first.cells]
-        self._is_suspect = not (self._is_export or options.is_verbatim)
+        self.header = [
+            (cell[1:] if unescapes and is_escaped(cell) else cell).strip() for cell in self._header_record.cells
+        ]
+        self._reports_ambiguity = not (self._is_export or options.is_verbatim)
         """Whether another program may have written the file, so that ambiguous cells must be reported."""
-        self._quotes_all = len(self._first.quoted) == len(self.header) > 1
+        self._quotes_all = len(self._header_record.quoted) == len(self.header) > 1
         self._match = ColumnMatch(number, self.header, table.fields, options)
         style = self._cell_style(unescapes=unescapes, is_from_postgresql=is_from_postgresql)
         self.columns = Columns(self._match.key, self._match.fields, style)
@@ -242,11 +253,11 @@ class CsvFile:
         options = self._options
         return CellStyle(
             unescapes=unescapes,
-            is_suspect=self._is_suspect,
+            is_suspect=self._reports_ambiguity,
             is_null_explicit=options.null not in (None, QUOTED_EMPTY),
             decimal_mark=options.decimal_mark or ".",
-            quotes_all=self._quotes_all and self._is_suspect and options.null is None,
-            may_group_digits=self._separator in ";\t" and self._is_suspect and not options.decimal_mark,
+            quotes_all=self._quotes_all and self._reports_ambiguity and options.null is None,
+            may_group_digits=self._separator in ";\t" and self._reports_ambiguity and not options.decimal_mark,
             is_from_postgresql=is_from_postgresql,
         )
 
@@ -258,7 +269,7 @@ class CsvFile:
         ``spellings`` has one entry for the key, and then one for each of the fields ``names``.
         """
         style = self.columns.style
-        if not self._is_suspect or style.unescapes or style.is_null_explicit:
+        if not self._reports_ambiguity or style.unescapes or style.is_null_explicit:
             return []
         columns = [self._match.key[0], *map(self._match.fields.get, names)]
         pairs = zip(columns, spellings, strict=False)
@@ -267,7 +278,7 @@ class CsvFile:
     def _resembles_text_format(self) -> bool:
         """Return whether the file may come from a program that quotes no cell, although no option says so."""
         options = self._options
-        if not self._is_suspect or options.kind or self.columns.style.unescapes or self._first.quoted:
+        if not self._reports_ambiguity or options.kind or self.columns.style.unescapes or self._header_record.quoted:
             return False
         return self._separator in "\t|" or options.null == copy_text.NULL
 
@@ -305,8 +316,8 @@ class CsvFile:
         are_padded = [cell[0] == " " and at not in first.quoted for at, cell in named]
         self._is_padded = bool(named) and all(are_padded)
         self._lines = itertools.chain(ahead, self._lines)
-        self._first = _split(number, line, self._lines, self._separator, is_padded=self._is_padded)
-        if len(self._first.cells) > COLUMNS_MAX:
+        self._header_record = _split(number, line, self._lines, self._separator, is_padded=self._is_padded)
+        if len(self._header_record.cells) > COLUMNS_MAX:
             raise ConfigError(f"line {number} has over {COLUMNS_MAX:,} columns; check that the file has line ends.")
         return number
 
@@ -339,42 +350,54 @@ class CsvFile:
 
     def records(self, invalid: Findings) -> Iterator[tuple[int, Content]]:
         """Yield each row with its first line, or report it in ``invalid``. The cells of unused columns are None."""
-        width = len(self.header)
-        used = self._match.used
-        null = self._options.null or ""
-        is_null_quoted = len(null) > 1 and null[0] == null[-1] == '"'
-        if is_null_quoted:
-            null = null[1:-1]
-        named_width = max(used | self._match.ignored) + 1  # some programs end only the header with a separator
+        width_max = len(self.header)
+        # Some programs end only the header with a separator, so a row may lack the unnamed columns at the end.
+        width_min = max(self._match.used | self._match.ignored) + 1
+        expects_line_ends = self._is_export or self._options.kind == "text"
+        null, is_null_quoted = _without_quotes(self._options.null or "")
         last_number = 0
         last_key = ""
         for number, record in self._rows():
-            cells, quoted, end = record
             if self._is_empty(record):
                 continue
-            if not end and (self._is_export or self._options.kind == "text"):
+            if expects_line_ends and not record.line_end:
                 note(f"an export ends with a line end, and line {number} has none; check that the file is complete")
-            if not named_width <= len(cells) <= width:
-                invalid.add(number, self._width_problem(len(cells)))
+            if not width_min <= len(record.cells) <= width_max:
+                invalid.add(number, self._width_problem(len(record.cells)))
                 continue
-            if record[:2] == self._first[:2] and not self._options.is_verbatim:
+            if self._repeats_header(record) and not self._options.is_verbatim:
                 invalid.add(number, "the row repeats the header; delete it, or pass --verbatim if it is a row")
                 continue
             self._nulls.see(number, record, invalid)
             for text, at in self._problems(record):  # the node still checks the other cells
                 invalid.add(number, text, at)
-            literal = () if is_null_quoted else quoted
-            content: list[str | None] = []
-            for at, cell in enumerate(cells):
-                is_none = at not in used or (cell == null and at not in literal)
-                content.append(None if is_none else self._text(cell))
-            yield number, content
+            yield number, self._content(record, null, is_null_quoted=is_null_quoted)
             last_number = number
-            last_key = cells[self.columns.key[0]]
+            last_key = record.cells[self.columns.key[0]]
         self._nulls.finish(invalid)
-        if self._is_suspect and _TOTAL.fullmatch(last_key):
+        if self._reports_ambiguity and _TOTAL.fullmatch(last_key):
             text = f"{shown(last_key)} may label a row of totals; delete the row, or pass --verbatim if it is a key"
             invalid.add(last_number, text, self.columns.key[0])
+
+    def _repeats_header(self, record: _Record) -> bool:
+        header = self._header_record
+        return record.cells == header.cells and record.quoted == header.quoted
+
+    def _content(self, record: _Record, null: str, *, is_null_quoted: bool) -> Content:
+        """Return the text of each cell, or None if its column is unused or the cell spells ``null``.
+
+        With ``--null NA``, the cell ``NA`` is None and the cell ``"NA"`` is text. If the option itself has quotes
+        (``is_null_quoted``), both are None.
+        """
+        used = self._match.used
+        content: list[str | None] = []
+        for at, cell in enumerate(record.cells):
+            is_null = cell == null and (is_null_quoted or at not in record.quoted)
+            if is_null or at not in used:
+                content.append(None)
+            else:
+                content.append(self._text(cell))
+        return content
 
     def _width_problem(self, cell_count: int) -> str:
         """Return the message for a row with too few or too many cells."""
@@ -401,7 +424,9 @@ class CsvFile:
         for at in self._match.unnamed:
             if at < len(cells) and cells[at].strip():
                 yield "the cell has a value, and its column has no name; name it, or pass --ignore ''", at
-        for at in sorted(self._match.used) if self._is_suspect and _MAY_BE_SPECIAL.search("".join(cells)) else ():
+        if not (self._reports_ambiguity and _MAY_BE_SPECIAL.search("".join(cells))):
+            return
+        for at in sorted(self._match.used):
             cell = cells[at]
             is_bare = at not in record.quoted
             if is_bare and cell == options.null:
@@ -417,6 +442,6 @@ class CsvFile:
                 yield f"the apostrophe of {shown(cell)} may be an export's escape for a formula; {advice}", at
 
     def _text(self, cell: str) -> str:
-        if self._is_export and self._first.end not in ("\n", ""):  # a program has converted every line end
-            cell = cell.replace(self._first.end, "\n")
+        if self._is_export and self._header_record.line_end not in ("\n", ""):  # a program has converted every line end
+            cell = cell.replace(self._header_record.line_end, "\n")
         return cell[1:] if self.columns.style.unescapes and is_escaped(cell) else cell

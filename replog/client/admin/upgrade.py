@@ -180,11 +180,11 @@ def _next_steps(status: UpgradeStatus, full: Sequence[MemberVersions]) -> Iterat
 
 def _finalize_steps(status: UpgradeStatus) -> Iterator[str]:
     """Yield the next step if a member has a newer cluster version than the one in force."""
-    clusters = {one.node: one.versions.cluster_max if one.versions else 0 for one in status.members}
-    newest_cluster = max(clusters.values())
+    newest_by_node = {one.node: one.versions.cluster_max if one.versions else 0 for one in status.members}
+    newest_cluster = max(newest_by_node.values())
     if newest_cluster <= status.cluster_version:
         return
-    if lacking := [node for node, version in clusters.items() if version < newest_cluster]:
+    if lacking := [node for node, version in newest_by_node.items() if version < newest_cluster]:
         yield f"start {', '.join(lacking)} with the new release of replog, then run `replog upgrade finalize`."
     elif any(one.versions and one.versions.prepared_version > status.cluster_version for one in status.members):
         yield "finalizing was interrupted, and nodes cannot be rolled back; run `replog upgrade finalize` again."
@@ -194,8 +194,8 @@ def _finalize_steps(status: UpgradeStatus) -> Iterator[str]:
 
 def _activation_steps(status: UpgradeStatus, full: Sequence[MemberVersions]) -> Iterator[str]:
     """Yield the next step if an activation needs the operator, or a member has a newer state machine version."""
-    machines = {one.node: one.versions.machine_max if one.versions else 0 for one in full}
-    newest_machine = max(machines.values(), default=0)
+    newest_by_node = {one.node: one.versions.machine_max if one.versions else 0 for one in full}
+    newest_machine = max(newest_by_node.values(), default=0)
     can_abort = status.activating_version and status.cluster_version >= FULL_PREPARATIONS
     if status.activation_phase == "aborting":
         yield "run `replog upgrade abort`, which returns when the old code can run again."
@@ -209,7 +209,7 @@ def _activation_steps(status: UpgradeStatus, full: Sequence[MemberVersions]) -> 
         yield f"deploy a corrected migrate_step, then run `replog upgrade activate {version}` again."
     elif newest_machine > status.machine_version and not status.is_migrating:
         activate = f"run `replog upgrade activate {newest_machine}`"
-        if lacking := [node for node, version in machines.items() if version < newest_machine]:
+        if lacking := [node for node, version in newest_by_node.items() if version < newest_machine]:
             yield f"start {', '.join(lacking)} with state machine version {newest_machine}, then {activate}."
         else:
             yield f"when you no longer need to roll your code back, {activate}."
@@ -379,8 +379,9 @@ async def _repeat(
 ) -> tuple[UpgradeAnswer, bool]:
     """Repeat a request until its answer is final. Return that answer, and whether the leader had work to do for it.
 
-    A migration that had stopped before the first request is resumed once. A migration that still runs at the timeout
-    is not an error: its last answer is returned. ``what`` completes "cannot ..." in an error.
+    The final answers are DONE, PAUSED (a migration or a dry run has failed) and PASSED (a dry run has succeeded).
+    REFUSED raises ``Refused``. Work that had stopped before the first request is resumed once. A migration that still
+    runs at the timeout is not an error: its last answer is returned. ``what`` completes "cannot ..." in an error.
     """
     deadline_s = anyio.current_time() + timeout_s
     reconnect_deadline_s = math.inf
@@ -457,7 +458,8 @@ def _is_abort(request: UpgradeRequest) -> bool:
 
 def _restarts_timeout(request: UpgradeRequest, previous: UpgradeAnswer | None, answer: UpgradeAnswer) -> bool:
     """Return whether two consecutive answers show that a preparation or an abort has made progress."""
-    if previous is None or not (request.machine_version or _is_abort(request)):
+    names_machine_version = request.machine_version != 0  # only an activation or a dry run does
+    if previous is None or not (names_machine_version or _is_abort(request)):
         return False
     are_both_proposed = previous.state is UpgradeState.PROPOSED and answer.state is UpgradeState.PROPOSED
     return are_both_proposed and answer != previous
@@ -481,12 +483,13 @@ def _with_counters(request: UpgradeRequest, answer: UpgradeAnswer) -> UpgradeReq
 def _temporary_refusal(answer: UpgradeAnswer | None, leader: _LeaderFinder) -> str | None:
     """Return the reason for a refusal that may end when a node reconnects, or None if there is no such refusal."""
     if answer is None:
-        return leader.old_release or None
+        return leader.old_release_problem or None
     return answer.reason if answer.state is UpgradeState.UNREACHED else None
 
 
 def _may_take_effect(request: UpgradeRequest, history: _AnswerHistory, leader: _LeaderFinder) -> bool:
     """Return whether a request that has timed out may have changed the cluster, or may still do so."""
+    # The leader answers WAITING, not PROPOSED, if it proposes an abort without knowing of an activation to stop.
     is_answered_abort = _is_abort(request) and history.latest is not None
     return history.was_proposed or leader.is_doubtful or is_answered_abort
 
@@ -531,7 +534,7 @@ async def request_proceed(
             raise Refused(f"cannot {what}: the cluster waits for no member.")
         if answer is not None and state is UpgradeState.REFUSED:
             raise Refused(f"cannot {what}: {answer.reason}.")
-        if answer is None and leader.old_release:
+        if answer is None and leader.old_release_problem:
             raise Refused(f"cannot {what}: the cluster waits for no member, because a node runs an earlier release.")
         if anyio.current_time() >= deadline_s:
             break
@@ -581,8 +584,8 @@ class _LeaderFinder:
         self._cluster = cluster
         self.problem = "no node answered"
         """Why no leader answered."""
-        self.old_release = ""
-        """Names a node of the last attempt whose release does not know the request; empty if there was none."""
+        self.old_release_problem = ""
+        """The message about a node of the last attempt whose release does not know the request. Empty if none."""
         self.is_doubtful = False
         """Whether a node may have received a request without answering it."""
 
@@ -591,7 +594,7 @@ class _LeaderFinder:
 
         Raises ``NotAllowed`` if the client lacks the admin role.
         """
-        self.old_release = ""
+        self.old_release_problem = ""
         for address in tuple(self._addresses):
             timeout_s = min(_ANSWER_TIMEOUT_S, max(deadline_s - anyio.current_time(), _POLL_INTERVAL_S))
             answer: RpcResult[UpgradeAnswer | NotLeader] = await ask(
@@ -623,6 +626,6 @@ class _LeaderFinder:
         self._addresses += [address for _, address in welcome.members if address and address not in self._addresses]
         if welcome.profile.wire_max < self._wire_version:
             name = node_name(NodeId(welcome.node))
-            self.old_release = f"{name} runs replog {welcome.profile.release}; upgrade it to {RELEASE} first"
+            self.old_release_problem = f"{name} runs replog {welcome.profile.release}; upgrade it to {RELEASE} first"
         elif answer.reply is None:
             self.is_doubtful = True

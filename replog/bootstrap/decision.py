@@ -219,11 +219,12 @@ def _enter(
     membership = max((answer.membership for answer in running), key=lambda membership: membership.version)
     if membership.version == 1:
         for member in membership.described:
-            if member.incarnation == own.incarnation:  # B2
+            if member.incarnation == own.incarnation:  # B2: this very directory is a founder's
                 return Format(member.node, membership, genesis)
     former = _namesakes(placement, membership)
     retired = tuple(dict.fromkeys(member for answer in running for member in answer.retired))
-    if not former and any(has_label(placement.label, member.incarnation) for member in retired):  # B5
+    # B5: a label that an operator removed stays out until the operator adds it again.
+    if not former and any(has_label(placement.label, member.incarnation) for member in retired):
         return Wait(
             f"an operator removed {placement.label} from the cluster; stop this node, or let it join again with "
             f"`replog member add {placement.address} --label {placement.label}`"
@@ -233,11 +234,12 @@ def _enter(
         return Wait(_describe_no_quorum(running, answers))
     if alive := [one for one in former if _is_alive(one, running)]:
         return Wait(f"{node_name(alive[0])} has the label {placement.label} too and is running; stop one of the two")
+    # B3: join under a new node id, through a membership change that a quorum must choose.
     node = membership.unused_from
     learners = (*(learner for learner in membership.learners if learner not in former), node)
     is_witness = any(one in membership.witnesses for one in former)
     member = Member(node, placement.address, own.incarnation, is_witness)
-    change = ConditionalChange(membership.version, membership.voters, learners, member)  # B3
+    change = ConditionalChange(membership.version, membership.voters, learners, member)
     return Join(change, Format(node, membership, genesis, retired), former)
 
 

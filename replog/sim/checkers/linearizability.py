@@ -298,7 +298,7 @@ def judge(
     applier = Applier(machine, store, options)
     sessions = SessionModel(machine.ran)
     replies: dict[Place, tuple[bytes, bool]] = {}
-    unlogged = protocol.taken.copy()
+    unlogged = protocol.taken.copy()  # the admitted submissions that the replay has not met yet
     reads = _final_reads_by_slot(history, deploys)
     for number in range(1, protocol.chosen_through + 1):
         slot = Slot(number)
@@ -321,28 +321,57 @@ def judge(
                 Violation("equal digest", f"the replay of the log differs after slot {slot}: {NONDETERMINISM_HINT}")
             )
             break
-        for read in reads.get(slot, ()):
-            store.row_errors_read = 0
-            expected = _expected_reads(applier, machine, machines, read.request)
-            if _comparable(read.answer, read.is_failed) not in expected and not store.row_errors_read:
-                sentence = f"{read.request!r} at slot {slot} was answered {read.answer!r}"
-                found.append(Violation("read agrees with the log", sentence))
+        found += _wrong_reads(reads.get(slot, ()), applier, store, machine, machines)
     found += _wrong_admissions(history, protocol, unlogged)
-    found += [Violation("exactly once", f"{payload!r} ran twice") for payload in machine.doubled]
-    found += [Violation("repairs", sentence) for sentence in machine.wrong_repairs]
-    found += machine.timers.violations
-    found += machine.keys.violations if machine.keys is not None else []
+    found += _violations_seen_by(machine)
     found += check_watches(history.watched, store, deploys.may_be_taken_back)
     found += _wrong_results(history, machine, replies, deploys)
     found += [Violation("state machine", sentence) for sentence in applier.violations()]
+    found += _wrong_sessions_after_restart(applier, store, machine, sessions, options)
+    return found
+
+
+def _wrong_reads(
+    reads: Iterable[Answered],
+    applier: Applier,
+    store: WriteRecorder,
+    machine: _Counting,
+    machines: Mapping[Behaviour, StateMachine],
+) -> Iterator[Violation]:
+    """Yield a violation for each of ``reads`` whose answer no version of the code gives on the replayed state."""
+    for read in reads:
+        store.row_errors_read = 0
+        expected = _expected_reads(applier, machine, machines, read.request)
+        if store.row_errors_read:
+            continue  # a row's error text is outside the digest, so the node that answered may have had another one
+        if _comparable(read.answer, read.is_failed) not in expected:
+            sentence = f"{read.request!r} at slot {read.applied_through} was answered {read.answer!r}"
+            yield Violation("read agrees with the log", sentence)
+
+
+def _violations_seen_by(machine: _Counting) -> Iterator[Violation]:
+    """Yield what the state machine's wrapper has noticed during the replay."""
+    for payload in machine.doubled:
+        yield Violation("exactly once", f"{payload!r} ran twice")
+    for sentence in machine.wrong_repairs:
+        yield Violation("repairs", sentence)
+    yield from machine.timers.violations
+    if machine.keys is not None:
+        yield from machine.keys.violations
+
+
+def _wrong_sessions_after_restart(
+    applier: Applier, store: WriteRecorder, machine: _Counting, sessions: SessionModel, options: SessionOptions
+) -> Iterator[Violation]:
+    """Flush the replayed state, open it again, and check the stored session table with retries and new sessions."""
     assert applier.begin_flush()
     applier.flush()
     applier.end_flush()
-    started = Applier(machine, store, options)
+    restarted = Applier(machine, store, options)
     for batch in sessions.questions():
-        slot = Slot(started.applied_through + 1)
-        found += sessions.check(slot, batch, _replay_slot(started, machine.timers, slot, encode_value(batch)))
-    return found
+        slot = Slot(restarted.applied_through + 1)
+        outcomes = _replay_slot(restarted, machine.timers, slot, encode_value(batch))
+        yield from sessions.check(slot, batch, outcomes)
 
 
 def _final_reads_by_slot(history: History, deploys: DeployChecker) -> dict[Slot, list[Answered]]:

@@ -60,20 +60,20 @@ class _Gap(NamedTuple):
     """The time of the oldest event that the feed still had."""
 
 
-def _is_for_provider(order: OrderAnswer) -> bool:
+def _settles_without_merchant(order: OrderAnswer) -> bool:
     """Return whether the order has a payment that needs no merchant: one through the provider, or one of nothing."""
     if not order.payment:
         return False
     return not order.paid_minor or is_of_provider(order)
 
 
-def _needs_capture(order: OrderAnswer, *, owes_parts: bool, is_released_whole: bool) -> bool:
+def _needs_capture(order: OrderAnswer, *, owes_parts: bool, must_release_whole: bool) -> bool:
     """Return whether the order's payment must be captured, because the shop keeps it or refunds it in parts."""
     if not order.paid_minor:
         return False
     if owes_parts:
         return True
-    return not is_released_whole and order.status is not Status.REFUNDED
+    return not must_release_whole and order.status is not Status.REFUNDED
 
 
 class Feed:
@@ -248,19 +248,19 @@ class Feed:
         if order.imported_status in (None, Status.PLACED):  # other imported orders were never payable here
             for reference in unused_references(order):
                 await self._provider.release(reference)
-        if not _is_for_provider(order):
+        if not _settles_without_merchant(order):
             return
-        parts = [part for part in order.cancellations if part.is_owed]
-        owed = [part for part in parts if not part.refunded_ms]
-        is_released_whole = order.status is Status.REFUND_DUE and not parts
-        if _needs_capture(order, owes_parts=bool(owed), is_released_whole=is_released_whole):
+        paid_parts = [part for part in order.cancellations if part.is_owed]  # cancelled or returned after payment
+        unrefunded_parts = [part for part in paid_parts if not part.refunded_ms]
+        must_release_whole = order.status is Status.REFUND_DUE and not paid_parts
+        if _needs_capture(order, owes_parts=bool(unrefunded_parts), must_release_whole=must_release_whole):
             await self._provider.capture(order.payment)
-        for part in owed:  # refund parts first; releasing the whole payment first would refund them twice
+        for part in unrefunded_parts:  # refund parts first; releasing the whole payment first would refund them twice
             if part.value_minor:
                 await self._provider.refund(order.payment, part.reference, part.value_minor)
             await self._shop.run(RefundLines(name, part.reference), within_s=WITHIN_S)
         if order.status is Status.REFUND_DUE:
-            if order.total_minor and is_released_whole:
+            if order.total_minor and must_release_whole:
                 await self._provider.release(order.payment)
             elif order.total_minor:  # give the exact amount: the provider does not know about manual refunds
                 await self._provider.refund(order.payment, THE_REST, order.total_minor)

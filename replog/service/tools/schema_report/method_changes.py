@@ -83,7 +83,8 @@ def _successors(gone: list[str], added: list[str], old: dict[str, Facts], new: d
     return found
 
 
-def _decorator(comparison: Comparison, name: str, keywords: str) -> None:
+def _propose_keywords(comparison: Comparison, name: str, keywords: str) -> None:
+    """Propose to add ``keywords`` to the decorator of the method ``name``."""
     method = comparison.layout.methods[name]
     kind = "command" if method.is_command else "query"
     is_renamed = name.rpartition(".")[2] != method.function.__name__
@@ -99,7 +100,7 @@ def _report_added(comparison: Comparison, name: str, *, is_gated: bool) -> None:
     elif advice := _why_version_is_needed(comparison, name):
         comparison.report("missing", subject, "is new", advice)
         comparison.require_version()
-        _decorator(comparison, name, f"since={comparison.target}")
+        _propose_keywords(comparison, name, f"since={comparison.target}")
     else:
         advice = "The cluster refuses it until every member has it." if method.is_command else ""
         comparison.report("safe", subject, "is new", advice)
@@ -235,9 +236,8 @@ def _report_method(comparison: Comparison, change: _MethodChange) -> None:
         serving = change.after_activation or old
         is_current = change.after_activation is new
         _report_compatible(comparison, change.subject, change.difference, old, serving, is_current=is_current)
-    elif not change.is_deployable and (previous := layout.at(comparison.active).cls) is not layout.cls:
-        difference = REMOVED if change.after_deploy is None else summary(old, change.after_deploy)
-        comparison.report("missing", change.subject, difference, previous_differs(previous))
+    elif not change.is_deployable and _runs_previous_class(comparison):
+        _report_previous_class(comparison, change)
     elif new is None:
         _report_removed(comparison, change)
     elif is_renamed and serves(new, old):
@@ -254,11 +254,25 @@ def _report_method(comparison: Comparison, change: _MethodChange) -> None:
         _report_changed_types(comparison, change)
 
 
+def _runs_previous_class(comparison: Comparison) -> bool:
+    """Return whether the class that ``previous=`` names, and not the newest one, runs until the activation."""
+    layout = comparison.layout
+    return layout.at(comparison.active).cls is not layout.cls
+
+
+def _report_previous_class(comparison: Comparison, change: _MethodChange) -> None:
+    """Report that the class that ``previous=`` names has lost or changed a deployed method."""
+    previous = comparison.layout.at(comparison.active).cls
+    difference = REMOVED if change.after_deploy is None else summary(change.old, change.after_deploy)
+    comparison.report("missing", change.subject, difference, previous_differs(previous))
+
+
 def _report_library_method(comparison: Comparison, change: _MethodChange) -> None:
     """Warn if the new version refuses the older clients of a method that the user cannot edit, such as a recipe's."""
     layout = comparison.layout
-    has_values = has_migrated_values(layout.methods[change.name], comparison.active, layout.version)
-    if change.is_deployable and not change.is_served and not has_values:  # otherwise its part's values are reported
+    if has_migrated_values(layout.methods[change.name], comparison.active, layout.version):
+        return  # it differs because the type of the part's values does, such as a queue's jobs, which has its own entry
+    if change.is_deployable and not change.is_served:
         advice = f"Version {layout.version} refuses older clients."
         comparison.report(change.verdict, change.subject, change.difference, advice)
 
@@ -280,7 +294,7 @@ def _report_renamed(comparison: Comparison, change: _MethodChange) -> None:
         f"else, restore {change.name} instead, and retire it with until={comparison.target}."
     )
     comparison.report(change.verdict, change.subject, change.difference, advice)
-    _decorator(comparison, change.successor, f'name="{stored}"')
+    _propose_keywords(comparison, change.successor, f'name="{stored}"')
 
 
 def _report_changed_types(comparison: Comparison, change: _MethodChange) -> None:
@@ -322,7 +336,7 @@ def _report_internal(comparison: Comparison, name: str, *, is_gated: bool) -> No
     comparison.report("warning" if is_gated else "missing", f"command {name}", "becomes internal", advice)
     if not is_gated:
         comparison.require_version()
-        _decorator(comparison, name, f"internal={comparison.target}")
+        _propose_keywords(comparison, name, f"internal={comparison.target}")
 
 
 def _converted_rows(comparison: Comparison, new: Facts) -> dict[str, str]:
@@ -381,7 +395,7 @@ def _propose_older_form(comparison: Comparison, name: str, successor: str) -> st
     short_name = f"{own_name}_v{comparison.active}"
     _propose_form(comparison, name, short_name, call if result.kind == "None" else body)
     if successor != name and method.is_command and successor in (comparison.now.methods or {}):
-        _decorator(comparison, successor, f"since={comparison.target}")
+        _propose_keywords(comparison, successor, f"since={comparison.target}")
     return short_name
 
 

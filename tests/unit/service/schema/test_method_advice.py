@@ -88,3 +88,19 @@ def test_a_result_of_the_row_class_needs_an_older_form_only_in_a_union(is_in_uni
     old = notebook(OldNote, OldNote | int if is_in_union else OldNote)
     new = notebook(NewNote, NewNote | int if is_in_union else NewNote)
     assert proposes_older_form(old, new) == is_in_union
+
+
+def test_a_method_that_the_previous_class_has_lost_must_be_restored_there():
+    class Deployed(replog.Service):
+        @replog.query
+        def size(self) -> int: ...
+
+    class Edited(replog.Service):
+        pass
+
+    class New(Deployed, version=2, previous=Edited):
+        pass
+
+    change = changes_of_methods(Deployed, New)["query size"]
+    assert change.verdict == "missing"
+    assert "Edited runs until the new version is active" in change.advice

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, assert_never
 
 from replog.apply.deploys.verified_results import Basis, CodeState, Refutation
 from replog.apply.execution.command_loop import Outcome
@@ -141,7 +141,9 @@ class ReplyVerifier:
         """The fingerprint of the code whose revealed results this node's code does not reproduce; empty if unknown."""
         if (refutation := self._position.applier.refutation) is not None:
             return refutation.certified_code
-        return self._state.in_force if self._state and self.halt and self.halt.contradicted else ""
+        if self._state and self.halt and self.halt.contradicted:
+            return self._state.in_force
+        return ""
 
     def awaits_silent_peer(self, rounds: int) -> bool:
         """Return whether the guard still waits for a peer that has been silent for ``rounds`` heartbeat rounds."""
@@ -289,13 +291,15 @@ class ReplyVerifier:
         applier = self._position.applier
         state = self._state
         refutation = applier.refutation
+        has_work = False
         if refutation is not None:
             self._clients.reads.refuse_waiting()
-        has_work = refutation is not None and not self._is_refutation_handled
-        if refutation is not None and has_work:
-            self._on_refuted(refutation, now_s)
-        elif refutation is None and state is not None and state.in_force == self.code:
+            if not self._is_refutation_handled:
+                has_work = True
+                self._on_refuted(refutation, now_s)
+        elif state is not None and state.in_force == self.code:
             self.recovery.on_code_in_force()
+
         certifier = self._follow_ballot(now_s)
         messages, self._messages = self._messages, []
         for sender, message in messages:
@@ -311,15 +315,22 @@ class ReplyVerifier:
         if self.recovery.deadline_s < math.inf:
             is_newer = self._is_newer_state_known()
             has_work |= self.recovery.step(now_s, is_needed=self._is_needed, is_newer_state_known=is_newer)
+
+        # Tell the driver when to call again.
         is_guarded = state is not None and state.is_guarded
-        self.is_guarding = certifier is not None and is_guarded and self._replica.is_leading
         is_waiting = applier.verified_through < applier.applied_through
-        is_settled = certifier is not None and certifier.is_settled
-        self._is_watching = is_guarded or is_waiting or is_settled or self._request is not None
-        self.deadline_s = min(self.recovery.deadline_s, math.inf if certifier is None else certifier.deadline_s)
+        self._is_watching = is_guarded or is_waiting or self._request is not None
+        if certifier is None:
+            self.is_guarding = False
+            self.deadline_s = self.recovery.deadline_s
+            self.due_s = self.deadline_s
+            return has_work
+        self.is_guarding = is_guarded and self._replica.is_leading
+        self._is_watching |= certifier.is_settled
+        self.deadline_s = min(self.recovery.deadline_s, certifier.deadline_s)
         # An entry that waits to join a batch of commands must see each turn's submissions.
-        self.due_s = _AT_ONCE if certifier is not None and certifier.has_unsent else self.deadline_s
-        return has_work or (certifier is not None and certifier.has_proposed)
+        self.due_s = _AT_ONCE if certifier.has_unsent else self.deadline_s
+        return has_work or certifier.has_proposed
 
     def _meet_leader(self, chosen_through: Slot) -> None:
         """Tell the record where the log ends, so that a new member holds back only the results up to there (V11)."""
@@ -331,7 +342,8 @@ class ReplyVerifier:
         self.is_paused = certifier is not None and certifier.is_paused
         self._pause_submissions(self.is_paused)
         self._replica.freeze_log_time(is_frozen=certifier is not None and certifier.is_outnumbered)
-        halt = self.halt = None if certifier is None else certifier.halt
+        halt = None if certifier is None else certifier.halt
+        self.halt = halt
         self._position.is_leading_a_halt = halt is not None
         if halt is not None and halt != self._logged_halt and self._state is not None:
             self._logged_halt = halt
@@ -403,6 +415,8 @@ class ReplyVerifier:
                     self._send([Outbound(sender, CompareReply(self.code, result))])
             case CompareReply():
                 self.recovery.on_reply(sender, message)
+            case _:
+                assert_never(message)
 
     def _report(self, leader: NodeId, request: DigestRequest) -> None:
         """Send this node's digests once it has applied the slots that the leader asks about.
@@ -414,7 +428,9 @@ class ReplyVerifier:
         is_final = not has_state or applier.applied_through >= request.chosen_through
         if not (is_final or self._is_report_overdue):
             return
-        self._request, self._is_report_overdue = None if is_final else self._request, False
+        if is_final:
+            self._request = None
+        self._is_report_overdue = False
         chain = applier.digest_chain(()) if has_state else None
         revealed = applier.hold_results(request.hold_through, request.chosen_through) if request.hold_through else None
         report = DigestReport(

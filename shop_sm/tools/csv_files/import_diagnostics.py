@@ -56,7 +56,9 @@ class Findings:
         texts = []
         for text, (count, lines) in self._notes.items():
             more = f" and {count - len(lines):,} more" if count > len(lines) else ""
-            where = f"line{'s' * (count > 1)} {', '.join(map(str, lines))}{more}: " if lines else ""
+            noun = "lines" if count > 1 else "line"
+            numbers = ", ".join(map(str, lines))
+            where = f"{noun} {numbers}{more}: " if lines else ""
             texts.append(where + text)
         return texts
 

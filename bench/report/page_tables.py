@@ -74,7 +74,7 @@ def _find(rows: Iterable[Result], **wanted: object) -> Result:
 
 
 def _callers(count: int) -> str:
-    return f"{count} caller{'s' * (count > 1)}"
+    return f"{count} callers" if count > 1 else f"{count} caller"
 
 
 def _run(*results: Result) -> Rows:

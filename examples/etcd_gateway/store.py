@@ -167,7 +167,8 @@ class Store(replog.Service):
         if not kvs and compare.target is m.CompareTarget.VALUE:
             return False
         field = _getter(compare.target)
-        return all(_COMPARISONS[compare.result](field(kv), field(compare)) for kv in kvs or [m.KeyValue()])
+        compared = kvs or [m.KeyValue()]
+        return all(_COMPARISONS[compare.result](field(kv), field(compare)) for kv in compared)
 
     def _run(self, branch: Branch, revision: int, budget: Budget) -> m.TxnResponse:
         responses = []

@@ -49,7 +49,10 @@ def look_up(host: str) -> list[Address]:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
         raise UnknownHost(describe_dns_error(error)) from error
-    addresses = [Address(family, str(where[0]), int(where[3]) if len(where) > 3 else 0) for family, *_, where in found]
+    addresses = []
+    for family, *_, where in found:
+        zone = int(where[3]) if len(where) > 3 else 0
+        addresses.append(Address(family, str(where[0]), zone))
     if not addresses:
         raise UnknownHost("unknown host")
     return list(dict.fromkeys(addresses))
@@ -194,10 +197,12 @@ def _parse_ip(host: str) -> Address | None:
     if isinstance(literal, ipaddress.IPv4Address):
         return Address(socket.AF_INET, host)
     ip, _, zone = host.partition("%")
+    if not zone:
+        return Address(socket.AF_INET6, ip)
+    if zone.isdecimal():
+        return Address(socket.AF_INET6, ip, int(zone))
     try:
-        return Address(
-            socket.AF_INET6, ip, int(zone) if zone.isdecimal() else socket.if_nametoindex(zone) if zone else 0
-        )
+        return Address(socket.AF_INET6, ip, socket.if_nametoindex(zone))
     except OSError:
         raise UnknownHost(f"this machine has no network interface {zone}") from None
 

@@ -280,7 +280,10 @@ class _ReplayedNode:
 
 
 def _ending(error: str, text: str) -> str:
-    return f"the turn ends with {error}{text and ': '}{text}" if error else "the turn ends well"
+    if not error:
+        return "the turn ends well"
+    detail = f": {text}" if text else ""
+    return f"the turn ends with {error}{detail}"
 
 
 def _turn_lines(turn: Turn, node: Any) -> Iterator[str]:

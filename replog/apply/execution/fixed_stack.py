@@ -62,8 +62,10 @@ _depths: dict[str, int] = {}
 """A cache of the depths parsed from CPython's error messages, since parsing is the slowest step."""
 
 
-get_limit, set_limit = sys.getrecursionlimit, sys.setrecursionlimit
-get_digits, set_digits = sys.get_int_max_str_digits, sys.set_int_max_str_digits
+get_limit = sys.getrecursionlimit
+set_limit = sys.setrecursionlimit
+get_digits = sys.get_int_max_str_digits
+set_digits = sys.set_int_max_str_digits
 
 limits_lock = threading.Lock()
 """Held while a call or a query runs, because either may change the limits of the whole process."""
@@ -180,7 +182,9 @@ _thread_lock = threading.Lock()
 def _forget_thread() -> None:
     """Reset the locks, limits and warning filters in a forked child, which has none of its parent's other threads."""
     global _thread_lock, _caller, limits_lock, _starting, _thread
-    _thread, _thread_lock, _starting = None, threading.Lock(), threading.Lock()
+    _thread = None
+    _thread_lock = threading.Lock()
+    _starting = threading.Lock()
     if _caller != get_ident():
         limits_lock = threading.Lock()
         if _caller:

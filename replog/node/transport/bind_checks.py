@@ -40,8 +40,10 @@ def unreachable_reason(own: str, hosts: Sequence[str], others: Iterable[str]) ->
         hosts: The IP addresses that ``own`` resolves to on this machine, if known.
         others: The hosts of the other members.
     """
-    is_meant = is_on_loopback(own) or all(host == own or is_on_loopback(host) for host in others)
-    if is_meant or not hosts or open_hosts(hosts):
+    if is_on_loopback(own):
+        return ""
+    are_all_local = all(host == own or is_on_loopback(host) for host in others)
+    if are_all_local or not hosts or open_hosts(hosts):
         return ""
     return (
         f"{own} resolves to {' and '.join(hosts)} on this machine (/etc/hosts), which other machines cannot reach; "

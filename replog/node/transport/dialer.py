@@ -123,7 +123,8 @@ class PeerDialer:
                 where = split_advertised_address(addresses[turn % len(addresses)])
                 sock = await connected_socket(*where, timeout_s=self._dial_timeout_s)
             except OSError as error:
-                turn, is_down = turn + 1, True
+                turn += 1
+                is_down = True
                 self._connection_log.of_peer("dial", peer, in_words(error))
             except Exception as error:
                 if not exhaustion_errno(error):
@@ -132,9 +133,11 @@ class PeerDialer:
             else:
                 dialled.was_there = False
                 await self._serve(peer, sock, partial(dialled.on_greeted, where[0], sock))
-                turn += not dialled.was_there
+                if not dialled.was_there:
+                    turn += 1
                 if trio.current_time() - began_s > 2 * self._redial_max_s:
-                    wait_s, began_s = self._redial_first_s, trio.current_time()
+                    wait_s = self._redial_first_s
+                    began_s = trio.current_time()
             await trio.sleep_until(began_s + wait_s * _random.uniform(0.5, 1.0))
             wait_s = min(wait_s * 2, self._redial_max_s)
 

@@ -217,7 +217,9 @@ class Peer:
         self.is_inside_message = False
         self.follows = BALLOT_ZERO
         self.follows_round = -1
-        self.reply, self.link, self.is_reached = None, LinkQuality(), False
+        self.reply = None
+        self.link = LinkQuality()
+        self.is_reached = False
         self.has_pending_read = False
         self.window = None
         self.awaits = BEFORE_LOG
@@ -317,7 +319,9 @@ class Peers(dict[NodeId, Peer]):
             others = [node for node in membership.members if node != self._node]
             voters = [node for node in others if membership.is_voter(node)]
             assert [peer.node for peer in self.voters] == voters, (self.voters, membership)
-            self._checked_for, self._voters_checked, self._others_wanted = membership, self.voters, others
+            self._checked_for = membership
+            self._voters_checked = self.voters
+            self._others_wanted = others
         assert list(self) == self._others_wanted, (list(self), membership)
         assert not self.guests or self.guests.keys().isdisjoint(membership.members), (self.guests, membership)
 

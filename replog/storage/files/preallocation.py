@@ -21,9 +21,11 @@ _ZEROS: Final = bytes(2**20)
 
 def is_disk_full_error(error: BaseException | None) -> bool:
     """Return whether ``error`` or one of its causes means a full disk. Compares text, because LMDB gives no errno."""
-    while error is not None and not any(os.strerror(code) in str(error) for code in NO_SPACE):
+    while error is not None:
+        if any(os.strerror(code) in str(error) for code in NO_SPACE):
+            return True
         error = error.__cause__
-    return error is not None
+    return False
 
 
 def exhaustion_error(what: object, error: BaseException) -> Lacking | None:

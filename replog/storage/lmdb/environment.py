@@ -252,4 +252,6 @@ def lost_locks(path: object) -> Lacking:
 def has_open_readers(env: lmdb.Environment) -> bool:
     """Return whether any process has a read transaction open, which stops LMDB from reusing freed pages."""
     env.reader_check()  # drop the entries of dead processes
-    return any(line.split()[-1].isdigit() for line in env.readers().splitlines()[1:])
+    readers = env.readers().splitlines()[1:]  # the first line is a header
+    transaction_ids = (line.split()[-1] for line in readers)
+    return any(one.isdigit() for one in transaction_ids)

@@ -23,9 +23,8 @@ ROW_KEY_BYTES_MAX: Final = 511
 SUM_BYTES: Final = 4
 SOUND: Final = 0x48674BC7
 """The value of ``crc32c(key + stored, SEEDS[tree][len(key)])`` for every valid row."""
-SEEDS: Final = tuple(
-    tuple(crc32c(b"%d/%d/" % (tree, length)) for length in range(ROW_KEY_BYTES_MAX + 1)) for tree in (DATA, RECORDS)
-)
+_KEY_LENGTHS: Final = range(ROW_KEY_BYTES_MAX + 1)
+SEEDS: Final = tuple(tuple(crc32c(b"%d/%d/" % (tree, length)) for length in _KEY_LENGTHS) for tree in (DATA, RECORDS))
 """The initial CRC value for a row, indexed by its tree and its key length."""
 _RESET: Final = bytes.fromhex("6cd087d3")
 """The bytes that turn the CRC value ``SOUND`` into 0."""
@@ -45,7 +44,9 @@ def seal_all(tree: int, rows: list[Row]) -> Iterator[Row]:
     This inlines ``seal``: a flush has thousands of rows, and a function call costs more than the checksum.
     """
     seeds = SEEDS[tree]
-    return ((key, value + crc32c(key + value, seeds[len(key)]).to_bytes(SUM_BYTES, "little")) for key, value in rows)
+    for key, value in rows:
+        checksum = crc32c(key + value, seeds[len(key)])
+        yield key, value + checksum.to_bytes(SUM_BYTES, "little")
 
 
 def is_sound(tree: int, key: bytes, stored: bytes) -> bool:

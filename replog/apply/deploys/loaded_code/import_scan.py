@@ -11,7 +11,9 @@ import dis
 import importlib.util
 import re
 import unicodedata
+from collections.abc import Iterable
 from contextlib import suppress
+from types import CodeType
 from typing import Final, NamedTuple
 
 from .files import CodeFile, code_of, compile_quietly, nested_code
@@ -63,8 +65,12 @@ def imports_of(file: CodeFile, content: bytes, package: str, *, is_reached: bool
     except (SyntaxError, UnicodeError, LookupError):  # Python skips invalid bytes in a comment
         source = content.decode("utf-8-sig", errors="replace")
     names: set[str] = set()
-    for origin, members, modules in (_ANY_STATEMENT if file.is_own else _UNINDENTED_STATEMENT).findall("\n" + source):
-        names.update(_imported(_listed(origin)[0], _listed(members), package) if origin else _listed(modules))
+    statement = _ANY_STATEMENT if file.is_own else _UNINDENTED_STATEMENT
+    for origin, members, modules in statement.findall("\n" + source):
+        if origin:
+            names.update(_imported(_listed(origin)[0], _listed(members), package))
+        else:
+            names.update(_listed(modules))
     if not file.is_own:
         return Imports(frozenset(name.removesuffix(".*") for name in names))
     functions = {name for name in _available(names) if name in source and re.search(rf"{name}\b", source)}
@@ -105,7 +111,10 @@ def _bytecode_imports(file: CodeFile, content: bytes, package: str) -> Imports:
     names: set[str] = set()
     used: set[str] = set()
     module = code_of(file.path, content)
-    for code in (nested_code(module) if file.is_own else [module]) if module else ():
+    codes: Iterable[CodeType] = ()
+    if module:
+        codes = nested_code(module) if file.is_own else [module]
+    for code in codes:
         used.update(code.co_names)
         if dis.opmap["IMPORT_NAME"] in code.co_code[::2]:
             steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
@@ -151,7 +160,10 @@ def _target(function: str, call: ast.Call, known: dict[str, str]) -> str:
     elif "fromlist" in arguments:
         name += ".*"
     package, is_package_whole = _prefix(arguments.get("package"), known)
-    return next(iter(_imported(name, [], package if is_package_whole else "")), "") if name != "*" else ""
+    if name == "*":
+        return ""
+    imported = _imported(name, [], package if is_package_whole else "")
+    return next(iter(imported), "")
 
 
 def _prefix(node: ast.expr | None, known: dict[str, str]) -> tuple[str, bool]:
@@ -186,7 +198,11 @@ def _joined(parts: list[ast.expr], known: dict[str, str]) -> tuple[str, bool]:
 def _imports_by_path(tree: ast.Module) -> bool:
     """Return whether a function uses ``sys.path`` and imports something. The import may then find any file."""
     functions = (node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
-    return any(any(map(_is_import_path, ast.walk(one))) and any(map(_is_import, ast.walk(one))) for one in functions)
+    for function in functions:
+        uses_path = any(map(_is_import_path, ast.walk(function)))
+        if uses_path and any(map(_is_import, ast.walk(function))):
+            return True
+    return False
 
 
 def _is_import(node: ast.AST) -> bool:

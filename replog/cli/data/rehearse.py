@@ -110,7 +110,7 @@ def _decoded(difference: Difference | None, values: StoredValues) -> dict[str, A
         if has_failed:
             return {"error": (data or b"").decode(errors="replace")}
         if difference.is_migration_step:
-            return {"cursor": data.hex() if data else data}
+            return {"cursor": None if data is None else data.hex()}
         return values.reply(payload, data or b"", version)
 
     method, arguments = ("migrate_step", {}) if difference.is_migration_step else values.call(payload, version)

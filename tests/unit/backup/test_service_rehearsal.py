@@ -12,6 +12,10 @@ import pytest
 import replog as library
 from replog.apply.deploys.versions import FULL_PREPARATIONS
 from replog.apply.submission_format import ActivateMachine
+from replog.backup.upgrade_rehearsal import Difference
+from replog.cli.data.rehearse import _decoded, _print_call
+from replog.paxos.ballot import Slot
+from replog.service.tools.replay.stored_values import StoredValues
 from tests.unit.apply.accounts import Accounts
 from tests.unit.cli.conftest import CommandResult, Replog, replog
 
@@ -134,6 +138,25 @@ def test_a_migration_that_makes_no_progress_is_reported(replog: Replog, new_log:
     log.save()
     done = replog("upgrade", "rehearse", log.backup, "--state-machine", f"{__name__}:Endless", "--activate")
     assert (done.code, "never ends" in done.out) == (1, True)
+
+
+@pytest.mark.parametrize(("cursor", "shown"), [(b"", '""'), (b"\x01\xff", '"01ff"'), (None, "null")])
+def test_the_cursor_of_a_differing_migration_step_is_shown(
+    capsys: pytest.CaptureFixture[str], cursor: bytes | None, shown: str
+) -> None:
+    difference = Difference(
+        first_slot=Slot(5),
+        slot=Slot(5),
+        payload=b"",
+        is_migration_step=True,
+        old_reply=b"\x02",
+        new_reply=cursor,
+        version=2,
+    )
+    decoded = _decoded(difference, StoredValues(BillingV2()))
+    assert decoded is not None
+    _print_call(difference, decoded)
+    assert capsys.readouterr().out.splitlines()[-1].split() == ["new", "cursor", shown]
 
 
 class Yearly(BillingV2):

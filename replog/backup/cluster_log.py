@@ -62,7 +62,7 @@ async def with_cluster_log(source: ReplaySource, endpoints: Sequence[str], folde
 
 
 def _newest(statuses: dict[str, NodeStatus]) -> tuple[str, NodeStatus]:
-    """Return the node that has applied the most slots, among those whose state is not in doubt."""
+    """Return the node that has applied the most slots, among those with a state that nothing contradicts."""
     sound = [
         (address, status)
         for address, status in statuses.items()

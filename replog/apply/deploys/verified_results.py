@@ -74,7 +74,7 @@ class CodeState(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Refutation(msgspec.Struct, array_like=True, frozen=True):
-    """A mismatch between this node's state digest and the one that the leader logged as correct (a certificate).
+    """A mismatch between this node's state digest and the one that the leader logged in a digest certificate.
 
     Attributes:
         first_slot, last_slot: The results first differ in one of these slots.

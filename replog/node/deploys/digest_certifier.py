@@ -33,7 +33,7 @@ from .untrusted_slots import Halt, review
 ASK_ALL_AFTER_S: Final = 0.01
 """How long the voters that were asked first may take before the leader asks all members."""
 RIDE_WAIT_S: Final = 0.01
-"""How long a certificate that no result waits for may wait for a batch of commands to join."""
+"""How long a digest certificate that no result waits for may wait for a batch of commands to join."""
 REPEAT_S: Final = 1.0
 """A proposed entry that has not taken effect after this time counts as lost."""
 GUARDED_SILENCE_S: Final = 2.0
@@ -97,7 +97,7 @@ class _Census(msgspec.Struct, frozen=True, gc=False):
 class DigestCertifier:
     """The leader's task of comparing the members' state digests and logging the agreed one (a digest certificate).
 
-    It also logs which code is in force, and whether replies must wait for certificates. Each ballot has a new one.
+    It also logs which code is in force, and whether replies wait for digest certificates. Each ballot has a new one.
     """
 
     def __init__(self, replica: Replica, options: NodeOptions, code: str, send: Send, now_s: float) -> None:

@@ -23,7 +23,7 @@ from .digest_certifier import Send
 
 FIRST_BACKOFF_S: Final = 1.0
 COMPARE_ATTEMPTS: Final = 4
-"""How often the peers are asked to find the command. A peer can answer only once it has applied the certificate."""
+"""How often the peers are asked to find the command. A peer answers only after applying the digest certificate."""
 
 
 class DivergenceRecovery:

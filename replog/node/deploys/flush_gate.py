@@ -29,7 +29,7 @@ class FlushGate:
     def __init__(self, position: NodePosition, chosen_through: Slot, undecided: Iterable[bytes]) -> None:
         self._position = position
         self._chosen_at_start = chosen_through
-        certificates = (certificate for value in undecided for certificate in _certificates(value))
+        certificates = (certificate for value in undecided for certificate in _digest_certificates(value))
         self._disputed_through = max((one.slot for one in certificates if Basis(one.basis).is_untrusted), default=0)
 
     def allows(self, through: Slot) -> bool:
@@ -44,7 +44,7 @@ class FlushGate:
         return is_replayed and state.certified_slot >= self._disputed_through
 
 
-def _certificates(value: bytes) -> Iterator[Certificate]:
+def _digest_certificates(value: bytes) -> Iterator[Certificate]:
     """Yield the log entries in a slot's value that declare a state digest correct. Malformed ones are skipped."""
     try:
         batch = decode_value(value)

@@ -1,4 +1,4 @@
-"""The part of the driver that keeps deploys safe: holds replies back, answers the leader, and reacts to certificates.
+"""The driver's part in safe deploys: holds replies back, answers the leader, and reacts to digest certificates.
 
 ``apply.deploys.verified_results`` knows which results are verified. ``DigestCertifier`` does the leader's work, and
 ``DivergenceRecovery`` that of a node whose state was refuted. While all nodes run the code in force, this module costs
@@ -39,7 +39,7 @@ from .divergence_recovery import DivergenceRecovery
 from .untrusted_slots import Halt, refusal_to_proceed
 
 CERTIFICATE_WAIT_S: Final = 0.005
-"""How long a batch of commands may wait for the certificate of the previous batch."""
+"""How long a batch of commands may wait for the digest certificate of the previous batch."""
 _AT_ONCE: Final = -math.inf
 
 
@@ -167,7 +167,7 @@ class ReplyVerifier:
             self.wake()
 
     def on_proposed(self, records: Sequence[AcceptedSlot], now_s: float) -> None:
-        """Delay the next batch, so that it can carry the agreed digest (certificate) of the slots just proposed.
+        """Delay the next batch, so that it can carry the digest certificate of the slots just proposed.
 
         Otherwise each reply would take three commits instead of two. Slots without commands need no certificate.
         """

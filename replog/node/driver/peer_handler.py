@@ -126,7 +126,7 @@ class PeerHandler:
             self._check(suspected.had, event.peer, event.watermark)
             if now_s - event.uptime_s <= suspected.at_s:
                 del self.suspected_rollbacks[event.peer]
-                self._replica.on_rollback_suspected(is_doubted=bool(self.suspected_rollbacks))
+                self._replica.on_rollback_suspected(is_suspected=bool(self.suspected_rollbacks))
 
     def _check(self, had: Watermark, peer: NodeId, remembered: Watermark) -> None:
         if lack := had.lack_of(remembered):
@@ -159,7 +159,7 @@ class PeerHandler:
             self._check(had, event.peer, event.remembered)
         elif had.lack_of(event.remembered):
             self.suspected_rollbacks[event.peer] = SuspectedRollback(had, now_s)
-        self._replica.on_rollback_suspected(is_doubted=bool(self.suspected_rollbacks))
+        self._replica.on_rollback_suspected(is_suspected=bool(self.suspected_rollbacks))
         self._peer_sender.connected.add(event.peer)
         self._replica.on_link_opened(event.peer)
 

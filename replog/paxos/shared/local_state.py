@@ -97,9 +97,9 @@ class LocalState:
         for slot in self.damaged:
             assert self.compacted_through <= slot <= chosen_through, self.damaged
 
-    def on_rollback_suspected(self, *, is_doubted: bool) -> None:
+    def on_rollback_suspected(self, *, is_suspected: bool) -> None:
         """Suspend voting while this node's disk is suspected of a rollback, or resume when the suspicion ends (P9)."""
-        self._is_rollback_suspected = is_doubted
+        self._is_rollback_suspected = is_suspected
         self.is_voting = self._may_vote
 
     def on_peers_awaited(self, peers: Sequence[NodeId]) -> None:

@@ -44,8 +44,8 @@ class DeployChecker:
         self._unverifiable: dict[Slot, range] = {}
         """For each slot with a digest certificate that no trusted node supported, the slots that it may change."""
         self._unrevealed: dict[Slot, range] = {}
-        """The same for the certificates that rely on the members' records, and so may change no revealed result."""
-        self._doubt_through = BEFORE_LOG
+        """The same for those that rely on the members' records, and so may change no revealed result."""
+        self._record_lost_through = BEFORE_LOG
         """Up to this slot, a record was lost or an operator went on without one."""
         self._hold_lost_through = BEFORE_LOG
         self._commands_had: defaultdict[NodeId, set[str]] = defaultdict(set)
@@ -94,7 +94,7 @@ class DeployChecker:
 
     def on_doubt(self, through: Slot) -> None:
         """Allow the alert for slots up to ``through``: a node lost its record, or an operator does without it."""
-        self._doubt_through = max(self._doubt_through, through)
+        self._record_lost_through = max(self._record_lost_through, through)
 
     def on_code_state(self, slot: Slot, state: CodeState) -> None:
         """Record the code that is in force after ``slot``."""
@@ -113,7 +113,7 @@ class DeployChecker:
             self._unrevealed[slot] = slots
             self._excuse_lost_holds()
         elif after.basis is Basis.UNVERIFIED:
-            if cluster_version >= REVEALED_RECORDS and slots.start > self._doubt_through:
+            if cluster_version >= REVEALED_RECORDS and slots.start > self._record_lost_through:
                 raise violation(
                     "no false alert",
                     f"slot {slot} declares slots {slots.start} to {after.certified_slot} unverified, although every "

@@ -272,7 +272,7 @@ class SimLogPort:
         disk.power_on()
 
     def close(self, steps: float) -> None:
-        """Shut down cleanly: finish the queued work and checkpoint, losing power after ``steps`` disk operations."""
+        """Shut down cleanly: finish the work and a journal checkpoint, losing power after ``steps`` disk operations."""
         group_commit = self._group_commit
         disk = self._host.disk
         work = self._in_flight

@@ -8,7 +8,7 @@ thread does the write instead.
 3. ``journal.store.JournaledLogStore.write`` reserves space in LMDB and passes the group to the write-ahead journal.
 4. ``journal.file.Journal.append`` writes it with one ``pwrite`` on an ``O_DSYNC`` descriptor. **The write is durable
 when this call returns**; there is no separate fsync. Only then may the node acknowledge it (P1).
-5. Later, a checkpoint copies the journaled writes into ``lmdb_store.LmdbLogStore`` in one transaction.
+5. Later, a journal checkpoint copies the journaled writes into ``lmdb_store.LmdbLogStore`` in one transaction.
 
 If the journal is disabled or a group is too large for it, the group goes straight to LMDB and becomes durable with the
 fsync of that commit (``LmdbLogStore._transact``).

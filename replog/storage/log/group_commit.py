@@ -329,8 +329,8 @@ class GroupCommit:
     def write_inline(self, write: LogWrite) -> bool:
         """Make ``write`` durable on the calling thread. Return False if the disk is full and nothing was written.
 
-        Requires that ``can_write_inline`` returned True. It wakes the log thread if the write makes a checkpoint or a
-        compaction step due. Raises ``StorageError``.
+        Requires that ``can_write_inline`` returned True. It wakes the log thread if the write makes a journal
+        checkpoint or a compaction step due. Raises ``StorageError``.
         """
         before_s = self._store.checkpoint_at_s
         try:

@@ -1,12 +1,12 @@
 """The thread that writes the log and reports which writes are durable.
 
 The fsync happens in ``journal/file.py``, not here: ``Journal.append`` writes to the write-ahead journal through an
-``O_DSYNC`` descriptor, which acts as a write plus fdatasync. Checkpoints, and writes that bypass the journal, use the
-fsync of an LMDB commit instead.
+``O_DSYNC`` descriptor, which acts as a write plus fdatasync. Journal checkpoints, and writes that bypass the journal,
+use the fsync of an LMDB commit instead.
 
 While one group is being written, new writes queue up and form the next group (group commit). A slower disk thus gives
 larger groups, without any artificial delay. ``group_commit`` decides what to do next; this module provides the thread
-and the waiting. The thread also runs checkpoints, so a hanging checkpoint shows up as a stalled log.
+and the waiting. The thread also runs journal checkpoints, so one that hangs shows up as a stalled log.
 
 Writes complete in submission order. The caller sends a message only after ``on_durable`` reports that the write behind
 that message is durable (P1). A failure is reported once and stops all writing; an fsync is never retried. A full disk

@@ -66,7 +66,7 @@ def import_rows(
     Args:
         table: The table.
         file: The file, or - for standard input.
-        dry_run: Check the file and compare it with the table, but change nothing.
+        dry_run: Check the file and compare it with the table, but change nothing. This needs only the read role.
         overwrite: Replace the rows that differ from the file.
         skip_existing: Keep the rows that differ from the file, and import the others.
         skip_constraints: Accept values that the constraints and validators of the row type refuse. Types and unique

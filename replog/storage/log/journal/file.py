@@ -61,7 +61,7 @@ def create_journal(path: Path, owner: Identity, size_bytes: int) -> Ring | None:
         descriptor = create_private_file(partial)
         try:
             _write_blank_blocks(descriptor, ring)
-            _write_whole(descriptor, encode_header(ring, owner), 0)
+            _write_new(descriptor, encode_header(ring, owner), 0)
             fsync(descriptor, partial)
         finally:
             os.close(descriptor)
@@ -83,9 +83,13 @@ def _write_blank_blocks(descriptor: int, ring: Ring) -> None:
     blank_blocks = blank_block * (_STAMPING_BYTES // BLOCK_BYTES)
     end = ring.blocks * BLOCK_BYTES
     for offset in range(FIRST_BLOCK * BLOCK_BYTES, end, _STAMPING_BYTES):
-        data = blank_blocks[: end - offset]
-        if os.pwrite(descriptor, data, offset) < len(data):  # a short write precedes ENOSPC
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        _write_new(descriptor, blank_blocks[: end - offset], offset)
+
+
+def _write_new(descriptor: int, data: bytes, offset: int) -> None:
+    """Write bytes for which the disk has no space allocated yet. Raises ``OSError``."""
+    if os.pwrite(descriptor, data, offset) < len(data):  # a short write precedes ENOSPC
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 def stamp_unused_sectors(path: Path) -> None:

@@ -376,6 +376,21 @@ def test_a_failed_or_short_journal_write_stops_all_further_writes(
     assert [record.slot for record in recovered(directory).accepted] == [1]
 
 
+@pytest.mark.parametrize("is_header", [True, False])
+def test_a_short_write_of_a_new_journal_counts_as_a_full_disk(directory, monkeypatch, is_header):
+    pwrite = os.pwrite
+
+    def short(descriptor, data, offset):
+        is_short = len(data) >= BLOCK_BYTES and (offset == 0) == is_header
+        return pwrite(descriptor, data[: SECTOR_BYTES if is_short else None], offset)
+
+    monkeypatch.setattr(os, "pwrite", short)
+    with opened(directory) as store:
+        store.recover()
+        assert "the disk is full" in store.lack
+    assert not list((directory / LOG_FOLDER).glob("journal*"))
+
+
 def test_the_store_runs_without_a_journal_if_there_is_no_space_for_one(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

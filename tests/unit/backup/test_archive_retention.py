@@ -303,8 +303,20 @@ def test_other_files_keep_no_segments_and_do_not_fail_the_prune(logs, shelf, fol
     assert ("cut.bak keeps no" in done.err, "set-aside.corrupt keeps no" in done.err) == (True, True)
 
 
-@pytest.mark.parametrize(("name", "code", "first"), [("x.backup.keep", 5, 5), ("x.backup.age", 0, 30), ("key", 0, 30)])
-def test_the_name_of_an_unreadable_file_decides(logs, shelf, folder, prune, monkeypatch, name, code, first):
+@pytest.mark.parametrize("origin", ["own", "rolled_back"])
+def test_no_backup_gives_up_its_segments_to_a_renamed_one(logs, shelf, folder, prune, origin):
+    """It may be a temporary copy, or set aside because it is from the wrong side of a fork."""
+    logs.own.write(folder, 1, 5, 9, 12, 16, 30)
+    put(shelf, logs.own, 2)
+    put(shelf, getattr(logs, origin), 14, "x.bak")
+    put(shelf, logs.own, 20)
+    assert prune("--archive-days", 5, "--json").fields["deleted_segments"] == []
+
+
+@pytest.mark.parametrize(
+    ("name", "first"), [("x.backup.keep", 5), ("x.backup.age", 30), ("x.backup.sha256", 30), ("key", 30)]
+)
+def test_the_name_and_size_of_an_unreadable_file_decide(logs, shelf, folder, prune, monkeypatch, name, first):
     def forbidding(opener):
         def guarded(one, *arguments, **options):
             if one == path:
@@ -315,10 +327,13 @@ def test_the_name_of_an_unreadable_file_decides(logs, shelf, folder, prune, monk
 
     logs.own.write(folder, 1, 5, 30)
     path = put(shelf, logs.own, 2, name)
+    if path.suffix == ".sha256":
+        path.write_text("0" * 64)
     put(shelf, logs.own, 20)
     monkeypatch.setattr(Path, "open", forbidding(Path.open))
     monkeypatch.setattr(retention, "BackupFile", forbidding(BackupFile))
-    assert (prune().code, last_slots(folder)[0]) == (code, first)
+    done = prune()
+    assert (done.code, last_slots(folder)[0], name in done.err) == (0, first, first == 5)
 
 
 def test_the_chain_of_a_recreated_cluster_is_said_to_expire(logs, shelf, folder, prune):

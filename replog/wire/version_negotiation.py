@@ -28,7 +28,7 @@ WIRE_VERSION_4: Final = 4
 WIRE_VERSION_5: Final = 5
 """Adds ``UpgradeRequest.action``, in release 0.4."""
 WIRE_VERSION_6: Final = 6
-"""Adds ``WatchAwait``."""
+"""Adds ``WatchAwait``, in release 0.5."""
 NEWEST_WIRE_VERSION: Final = WIRE_VERSION_6
 
 TEXT_CHARACTERS_MAX: Final = 200

@@ -22,7 +22,7 @@ from replog.wire.codec import Hello
 CONFIRMED_AFTER_S: Final = 5.0
 """The time between two answers that prove a copy. In that time an outdated process learns that it must abstain."""
 ASK_PAUSE_MAX_S: Final = 60.0
-"""The longest pause between two questions at an address at which nobody answers."""
+"""The longest pause between two questions at an address at which no process answers."""
 
 
 async def refuse_if_original_runs(node: Node) -> None:

@@ -21,7 +21,7 @@ async def open_listeners(host: str | None, port: int, *, backlog: int) -> list[t
     """Listen once on each address of ``host``, in the resolver's order. None means all addresses of this machine.
 
     An IPv6 address that this machine lacks is skipped if another address is bound. A missing IPv4 address is an error:
-    the network may not be up yet, and a server that skipped it could stay on a loopback address for good.
+    the network may not be up yet, and a server that skipped it would listen only on loopback until its restart.
 
     Raises:
         OSError: The name is unknown, or an address cannot be bound. No socket stays open.

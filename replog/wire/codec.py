@@ -94,7 +94,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
         lineage: The hash of the first batch and the initial voters, to distinguish clusters with the same id.
         profile: The sender's release and the versions that it supports.
         process: A random id of the sending node's current run, which tells it from a copy of its disk (P9). It is empty
-            from a client, and from a release before 0.12.
+            from a client, and from release 0.11 and older.
     """
 
     cluster: bytes

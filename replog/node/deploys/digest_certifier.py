@@ -292,7 +292,7 @@ class DigestCertifier:
     ) -> None:
         """Ask all members for their digests once per heartbeat interval, and sooner in two cases.
 
-        - No request is under way: this ballot has sent none, or a result waits that the last request did not cover.
+        - No request is pending: this ballot has sent none, or a result waits that the last request did not cover.
         - The work is urgent, and the few voters that ``on_chosen`` asked first are late.
         """
         replica = self._replica

@@ -4,7 +4,7 @@ A snapshot of a whole disk has its original's node id, incarnation and certifica
 random *process id*. The member is the process that answers at the member's address.
 
 These functions do no I/O. ``copy_guard`` applies the first to a node's peers, and ``embedding.copy_check`` applies the
-second to the node itself. A release before 0.12 sends no process id, which reads as the empty id.
+second to the node itself. Release 0.11 and older send no process id, which reads as the empty id.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ class Admission(enum.Enum):
     REFUSE_WHILE_OCCUPIED = enum.auto()
     """Another process answers at the member's address, but the caller may be the one with the newest votes."""
     REFUSE_WHILE_CONNECTED = enum.auto()
-    """Nobody answers at the member's address, and another process is connected as the member."""
+    """No process answers at the member's address, and another process is connected as the member."""
     REFUSE_KNOWN_COPY = enum.auto()
-    """Nobody answers at the member's address, and the caller has called while another process did."""
+    """No process answers at the member's address, but another one did at an earlier call of this caller."""
 
 
 def admission_of(
@@ -46,12 +46,12 @@ def admission_of(
     """Decide whether a process may connect as a member.
 
     For example, n2 runs as process 7, and a clone of its VM calls as process 9. Process 7 answers at n2's address, so 9
-    is a copy. Then n2 restarts for a deploy. Meanwhile nobody answers, and 9 is still refused. n2 comes back as process
-    12, answers at its address, and is accepted.
+    is a copy. Then n2 restarts for a deploy. Meanwhile no process answers, and 9 is still refused. n2 comes back as
+    process 12, answers at its address, and is accepted.
 
     Args:
         caller: The caller's process id.
-        occupant: Who answers at the member's address, or None if nobody does.
+        occupant: The process that answers at the member's address, or None if none does.
         connected: The process that is connected as the member, or None if there is no connection.
         earlier: ``ACCEPT`` or ``REFUSE_COPY`` if that was ever decided for the caller, whichever came last.
     """
@@ -77,7 +77,7 @@ class Finding(enum.Enum):
     ITSELF = enum.auto()
     """The node is the member, and need not ask again."""
     NOTHING = enum.auto()
-    """Nobody answers, or a process that may be outdated."""
+    """No process answers, or the one that answers may be outdated."""
     ANOTHER = enum.auto()
     """Another process answers. It may be an outdated one that has not learned that yet."""
     ORIGINAL = enum.auto()
@@ -93,8 +93,8 @@ def finding_of(own: bytes, occupant: Occupant | None, previous: Occupant | None)
 
     Args:
         own: The node's process id.
-        occupant: Who answers now, or None if nobody does.
-        previous: Who answered the previous question, or None.
+        occupant: The process that answers now, or None if none does.
+        previous: The process that answered the previous question, or None.
     """
     if occupant is None:
         return Finding.NOTHING

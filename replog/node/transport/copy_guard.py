@@ -23,7 +23,7 @@ from .copy_decision import Admission, Occupant, admission_of
 from .tls_policy import TlsPolicy
 
 OCCUPANT_TIMEOUT_S: Final = 1.0
-"""How long an address may take to answer. The restart of a member that nobody can dial takes this much longer."""
+"""How long an address may take to answer. A member that its peers cannot dial restarts this much later."""
 PROCESSES_MAX: Final = 1_024
 """How many processes the guard remembers. It forgets the one that has not called for the longest time."""
 

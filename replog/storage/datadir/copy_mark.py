@@ -46,6 +46,6 @@ def _refusal(path: Path, evidence: str) -> Refused:
     return Refused(
         f"{path} is marked as a copy of another node's disk: {evidence}. A copy must not start, because a node that "
         "runs twice can lose acknowledged writes. For a separate cluster with this data, see "
-        f"{DOCS}/operate/copies.md. If this directory is the original, stop the other process for good, delete "
+        f"{DOCS}/operate/copies.md. If this directory is the original, stop and disable the other process, delete "
         f"{path / COPY_MARK_FILE} and start the node again."
     )

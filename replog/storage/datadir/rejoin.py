@@ -151,7 +151,7 @@ class RejoiningDirectory:
             create_log(log_path, identity)
             fsync_directory(log_path)
             write_origin(self.path)
-            (self.path / COPY_MARK_FILE).unlink(missing_ok=True)  # under its new id it is nobody's copy
+            (self.path / COPY_MARK_FILE).unlink(missing_ok=True)  # with its new id it is no longer a copy
             note_genesis(self.path, genesis)
             write_durably(self.path / IDENTITY_FILE, encode_identity(identity))
         self.withdraw()

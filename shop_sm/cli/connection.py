@@ -30,7 +30,7 @@ async def open_shop(endpoints: Sequence[str], timeout_s: float) -> AsyncIterator
             if machine := await other_machine(log, timeout_s):
                 raise Refused(
                     f"this cluster runs the state machine {machine}, which is not the shop. "
-                    "Pass the shop's addresses with --endpoints, or stop that cluster and start the shop."
+                    "Pass the shop's addresses with --endpoints, or stop that cluster and start one with shop_sm:Shop."
                 ) from error
             raise
 

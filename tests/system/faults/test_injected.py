@@ -34,8 +34,8 @@ FAULTS = {
 }
 CALL = re.compile(r"\d+ +(\w+)\(")
 BLOCKS_AHEAD = re.compile(r"\d+ +(fallocate\(|pwrite64\(\d+<[^>]+>, \"(\\x00)+\")")
-BLANK_BLOCKS = re.compile(rf"\d+ +pwrite64\(\d+<[^>]+/{JOURNAL_FILE}\.partial>, \"(\\x00){{8}}")
-"""A write of a new journal's blank blocks (J21). They start with sequence number 0, which no record has."""
+NEW_JOURNAL = re.compile(rf"\d+ +pwrite64\(\d+<[^>]+/{JOURNAL_FILE}\.partial>")
+"""A write of a new journal's blank blocks (J21) or header. It allocates space, so a short one means a full disk."""
 
 
 @cache
@@ -122,7 +122,7 @@ def _inject_fault(directory: Path, injection: str, words: tuple[str, ...]) -> No
     injected = [line for line in lines if "INJECTED" in line]
     assert len(injected) == 1, injection
     is_without_journal = bool(words) and not (directory / "log" / JOURNAL_FILE).exists()
-    is_cut_short = "retval=" in injection and BLANK_BLOCKS.match(injected[0])
+    is_cut_short = "retval=" in injection and NEW_JOURNAL.match(injected[0])
     is_full = ("error=ENOSPC" in injection or is_cut_short) and is_without_journal and done.returncode == 0
     if is_full or ("error=EIO" not in injection and BLOCKS_AHEAD.match(injected[0])):
         # A failed or partial preallocation is not a failed commit, so the workload continues with the space it has.

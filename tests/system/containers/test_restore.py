@@ -10,12 +10,13 @@ import attrs
 import pytest
 
 from replog import connect
+from replog.backup.archive_listing import list_archive
 from replog.recipes import Store
 
 from .conftest import Run
 from .engine import DEADLINE_S, Engine
 from .manifests import ROOT, Container, archiver_pod, backup_pod, compose_containers, maintenance_pod, replica_pod
-from .test_deployments import FOUNDERS, create_secrets, endpoints_of, founded, tls_of, voters, with_variables
+from .test_deployments import FOUNDERS, create_secrets, endpoints_of, founded, status_of, tls_of, voters, with_variables
 
 pytestmark = [
     pytest.mark.slow,
@@ -33,7 +34,9 @@ def with_store(container: Container) -> Container:
 
 
 def pods() -> list[Container]:
-    return [*(with_store(replica_pod(ordinal)) for ordinal in FOUNDERS), archiver_pod()]
+    archiver = archiver_pod()
+    quick_archiver = attrs.evolve(archiver, command=(*archiver.command, "--every", "1"))
+    return [*(with_store(replica_pod(ordinal)) for ordinal in FOUNDERS), quick_archiver]
 
 
 def blocks_under(heading: str) -> list[str]:
@@ -84,6 +87,18 @@ async def back_up(engine: Engine) -> None:
     assert done.returncode == 0, done
 
 
+async def archived(engine: Engine) -> None:
+    """Wait until the archive has every acknowledged write. The archiver receives a slot later than the writer does."""
+    statuses = [await status_of(engine, index) for index in FOUNDERS]
+    last_slot = max(status.applied_through for status in statuses)
+
+    def has_last_slot() -> bool:
+        segments = list_archive(engine.claim("replog-backups") / "log").segments
+        return any(segment.facts.last_slot >= last_slot for segment in segments)
+
+    await engine.until(has_last_slot)
+
+
 @pytest.mark.parametrize("has_archive", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_the_stateful_set_is_restored_from_the_backup_volume(run: Run, has_archive: bool) -> None:
     async def scenario(engine: Engine) -> None:
@@ -91,6 +106,7 @@ def test_the_stateful_set_is_restored_from_the_backup_volume(run: Run, has_archi
         await put(engine, "in the backup")
         await back_up(engine)
         await put(engine, "in the archive")
+        await archived(engine)
         engine.processes[ARCHIVER].terminate()
         assert await engine.exit_code(ARCHIVER) == 0
         engine.kill(*FOUNDERS)

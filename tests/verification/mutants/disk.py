@@ -87,6 +87,13 @@ MUTANTS = (
         "            self._checkpoint(is_open=False)\n",
         "            self.log.commit([], self._journal.mark(is_open=False))\n",
     ),
+    _mutant(
+        "a removed voter's full disk still stops writes",
+        "paxos/replica.py",
+        "        self._update_space()  # a sole voter gets no heartbeat reply that would do this\n",
+        "",
+        ("tests/unit/node/driver/test_disk_space.py",),
+    ),
     Mutant(
         "a full disk blocks the write of a promise",
         0,

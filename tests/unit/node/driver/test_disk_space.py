@@ -6,7 +6,7 @@ import pytest
 
 from replog.apply.outcomes import Replies, SubmissionRefused
 from replog.node.interface.events import LogFull
-from replog.wire.client_messages import CompactRequest, NoteSafe
+from replog.wire.client_messages import ChangeMembersRequest, CompactRequest, NoteSafe
 from tests.unit.node.blobs import Blobs
 from tests.unit.node.drivers import DrivenNode, Drivers
 
@@ -90,6 +90,19 @@ def test_a_quorum_without_space_is_reported_as_full() -> None:
     second.driver.put(LogFull(False))
     cluster.until(lambda: not leader.driver.replica.is_out_of_space)
     assert outcome(cluster, leader, b"put d 1") == "applied"
+
+
+def test_writes_resume_when_the_full_one_of_two_voters_is_removed() -> None:
+    """The last voter gets no more heartbeat replies, so only the change itself can end the refusal."""
+    cluster, leader = started(2)
+    replica = leader.driver.replica
+    (follower,) = (node for node in cluster.nodes if node is not leader)
+    follower.driver.put(LogFull(True, is_exhausted=True))
+    cluster.until(lambda: replica.is_out_of_space)
+    leader.request(ChangeMembersRequest(1, voters=(replica.node,)))
+    cluster.until(lambda: replica.membership.voters == (replica.node,))
+    assert not replica.is_out_of_space
+    assert outcome(cluster, leader, b"put c 1") == "applied"
 
 
 def test_a_deletion_is_merged_into_a_flush_that_did_not_fit() -> None:

@@ -341,12 +341,13 @@ def _wrong_reads(
     """Yield a violation for each of ``reads`` whose answer no version of the code gives on the replayed state."""
     for read in reads:
         store.row_errors_read = 0
-        expected = _expected_reads(applier, machine, machines, read.request)
+        answer = _comparable(read.answer, read.is_failed)
+        if answer in _expected_reads(applier, machine, machines, read.request):
+            continue
         if store.row_errors_read:
             continue  # a row's error text is outside the digest, so the node that answered may have had another one
-        if _comparable(read.answer, read.is_failed) not in expected:
-            sentence = f"{read.request!r} at slot {read.applied_through} was answered {read.answer!r}"
-            yield Violation("read agrees with the log", sentence)
+        sentence = f"{read.request!r} at slot {read.applied_through} was answered {read.answer!r}"
+        yield Violation("read agrees with the log", sentence)
 
 
 def _violations_seen_by(machine: _Counting) -> Iterator[Violation]:

@@ -114,7 +114,7 @@ def test_deploy_replace_a_node_and_restore_to_a_point_in_time(hosts: Hosts) -> N
     hosts.run(1, "replog submit 5 --timeout 120")
     for command in steps("backup", "Take backups"):
         hosts.run(1, command)
-    (archive,) = steps("backup", "Archive the log")
+    archive, prune = steps("backup", "Archive the log")
     hosts.start(1, f"{archive} --every 1")
 
     nodes[3].kill()
@@ -128,6 +128,7 @@ def test_deploy_replace_a_node_and_restore_to_a_point_in_time(hosts: Hosts) -> N
     target = datetime.now(UTC).isoformat()
     mistake = json.loads(hosts.run(1, "replog submit 1000 --timeout 120 --json"))["slot"]
     wait_for(lambda: json.loads(hosts.run(1, "replog status --json"))["saved"]["archived_through"] >= mistake)
+    hosts.run(1, prune)
     hosts.kill_all()
     for host in (1, 2, 3):
         (hosts.root / f"{host}/data").rename(hosts.root / f"{host}/data-before")

@@ -130,6 +130,24 @@ def test_an_overlap_joins_two_chains_without_a_digest(logs, folder, restore):
     assert check_archive(list_archive(folder)) == ([], [])
 
 
+def test_a_restore_to_a_time_says_that_another_clusters_chain_may_hide_a_hole(logs, folder, restore):
+    """The other cluster's slot 15 is after the target, so the replay seems to have reached it at slot 14."""
+    segments = logs.own.write(folder, 1, 14, 17, 21, has_digests=False)
+    segments[1].path.unlink()
+    logs.later.write(folder, 15, 16, has_digests=False)
+    restored = restore(time_ms=logs.own.times_ms[30])
+    assert restored.stood.applied_through == 14
+    assert segments[2].path.name in restored.gap
+
+
+def test_a_restore_to_a_time_just_before_a_new_chain_is_complete(logs, folder, restore):
+    logs.own.write(folder, 1, 14, has_digests=False)
+    logs.own.write(folder, 15, 17, 21, has_digests=False)
+    logs.earlier.write(folder, 18, 25, has_digests=False)
+    restored = restore(time_ms=logs.own.times_ms[14])
+    assert (restored.stood.applied_through, restored.gap) == (14, "")
+
+
 def test_the_header_of_a_torn_segment_joins_two_chains_by_their_log_time(logs, folder, restore):
     logs.own.write(folder, 1, 20, has_digests=False)
     tear(logs.own.write(folder, 15, 20, 30, has_digests=False)[0])

@@ -27,7 +27,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: admin
-          image: replog-shop:0.12
+          image: replog-shop:0.13
           command: [sleep, infinity]
           env:
             - name: REPLOG_ENDPOINTS

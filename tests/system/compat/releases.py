@@ -75,6 +75,7 @@ RELEASES = (
     Release("422c13e4", "0.9.0.dev0", 14),
     Release("d5c27195", "0.10.0.dev0", 15),
     Release("10206fa4", "0.11.0.dev0", 15),
+    Release("298ee15a", "0.12.0.dev0", 15),
 )
 """Oldest first. To add a release, add a row."""
 

@@ -15,7 +15,7 @@ from typing import Any
 import trio
 
 from replog.errors import Overloaded, ReplogError
-from replog.histogram import Histogram
+from replog.support.histogram import Histogram
 
 Caller = Callable[[], Awaitable[tuple[int, str]]]
 """Makes one call. Returns the command's slot, or 0 for a query, and the name of the rejection, or "" for a success."""

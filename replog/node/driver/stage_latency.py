@@ -15,11 +15,11 @@ import msgspec
 
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.outcomes import Replies
-from replog.histogram import Histogram
 from replog.node.clients.registry import Clients
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.replica import Replica
+from replog.support.histogram import Histogram
 from replog.wire.client_messages import SlotTiming
 from replog.wire.status import SlowSlot
 

@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 import attrs
 
-from replog.histogram import Quantiles
+from replog.support.histogram import Quantiles
 
 BOUNDS_US: Final = [bound for power in range(6, 25) for bound in (1 << power, 3 << power - 1)]
 """The histogram bucket bounds: 64 us to 25 s, two per power of two."""

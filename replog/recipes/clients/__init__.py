@@ -6,4 +6,5 @@
 - ``lease_machine`` decides when to acquire, renew and release a lease, with the commands of ``lease_requests``.
 - ``lease_tasks`` and ``lease_threads`` do its I/O for async and blocking clients, and ``lease_sandbox`` for a
   sandbox. ``lease_link`` chooses between them.
+- ``sandbox_activity`` wakes the workers that wait in a sandbox, and knows when all of them are idle.
 """

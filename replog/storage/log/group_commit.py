@@ -18,10 +18,10 @@ from typing import Final, assert_never
 import msgspec
 
 from replog.errors import Refused, StorageFull
-from replog.histogram import Histogram, Quantiles
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
+from replog.support.histogram import Histogram, Quantiles
 
 from .interface import LogStore
 

@@ -25,8 +25,8 @@ from replog.client.window import Window
 from replog.recipes import PositionMismatch, Replicated, ResultLost, Trimmed
 from replog.recipes.clients import checkpoint_transfer, store_applier
 from replog.recipes.parts import checkpoints, log
-from replog.sandbox_io.async_client import AsyncSandboxClient
 from replog.service.calls.methods import NO_RESULT, decode_request, is_rejection
+from replog.testing.async_client import AsyncSandboxClient
 
 from .log_fixtures import FastSandbox, Journal, Journal2, ListStore, Note
 

@@ -18,7 +18,7 @@ from replog.node.interface.events import HandOver, PeerArriving, PeerMessages
 from replog.recipes import HistoryReplaced, Trimmed
 from replog.recipes.clients import checkpoint_transfer
 from replog.recipes.parts import log
-from replog.sandbox_io.async_client import AsyncSandboxClient
+from replog.testing.async_client import AsyncSandboxClient
 from tests.polling import eventually
 from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
 

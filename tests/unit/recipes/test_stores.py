@@ -19,9 +19,9 @@ from replog.recipes import Log, PositionMismatch, ResultLost, Trimmed
 from replog.recipes.checkpoint import INCOMPLETE_EDGE
 from replog.recipes.clients import checkpoint_transfer, store_applier
 from replog.recipes.parts.record_table import RecordTable
-from replog.sandbox_io.async_client import AsyncSandboxClient
 from replog.service.calls.methods import decode_request
 from replog.service.values.value_codecs import pack
+from replog.testing.async_client import AsyncSandboxClient
 
 from .log_fixtures import FastSandbox, Journal, Journal2, ListStore, Note
 

@@ -23,7 +23,7 @@ from types import CodeType, FunctionType
 from typing import Any, Final
 from zipimport import zipimporter
 
-from replog.first_import import EARLY_MODULES, RUNNING_MODULES
+from replog.process.first_import import EARLY_MODULES, RUNNING_MODULES
 
 from .change_times import IMPORT_TIMES, ChangeCheck, may_have_moved
 from .files import CodeFile, FileReader, code_of, nested_code, shown_path, stamp_of

@@ -16,7 +16,6 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from replog.histogram import Histogram
 from replog.node.event_log import EventMemory
 from replog.node.monitoring import metrics as metrics_module
 from replog.node.monitoring import sampler
@@ -29,6 +28,7 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.status import PeerStatus, ReplicaStatus
 from replog.process import operating_system
 from replog.storage.log.group_commit import GroupCommit, WriterStatistics
+from replog.support.histogram import Histogram
 from replog.wire.status import Activity
 from tests.loop_clock import pass_time
 from tests.polling import eventually

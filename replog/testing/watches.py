@@ -17,9 +17,8 @@ from replog.client.options import ClientOptions
 from replog.client.request_steps import run_steps_blocking
 from replog.client.watch import K_co, V_co, Watch, WatchBatch, WatchSource, slot_checked
 from replog.paxos.ballot import Slot
+from replog.recipes.clients.sandbox_activity import LOCK, Activity
 from replog.wire.watch_messages import WatchChanges
-
-from .activity import LOCK, Activity
 
 HISTORY_BYTES: Final = 64 * 2**20
 """A watcher that is further behind gets a new snapshot."""

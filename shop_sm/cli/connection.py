@@ -12,7 +12,7 @@ import anyio
 import replog
 from replog.errors import CommandFailed, ConfigError, Refused
 from shop_sm.client import ShopClient, UnexpectedAnswer
-from shop_sm.replicas import CheckedLog, other_machine
+from shop_sm.replicas import other_machine
 from shop_sm.tools.replica_audit import FULL_AUDIT
 
 Outcome = TypeVar("Outcome")
@@ -25,7 +25,7 @@ async def open_shop(endpoints: Sequence[str], timeout_s: float) -> AsyncIterator
 
     async with connect(endpoints, name="shop") as log:
         try:
-            yield ShopClient(CheckedLog(log), timeout_s=timeout_s)
+            yield ShopClient(log, timeout_s=timeout_s)
         except (CommandFailed, Refused, UnexpectedAnswer) as error:
             if machine := await other_machine(log, timeout_s):
                 raise Refused(

@@ -44,7 +44,6 @@ def webhooks(
         replay: Send events again and exit: `failed` for those in FILE.dead, or numbers such as `17`, `17-20` or `17-`.
     """
     from replog.client import connect
-    from shop_sm.replicas import wait_for_replicas
     from shop_sm.web.services.event_watch import watch_events
     from shop_sm.web.services.retrying_client import RetryingShop
     from shop_sm.web.services.webhook_requests import EVENT_TYPES, signing_keys
@@ -74,7 +73,6 @@ def webhooks(
                 if failed:
                     raise Refused(f"{url} did not accept every event; fix the receiver and run this command again")
                 return
-            await wait_for_replicas(log)
             sender.begin()
             note(f"events go to {url}; the delivery position is stored in {state}")
             await sender.deliver_forever(watch_events(log))

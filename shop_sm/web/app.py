@@ -22,7 +22,6 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
 from replog import Client, __version__, connect
-from shop_sm.replicas import wait_for_replicas
 
 from .api.dispatch import PROBLEM_JSON, Endpoint, Role, Service, encode, headers_of
 from .api.endpoints import OPERATIONS
@@ -31,7 +30,7 @@ from .pages import back_office, back_office_customers, back_office_orders, store
 from .pages.images import picture
 from .pages.request_handling import error_page, page_endpoint
 from .preconditions import check_preconditions, etag_for
-from .problems import RETRY_AFTER_S, Problem
+from .problems import Problem
 from .services.authentication import Authenticator
 from .services.change_feed_follower import Feed
 from .services.event_watch import watch_events
@@ -86,10 +85,6 @@ PAGES = (
 """The HTML routes, as (method, path, handler, required role)."""
 
 
-OPENS_WITHIN_S = 3.0
-"""How long startup waits for the replicas before it accepts connections and answers them with 503."""
-
-
 @attrs.frozen
 class WebOptions:
     """The configuration of a web process.
@@ -107,14 +102,12 @@ class WebOptions:
 
 
 class Shopfront:
-    """The shop's ASGI application. Its replog client is opened at server startup and closed at shutdown.
-
-    It sends no command until the replicas support this release's commands. Until then, every request gets a 503.
-    """
+    """The shop's ASGI application. Its replog client is opened at server startup and closed at shutdown."""
 
     def __init__(self, options: WebOptions) -> None:
         self._options = options
-        self._app: ASGIApp = not_open_yet
+        self._app: ASGIApp
+        """The routes. A server sends no request before the lifespan's startup has set them."""
         self._direct: dict[tuple[str, str], ASGIApp] = {}
         """API operations without path parameters, by method and path. They bypass the router, which costs as much CPU
         as placing an order.
@@ -129,17 +122,13 @@ class Shopfront:
     async def _lifespan(self, receive: Receive, send: Send) -> None:
         await receive()
         async with connect(self._options.endpoints, name="shop web") as log, anyio.create_task_group() as tasks:
-            is_open = anyio.Event()
-            tasks.start_soon(self._open, log, tasks, is_open)
-            with anyio.move_on_after(OPENS_WITHIN_S):
-                await is_open.wait()
+            self._open(log, tasks)
             await send({"type": "lifespan.startup.complete"})
             await receive()
             tasks.cancel_scope.cancel()
         await send({"type": "lifespan.shutdown.complete"})
 
-    async def _open(self, log: Client, tasks: TaskGroup, is_open: anyio.Event) -> None:
-        await wait_for_replicas(log)
+    def _open(self, log: Client, tasks: TaskGroup) -> None:
         shop = RetryingShop(log)
         service = Service(shop, Authenticator(shop, self._options.secret), self._options.provider)
         feed = Feed(shop, self._options.provider)
@@ -149,12 +138,6 @@ class Shopfront:
         trusted = os.environ.get("FORWARDED_ALLOW_IPS", "127.0.0.1")
         self._app = cast(ASGIApp, ProxyHeadersMiddleware(cast(Any, app), trusted))
         self._direct = direct(service)
-        is_open.set()
-
-
-async def not_open_yet(scope: Scope, receive: Receive, send: Send) -> None:
-    problem = Problem(503, "NotOpenYet", "The shop is not open yet, so nothing was done.", retry_after_s=RETRY_AFTER_S)
-    await error_response(problem, Request(scope))(scope, receive, send)
 
 
 def web_app(service: Service, feed: Feed, *, is_https: bool) -> Starlette:

@@ -31,7 +31,7 @@ MUTANTS = (
     _mutant(
         DECISION, "a refused copy takes over during a restart", "if earlier is Admission.REFUSE_COPY:", "if False:"
     ),
-    _mutant(DECISION, "a member that has moved counts as a known copy", "if was_member or", "if"),
+    _mutant(DECISION, "a member that has moved counts as a known copy", "if earlier is Admission.ACCEPT or", "if"),
     _mutant(DECISION, "one answer at its address stops a running node", "if occupant == previous:", "if True:"),
     _mutant(
         DECISION, "an outdated process stops a node that has moved", "    if occupant.is_abstaining:", "    if False:"

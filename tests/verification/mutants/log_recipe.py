@@ -27,7 +27,7 @@ MUTANTS = (
     _mutant(
         "a reader stays with a replica that applies nothing",
         "embedding/local_rows.py",
-        " and driver.now_s < self._overdue_at_s",
+        "driver.now_s < self._overdue_at_s and ",
         "",
         FETCHER_TESTS,
     ),

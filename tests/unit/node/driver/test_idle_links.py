@@ -126,7 +126,8 @@ async def accepted(listener: trio.SocketListener, member: Member) -> Link:
         link.close()
         return await accepted(listener, member)
     own = hello_of(member)
-    link.write(encode_frame(Kind.WELCOME, Welcome(own.cluster, own.node, own.incarnation, terms=own.terms)))
+    welcome = Welcome(own.cluster, own.node, own.incarnation, terms=own.terms, profile=own.profile)
+    link.write(encode_frame(Kind.WELCOME, welcome))
     return link
 
 

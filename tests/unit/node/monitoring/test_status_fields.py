@@ -1,7 +1,7 @@
 """A status value passes through ``ReplicaStatus``, ``NodeStatus`` and ``MemberReport``, and no step forgets it.
 
-Each step copies the fields one by one, and a forgotten field would silently keep its default. These tests find the
-fields that two classes share by name, give each one another value in turn, and expect that value in the next class.
+A field that a step forgets to copy would silently keep its default. These tests find the fields that two classes share
+by name, give each one another value in turn, and expect that value in the next class.
 """
 
 from __future__ import annotations
@@ -106,6 +106,6 @@ async def test_a_poll_reports_each_field_of_the_node_that_has_the_same_name() ->
             observation = await poll_cluster([node.address], timeout_s=DEADLINE_S)
             (member,) = observation.report.members
             reported[name] = getattr(member, name)
-            expected[name] = tuple(value) if isinstance(value, list) else value
+            expected[name] = value
     assert "is_left_behind" in expected
     assert reported == expected

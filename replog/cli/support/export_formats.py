@@ -13,10 +13,11 @@ from typing import Any, Final, Literal
 
 from replog.service.tools.json.csv_cells import Spelling, spelled
 from replog.service.tools.json.json_form import dumps
+from replog.spreadsheet_cells import FORMULA_START
 
 Format = Literal["jsonl", "csv"]
 
-_FORMULA: Final = re.compile("'*(?:[\t\r\n]|\\s*[=+\\-@\uff1d\uff0b\uff0d\uff20])")
+_FORMULA: Final = re.compile(rf"'*(?:[\t\r\n]|\s*{FORMULA_START.pattern})")
 """Starts text that a spreadsheet would run (CSV injection), or that looks as if it had been escaped."""
 _NUMBER: Final = re.compile(r"-(?:[0-9]+\.?[0-9]*(?:[Ee][+-]?[0-9]+)?|Infinity)")
 _NEEDS_QUOTES: Final = re.compile(r'[",;\s]|^$')

@@ -2,8 +2,6 @@
 
 An application works with keys and rows, and ``Table`` and ``Index`` offer it nothing else. Those three work with the
 stored bytes. A *stored key* is the table's prefix, followed by the row's *encoded key*.
-
-The functions are bound methods. A wrapper would change the depth at which an ``up`` gets a ``RecursionError``.
 """
 
 from __future__ import annotations

@@ -84,8 +84,6 @@ class HostOptions:
     """The probability that a query finds its time used up at a read, so that it is interrupted or suspended."""
     step_max: int = 1
     """The most commands that the applier runs in one call, between two deadline checks."""
-    may_join_runs: bool = False
-    """Whether a replica that takes the fast path also forms runs from the submissions of several clients."""
     submit_s: float = 0.0
     """The time that handling one submission adds to a driver turn."""
     hear_s: float = 0.0

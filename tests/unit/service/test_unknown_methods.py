@@ -4,8 +4,7 @@ import pytest
 
 import replog
 from replog.recipes import Queue
-
-from .cluster_versions import unfinalized
+from replog.testing import Sandbox
 
 
 class Mailer(replog.Service):
@@ -23,11 +22,9 @@ class Other(replog.Service):
     def read(self) -> None: ...
 
 
-@pytest.mark.parametrize(
-    ("cluster_version", "method", "has_private"),
-    [(12, Other.write, True), (12, Other.read, False), (13, Other.write, False)],
-)
-def test_only_a_command_below_cluster_version_13_lists_private_methods(cluster_version, method, has_private):
+@pytest.mark.parametrize("method", [Other.write, Other.read])
+def test_the_error_lists_no_private_method(method):
     with pytest.raises(replog.CommandFailed, match="it has") as raised:
-        unfinalized(Mailer(), cluster_version).call(method)
-    assert ("_sweep" in str(raised.value), "mails._" in str(raised.value)) == (has_private, has_private)
+        Sandbox(Mailer()).call(method)
+    assert "_sweep" not in str(raised.value)
+    assert "mails._" not in str(raised.value)

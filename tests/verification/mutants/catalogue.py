@@ -21,7 +21,6 @@ from . import (
     idempotency,
     imports,
     job_batches,
-    joined_runs,
     journal,
     json_form,
     leases,
@@ -74,6 +73,5 @@ CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "commands": commands.MUTANTS,
     "timers": timers.MUTANTS,
     "gateway": gateway.MUTANTS,
-    "joined_runs": joined_runs.MUTANTS,
 }
 MUTANTS = tuple(mutant for mutants in CATALOGUE.values() for mutant in mutants)

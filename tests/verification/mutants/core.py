@@ -1002,10 +1002,10 @@ MUTANTS = (
         0,
         (
             Change(
-                "apply/applier.py",
-                "                        yield True\n                    elif",
-                "                        yield True\n"
-                "                        run.replies, run.failed, run.weight = [], [], 0\n                    elif",
+                "apply/sessions/submission_runner.py",
+                "                yield True\n            elif",
+                "                yield True\n"
+                "                run.replies, run.failed, run.weight = [], [], 0\n            elif",
             ),
         ),
     ),
@@ -1466,9 +1466,9 @@ MUTANTS = (
         0,
         (
             Change(
-                "apply/applier.py",
-                "run, time_ms)\n                    payloads = payloads[ran:]",
-                "run, session.last_time_ms)\n                    payloads = payloads[ran:]",
+                "apply/sessions/submission_runner.py",
+                "run, time_ms)\n            payloads = payloads[ran:]",
+                "run, session.last_time_ms)\n            payloads = payloads[ran:]",
             ),
         ),
     ),

@@ -21,7 +21,7 @@ import attrs
 import trio
 
 from replog import ReplogError
-from replog.cli_kit import note
+from replog.cli_kit import print_note
 
 from .child_process import family_cpu_s
 from .cluster_files import copy_cluster, sync_and_warm
@@ -299,4 +299,4 @@ class _Run:
 
     def _record_failure(self, title: str, instance: int, error: ReplogError) -> None:
         self.failures.append(f"{title}, instance {instance + 1}: {error}")
-        note(f"failed: {self.failures[-1]}")
+        print_note(f"failed: {self.failures[-1]}")

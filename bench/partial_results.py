@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence, Sized
 from contextlib import contextmanager
 
 from replog import ReplogError
-from replog.cli_kit import ExitCode, note
+from replog.cli_kit import ExitCode, print_note
 
 from .errors import ChildFailed
 
@@ -31,7 +31,7 @@ def keep_partial_results(found: Sized, failures: list[str]) -> Iterator[None]:
             failures.append(f"failed, so the remaining measurements were skipped: {error}")
         else:
             raise
-        note(failures[-1])
+        print_note(failures[-1])
 
 
 def treat_sigterm_as_interrupt() -> None:

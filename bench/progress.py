@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from replog.cli_kit import note, stderr_console
+from replog.cli_kit import print_note, stderr_console
 
 Step = Callable[[str], None]
 """A progress callback, called with a description before each measurement starts."""
@@ -33,4 +33,4 @@ def progress(title: str, steps: int) -> Iterator[Step]:
 
 def _lines(title: str, steps: int) -> Step:
     numbers = iter(range(1, steps + 1))
-    return lambda text: note(f"{title} {next(numbers, steps)}/{steps}: {text}")
+    return lambda text: print_note(f"{title} {next(numbers, steps)}/{steps}: {text}")

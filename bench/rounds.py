@@ -9,7 +9,7 @@ from pathlib import Path
 import attrs
 
 from replog import ReplogError
-from replog.cli_kit import note
+from replog.cli_kit import print_note
 
 from .cluster_pool import ClusterPool, Setup, open_cluster_pool
 from .errors import ChildFailed
@@ -113,7 +113,7 @@ async def _measure_some(
 
 def _note_failure(text: str, failures: list[str]) -> None:
     failures.append(text)
-    note(f"failed: {text}")
+    print_note(f"failed: {text}")
 
 
 def _checked(measurement: Measurement) -> Measurement:

@@ -29,7 +29,7 @@ from bench.report.result_file import result_file
 from bench.report.tables import print_facts
 from bench.run_options import Count, Names, RunOptions, check_names, with_own_defaults
 from bench.scenarios.lived_in_shop import PASSWORD, SHOP_MACHINE, lived_in_shop
-from replog.cli_kit import note
+from replog.cli_kit import print_note
 from replog.ports import free_ports
 from shop_sm import ShopClient
 from shop_sm.commands import PlaceOrder, Wanted
@@ -150,7 +150,7 @@ class _OpenShop:
 
     async def measure(self, name: str, task: Callable[[], Awaitable[_Fact]]) -> None:
         """Run a task beside a steady rate of orders. The task's own facts replace the measured ones."""
-        note(f"measuring {name}")
+        print_note(f"measuring {name}")
         sales = BackgroundCalls(lambda _number: self.sell())
         ballot = await self._ballot()
         async with trio.open_nursery() as calls, trio.open_nursery() as load:
@@ -186,7 +186,7 @@ class _OpenShop:
 
         The first order is sent as soon as the nodes answer again, so its time includes the election.
         """
-        note(f"placing {overdue:,} orders that become overdue")
+        print_note(f"placing {overdue:,} orders that become overdue")
         began_s = time.time()
         await self._place(overdue // 20, began_s + 86_400)
         sampled_s = time.time()

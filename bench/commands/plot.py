@@ -7,7 +7,7 @@ from pathlib import Path
 from bench.errors import BenchError
 from bench.report.result_file import latest_results, read_result
 from bench.run_options import DEFAULT_RESULTS
-from replog.cli_kit import note, print_json, print_line
+from replog.cli_kit import print_json, print_line, print_note
 
 _DRAWN = ("compare", "failover", "scale", "recovery", "latency", "throughput", "steady")
 
@@ -51,7 +51,7 @@ def plot(
         raise BenchError(f"nothing to draw in {place}; first run one of these benchmarks: {', '.join(_DRAWN)}.")
     for name in _DRAWN:
         if name not in {content["command"] for content in contents}:
-            note(f"no result of `{name}`, so its charts are skipped")
+            print_note(f"no result of `{name}`, so its charts are skipped")
     if json:
         print_json({"figures": [str(path) for path in paths]})
     else:

@@ -13,7 +13,7 @@ from bench.errors import ChildFailed
 from bench.peers.compared_systems import ALL_PEERS
 from bench.peers.local_install import is_installed
 from bench.run_options import Names, RunOptions
-from replog.cli_kit import ExitCode, note
+from replog.cli_kit import ExitCode, print_note
 
 from .codec import codec
 from .compare_systems import COMPARE_OPTIONS, compare
@@ -63,7 +63,7 @@ def everything(
     codes = []
     measurements = _smoke(peers, options) if smoke else _usual(peers, options)
     for number, (name, measure) in enumerate(measurements.items(), start=1):
-        note((f"{number} of {len(measurements)}: {name}", "bold"))
+        print_note((f"{number} of {len(measurements)}: {name}", "bold"))
         codes.append(measure())
         if codes[-1] == ExitCode.INTERRUPTED:
             return codes[-1]
@@ -135,6 +135,6 @@ def _if_installed(program: str, peers: Names) -> Names:
 def _network(peers: Names, options: RunOptions, *, smoke: bool) -> int:
     peers = _if_installed("etcd", peers)
     if reason := missing_regions(has_etcd="etcd" in peers):
-        note(f"skipped: {reason}")
+        print_note(f"skipped: {reason}")
         return 0
     return network(peers=peers, smoke=smoke, options=attrs.evolve(options, seconds=NETWORK_OPTIONS.seconds))

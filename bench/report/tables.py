@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from bench.load.window_results import Series
-from replog.cli_kit import new_table, note, print_json, print_table
+from replog.cli_kit import new_table, print_json, print_note, print_table
 
 from .result_file import finite
 
@@ -79,7 +79,7 @@ def print_series(
         print_table(series_table(series, columns, title=title))
     for each in series:
         if each.is_client_bound:
-            note(
+            print_note(
                 f"client-bound: {each.label or each.system} at {each.plan.outstanding} outstanding used all of the "
                 "load generator's one core; the system may be faster than this."
             )

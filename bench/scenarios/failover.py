@@ -25,7 +25,7 @@ from bench.partial_results import keep_partial_results
 from bench.progress import Step
 from bench.systems import LOOPBACK, Cluster, System
 from replog import ReplogError
-from replog.cli_kit import note
+from replog.cli_kit import print_note
 
 FaultKind = Literal["kill", "stop", "partition"]
 FAULT_KINDS: tuple[FaultKind, ...] = get_args(FaultKind)
@@ -191,7 +191,7 @@ async def run_failover_trials(
                 strikes.append(await _trial_with_retry(system, kind, plan, trial_dir, where))
             except ReplogError as error:
                 failures.append(f"{title}: {error}")
-                note(f"failed: {failures[-1]}")
+                print_note(f"failed: {failures[-1]}")
     return strikes, failures
 
 
@@ -202,7 +202,7 @@ async def _trial_with_retry(
     try:
         return await strike(system, kind, plan, _made(trial_dir), network=network)
     except ChildFailed as error:
-        note(f"retrying: {system.name}, {FAULT_TITLES[kind]}: {error}")
+        print_note(f"retrying: {system.name}, {FAULT_TITLES[kind]}: {error}")
     return await strike(system, kind, plan, _made(trial_dir.with_name(f"{trial_dir.name}-again")), network=network)
 
 

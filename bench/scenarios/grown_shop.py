@@ -16,7 +16,7 @@ from bench.errors import BenchError
 from bench.load.plan import GROWN_WORK, LoadPlan
 from bench.load.workloads import CUSTOMERS, YEAR_MS, customer_id, grown_customers, state_machine_for
 from bench.node_exits import checked_cluster
-from replog.cli_kit import note
+from replog.cli_kit import print_note
 from shop_sm.commands import Batch, PlaceOrder, RegisterCustomer, SingleCommand, Wanted, encode_command
 from shop_sm.limits import BATCH_COMMANDS_MAX
 
@@ -37,7 +37,7 @@ def grown_shop(parent: Path, orders: int) -> Path:
     """
     shop = parent / f"grown-shop-{orders}"
     if not shop.exists():
-        note(f"filling a shop with {orders:,} orders")
+        print_note(f"filling a shop with {orders:,} orders")
         try:
             parent.mkdir(parents=True, exist_ok=True)
             with tempfile.TemporaryDirectory(dir=parent) as unfinished:

@@ -13,7 +13,7 @@ from bench.child_process import run_replog
 from bench.errors import BenchError
 from bench.load.shop_history import history
 from bench.node_exits import checked_cluster
-from replog.cli_kit import note
+from replog.cli_kit import print_note
 from replog.state_machine import version_range
 from shop_sm import Shop
 from shop_sm.commands import encode_command
@@ -30,7 +30,7 @@ def lived_in_shop(parent: Path, orders: int, unpaid_percent: int = 10) -> Path:
     """Return the directory of a stopped cluster of three nodes. Fill it, unless ``parent`` has it already."""
     shop = parent / f"lived-in-shop-v{version_range(Shop())[1]}-{orders}-{unpaid_percent}"
     if not shop.exists():
-        note(f"filling a shop with {orders:,} orders, of which {unpaid_percent}% are unpaid")
+        print_note(f"filling a shop with {orders:,} orders, of which {unpaid_percent}% are unpaid")
         try:
             parent.mkdir(parents=True, exist_ok=True)
             with tempfile.TemporaryDirectory(dir=parent) as unfinished:

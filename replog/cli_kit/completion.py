@@ -7,7 +7,7 @@ from typing import Literal
 
 import cyclopts
 
-from .printing import note, to_stdout
+from .printing import print_note, to_stdout
 
 Shell = Literal["bash", "zsh", "fish"]
 
@@ -28,9 +28,9 @@ def print_completion(app: cyclopts.App, shell: Shell) -> None:
         sys.stdout.write(f"{script}\n{_zsh_footer(name)}\n" if shell == "zsh" else f"{script}\n")
     folder = _DIRECTORIES[shell]
     file = _FILES[shell].format(name)
-    note(("next:", "bold"), f"  mkdir -p {folder}; {name} completion {shell} > {folder}/{file}")
+    print_note(("next:", "bold"), f"  mkdir -p {folder}; {name} completion {shell} > {folder}/{file}")
     if shell == "zsh":
-        note(("next:", "bold"), f"  {_ZSH_SETUP}")
+        print_note(("next:", "bold"), f"  {_ZSH_SETUP}")
 
 
 def _zsh_footer(name: str) -> str:

@@ -19,10 +19,10 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import TYPE_CHECKING
 
-from replog.command_start import end_at_once
+from replog.command_start import exit_on_signal
 from replog.process.operating_system import SIGHUP, block_signals, register_at_fork
 
-from .printing import flush_or_discard, note
+from .printing import flush_or_discard, print_note
 
 if TYPE_CHECKING:
     import trio
@@ -82,7 +82,7 @@ def cleaning_up_on_termination() -> Iterator[None]:
             _, first_received_s = received[0]
             is_forced = time.monotonic() - first_received_s >= DEBOUNCE_S
         if is_forced or os.getpid() != pid:
-            end_at_once(number)
+            exit_on_signal(number)
         if not received:
             received.append((number, time.monotonic()))
             interrupt = signal.getsignal(signal.SIGINT)  # trio's handler defers the exception to a safe point
@@ -97,9 +97,9 @@ def cleaning_up_on_termination() -> Iterator[None]:
             yield
     finally:
         if received:
-            note(("stopped:", "bold red"), f" interrupted by {signal.Signals(received[0][0]).name}")
+            print_note(("stopped:", "bold red"), f" interrupted by {signal.Signals(received[0][0]).name}")
             flush_or_discard()
-            end_at_once(received[0][0])
+            exit_on_signal(received[0][0])
         for number, handler in before.items():
             signal.signal(number, handler)
 

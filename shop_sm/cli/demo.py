@@ -24,8 +24,8 @@ from replog.cli_kit import (
     ExitCode,
     WholeNumber,
     new_table,
-    note,
     print_json,
+    print_note,
     print_table,
     print_text,
     stderr_console,
@@ -214,7 +214,7 @@ class Demo:
 
         async with local_cluster(replicas=REPLICAS, state_machine=_STATE_MACHINE, data_dir=data_dir) as cluster:
             self._leader = await cluster.leader()
-            note(f"{REPLICAS} replicas at {', '.join(cluster.endpoints)}; {self._leader} leads")
+            print_note(f"{REPLICAS} replicas at {', '.join(cluster.endpoints)}; {self._leader} leads")
             begun_s = trio.current_time()
             async with cluster.client(name="shop demo") as client, trio.open_nursery() as nursery:
                 log = PacedLog(client)
@@ -292,9 +292,11 @@ class Demo:
         await trio.sleep(DOWN_S)
         gap_ms = round(self._worst_gap_s * 1000, 1)
         self._gaps_ms.append(gap_ms)
-        note(f"killed {killed} at order {done_before:,}: {self._leader} took over, {gap_ms:.0f} ms without an answer")
+        print_note(
+            f"killed {killed} at order {done_before:,}: {self._leader} took over, {gap_ms:.0f} ms without an answer"
+        )
         await cluster.start(killed)
-        note(f"restarted {killed} from its data directory")
+        print_note(f"restarted {killed} from its data directory")
 
     def _end_hold(self, log: PacedLog) -> None:
         """Resume the load, and exclude the deliberate pause from the measured gap and rate."""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated
 import attrs
 from cyclopts import Parameter
 
-from replog.cli_kit import WholeNumber, note, print_text, stderr_console, stopped_by_signals, typed
+from replog.cli_kit import WholeNumber, print_note, print_text, shell_command, stderr_console, stopped_by_signals
 from replog.errors import ConfigError, ReplogError, Unavailable
 
 from .serve import new_secret_file
@@ -79,7 +79,7 @@ class _Plan:
 async def _dev(plan: _Plan) -> None:
     from replog import local_cluster
 
-    note(f"starting {plan.replicas} replicas and {plan.web} web processes ...")
+    print_note(f"starting {plan.replicas} replicas and {plan.web} web processes ...")
     with stopped_by_signals():
         async with local_cluster(
             replicas=plan.replicas, state_machine="shop_sm:Shop", data_dir=plan.data_dir, tls=plan.is_secured
@@ -148,7 +148,9 @@ class _Shop:
         print_text(("Leaf & Clay", "bold"), f" is open at http://127.0.0.1:{self._plan.port}/")
         print_text(f"the back office is at /desk; log in as {MERCHANT} with the password {PASSWORD}")
         print_text("the replicas, in another terminal:")
-        print_text((typed("export", **{name: text for name, text in self._cluster.variables.items() if text}), "cyan"))
+        print_text(
+            (shell_command("export", **{name: text for name, text in self._cluster.variables.items() if text}), "cyan")
+        )
         print_text(("replog top", "cyan"))
         print_text("kill any of these while you shop; each is started again. Stop: Ctrl-C")
         console = stderr_console()

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from replog.cli_kit import ExitCode, done, new_table, note, print_json, print_table, print_text
+from replog.cli_kit import ExitCode, new_table, print_json, print_note, print_table, print_text, reporting_result
 from shop_sm.answers import DayTotals, OrderAnswer, ProductAnswer, TermsAnswer
 from shop_sm.model.money import format_money, format_percent
 from shop_sm.order_status import Status
@@ -55,11 +55,11 @@ def extra_fields(value: msgspec.Struct) -> dict[str, Any]:
 def present(value: msgspec.Struct, sentence: str, *, is_refused: bool, as_json: bool) -> int:
     """Print a result or query answer as ``sentence`` or as JSON, and return the exit code."""
     what = "the command was refused and changed nothing" if is_refused else "the command was applied"
-    with done(what) if isinstance(value, SingleResult) else nullcontext():
+    with reporting_result(what) if isinstance(value, SingleResult) else nullcontext():
         if as_json:
             print_json({"result": type(value).__name__, **fields_of(value)})
         elif is_refused:
-            note(f"refused: {value}")
+            print_note(f"refused: {value}")
         else:
             print_text(sentence)
     return ExitCode.REFUSED if is_refused else ExitCode.OK
@@ -74,7 +74,7 @@ def present_list(
     else:
         print_table(table)
         if is_more:
-            note(f"there are more: {go_on or 'raise --limit'}")
+            print_note(f"there are more: {go_on or 'raise --limit'}")
     return ExitCode.OK
 
 

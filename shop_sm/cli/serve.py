@@ -9,7 +9,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, note, read_text
+from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, print_note, read_text
 from replog.errors import ConfigError
 
 SECRET_CHARS_MIN = 32
@@ -49,7 +49,7 @@ def serve(
     listener = listening(host, port, is_shared=shared_port)
     if not shared_port:  # on a shared port, the other processes take the connections until this one is ready
         listener.listen()
-    note(f"the shop is at http://{host}:{listener.getsockname()[1]}/, its API at /api/openapi.json")
+    print_note(f"the shop is at http://{host}:{listener.getsockname()[1]}/, its API at /api/openapi.json")
     serve_forever(options, listener)
 
 

@@ -10,7 +10,7 @@ from typing import Annotated
 import anyio
 from cyclopts import Parameter
 
-from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, note, print_line
+from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, print_line, print_note
 from replog.errors import ConfigError, Refused
 
 from .serve import read_secret
@@ -74,7 +74,7 @@ def webhooks(
                     raise Refused(f"{url} did not accept every event; fix the receiver and run this command again")
                 return
             sender.begin()
-            note(f"events go to {url}; the delivery position is stored in {state}")
+            print_note(f"events go to {url}; the delivery position is stored in {state}")
             await sender.deliver_forever(watch_events(log))
 
     anyio.run(run, backend="trio")

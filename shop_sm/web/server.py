@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import uvicorn
 
-from replog.cli_kit import settle_in, write_no_core_dumps
+from replog.cli_kit import disable_core_dumps, tune_gc
 from replog.errors import ConfigError
 from replog.gateway import LimitedProtocol as BaseProtocol
 
@@ -106,7 +106,7 @@ def raise_open_files_limit(wanted: int) -> None:
 
 def serve_forever(options: WebOptions, listener: socket.socket) -> None:
     """Serve until a signal arrives, then finish the requests in flight."""
-    write_no_core_dumps()
+    disable_core_dumps()
     raise_open_files_limit(2 * CONNECTIONS_MAX)
     config = uvicorn.Config(
         Shopfront(options),
@@ -121,5 +121,5 @@ def serve_forever(options: WebOptions, listener: socket.socket) -> None:
         limit_concurrency=CONNECTIONS_MAX,
         timeout_graceful_shutdown=5,
     )
-    settle_in()
+    tune_gc()
     uvicorn.Server(config).run(sockets=[listener])

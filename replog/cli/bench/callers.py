@@ -17,7 +17,7 @@ from replog.cli.support import payloads
 from replog.cli.support.machine_loader import find_modules_here
 from replog.cli.support.service_calls import ServiceCalls
 from replog.cli_kit.exit_codes import ExitCode
-from replog.cli_kit.printing import note
+from replog.cli_kit.printing import print_note
 from replog.client import Client, Consistency
 from replog.errors import ConfigError, ReplogError
 from replog.service.calls.methods import is_rejection
@@ -69,7 +69,7 @@ async def typed_caller(sender: Sender, method: str, arguments: Mapping[str, Temp
     needs_node = bool(varying) and await service.may_have_validator(method, varying)
     encode = None if needs_node else request_encoder(examples, [request for _, request in encoded])
     if encode is None:
-        note("only a node can encode these arguments, so the figures include one more query for each call")
+        print_note("only a node can encode these arguments, so the figures include one more query for each call")
 
     async def call() -> tuple[int, str]:
         given = _filled(arguments, next(numbers))

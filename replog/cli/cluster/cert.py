@@ -13,7 +13,15 @@ from cyclopts import Parameter
 
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson, Endpoints, WholeNumber
-from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text, typed
+from replog.cli_kit.printing import (
+    new_table,
+    print_json,
+    print_note,
+    print_table,
+    print_text,
+    reporting_result,
+    shell_command,
+)
 from replog.errors import ConfigError, ReplogError
 from replog.joining import load_authority_class
 from replog.net.tls.certificate import ChainLink
@@ -61,22 +69,22 @@ def ca(
     kind = load_authority_class()
     if cluster:
         authority = kind.found(directory, cluster, days=days)
-        step = typed("replog", "cert", "node", directory, "n1", "n2", "n3")
+        step = shell_command("replog", "cert", "node", directory, "n1", "n2", "n3")
     else:
         authority = kind(directory)
         if replace:
             authority.begin_replacement(days=days)
-            renewing = typed("replog", "cert", "renew", directory)
+            renewing = shell_command("replog", "cert", "renew", directory)
             step = f"copy {FOLDER_FILES['ca']} to every node and client; then {renewing}"
         else:
             authority.retire()
             step = f"copy {FOLDER_FILES['ca']} to every node and client; the old CA is then no longer trusted"
-    with done():
+    with reporting_result():
         if json:
             print_json({"directory": str(directory), "cluster": authority.cluster})
         else:
             print_text(f"certificate authority of {authority.cluster} in {directory}")
-            note(("next:", "bold"), f"  {step}")
+            print_note(("next:", "bold"), f"  {step}")
 
 
 def node(
@@ -266,7 +274,7 @@ def _print(directory: Path, rows: Sequence[_Row], *, is_json: bool, remarks: Seq
         )
     print_table(table)
     for remark in remarks:
-        note(("problem:", "bold red"), f" {remark}")
+        print_note(("problem:", "bold red"), f" {remark}")
 
 
 def _compare_with_members(rows: Sequence[_Row], endpoints: Sequence[str], *, is_whole: bool) -> list[str]:
@@ -314,32 +322,36 @@ def _issue(
     authority = load_authority_class()(directory)
     made = [(kind, name, authority.issue(kind, name, days=days)) for kind, name in wanted]
     left = _days_until(authority.valid_until)
-    with done():
+    with reporting_result():
         if left < days:
-            step = typed("replog", "cert", "ca", directory, "--replace")
-            note(("warning:", "bold yellow"), f" the CA expires in {left} days, and so do these; next: {step}")
+            step = shell_command("replog", "cert", "ca", directory, "--replace")
+            print_note(("warning:", "bold yellow"), f" the CA expires in {left} days, and so do these; next: {step}")
         if is_json:
             print_json({"certificates": [{"name": name, "role": kind, "folder": str(at)} for kind, name, at in made]})
             return
         for kind, name, folder in made:
             print_text(f"{kind} {name}: {folder}")
         if is_renewal:
-            note(("next:", "bold"), "  copy the directories to their hosts; nodes reload them every 30 s, or on SIGHUP")
+            print_note(
+                ("next:", "bold"), "  copy the directories to their hosts; nodes reload them every 30 s, or on SIGHUP"
+            )
         else:
             _print_usage_hint(made[0][0], made[0][2])
 
 
 def _print_usage_hint(kind: str, folder: Path) -> None:
     if kind == "client":
-        note(
+        print_note(
             ("next:", "bold"),
-            f"  {typed('export', **{FOLDER_VARIABLE: folder})}   or connect(..., tls={str(folder)!r})",
+            f"  {shell_command('export', **{FOLDER_VARIABLE: folder})}   or connect(..., tls={str(folder)!r})",
         )
         return
-    note(("next:", "bold"), f"  copy {folder} to the machine of {folder.name}, and name its files in replica.toml:")
-    note("  [tls]")
+    print_note(
+        ("next:", "bold"), f"  copy {folder} to the machine of {folder.name}, and name its files in replica.toml:"
+    )
+    print_note("  [tls]")
     for key, file in FOLDER_FILES.items():
-        note(f"  {key} = {dumps(f'{folder.name}/{file}')}")
+        print_note(f"  {key} = {dumps(f'{folder.name}/{file}')}")
 
 
 def _check_days(days: int) -> None:

@@ -11,7 +11,7 @@ from cyclopts import Parameter
 from replog.cli_kit.console import shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.cli_kit.printing import note, print_json, print_text, warn
+from replog.cli_kit.printing import print_json, print_note, print_text, warn
 from replog.errors import ConfigError, Refused
 
 if TYPE_CHECKING:
@@ -155,4 +155,4 @@ def _print_result(result: CompactionResult) -> None:
             f"log {format_bytes(result.log_bytes_before)} -> {format_bytes(result.log_bytes)}"
         )
     for problem in result.problems:
-        note(("error:", "bold red"), f" {result.node}: {shown(problem)}")
+        print_note(("error:", "bold red"), f" {result.node}: {shown(problem)}")

@@ -40,7 +40,7 @@ def bundle(
 
     import trio
 
-    from replog.cli_kit.printing import note, print_json, print_line
+    from replog.cli_kit.printing import print_json, print_line, print_note
 
     now = datetime.now(UTC)
     path = file or Path(f"replog-debug-{now:%Y%m%d-%H%M%S}.json.gz")
@@ -60,7 +60,7 @@ def bundle(
         return
     print_line(str(path))
     if silent:
-        note(f"without {', '.join(silent)}, which did not answer.")
+        print_note(f"without {', '.join(silent)}, which did not answer.")
 
 
 async def _gather(endpoints: tuple[str, ...], timeout_s: float) -> tuple[ClusterObservation, dict[str, Any]]:

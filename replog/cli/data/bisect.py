@@ -23,7 +23,7 @@ from replog.cli.support.replay_view import (
 )
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson, WholeNumber
-from replog.cli_kit.printing import note, print_json, print_line
+from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError, Refused
 from replog.paxos.ballot import Slot
@@ -117,7 +117,7 @@ def _fields(culprit: Culprit, values: StoredValues) -> dict[str, Any]:
 def _print(found: dict[str, Any] | None, checked: list[str], last: Slot) -> None:
     if found is None:
         print_line(f"HOLDS: no invariant fails after slot {last:,}; checked {', '.join(checked)}")
-        note(("next:", "bold"), "  if the data was repaired meanwhile, name a slot before the repair with --bad")
+        print_note(("next:", "bold"), "  if the data was repaired meanwhile, name a slot before the repair with --bad")
         return
     outcome = "raises an exception" if found["has_raised"] else "fails"
     print_line(f"FOUND: {found['invariant']} holds before this {found['kind']}, and {outcome} after it")
@@ -128,8 +128,10 @@ def _print(found: dict[str, Any] | None, checked: list[str], last: Slot) -> None
     for message in found["violations"][:_SHOWN_MAX]:
         print_line(f"violation    {message}")
     if max(len(found["rows"]), len(found["violations"])) > _SHOWN_MAX:
-        note(f"rows: {len(found['rows']):,}, violations: {len(found['violations']):,}; --json lists them all.")
+        print_note(f"rows: {len(found['rows']):,}, violations: {len(found['violations']):,}; --json lists them all.")
     if found["has_raised"]:
-        note(f"warning: if the exception is a mistake in the invariant, this {found['kind']} is not the cause.")
+        print_note(f"warning: if the exception is a mistake in the invariant, this {found['kind']} is not the cause.")
     if found["other_invariants"]:
-        note(f"{', '.join(found['other_invariants'])} also fail after slot {last:,}; choose one with --invariant.")
+        print_note(
+            f"{', '.join(found['other_invariants'])} also fail after slot {last:,}; choose one with --invariant."
+        )

@@ -22,7 +22,7 @@ from replog.cli.support.replay_view import (
 from replog.cli.support.row_view import json_text
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson
-from replog.cli_kit.printing import note, print_json, print_line
+from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.cli_kit.signals import cleaning_up_on_termination
 
 
@@ -85,5 +85,5 @@ def history(
             )
         warn_of_missing_end(span)
         if count < len(journal):
-            note("warning: the replay writes the row in the slots that are left out.")
+            print_note("warning: the replay writes the row in the slots that are left out.")
     return ExitCode.REFUSED if span.gap or count < len(journal) else ExitCode.OK

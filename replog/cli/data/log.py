@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 from cyclopts import Parameter
 
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, WholeNumber
-from replog.cli_kit.printing import note
+from replog.cli_kit.printing import print_note
 from replog.errors import Compacted, ConfigError, Unavailable
 
 if TYPE_CHECKING:
@@ -106,7 +106,7 @@ async def _tail(
     acknowledged = await ask_acknowledged(endpoints, report.cluster_id) if report.leader else None
     first, last = bounds(report, from_slot, lines, acknowledged=acknowledged or 0)
     if acknowledged is None and not is_endless:
-        note("there is no leader, so the newest slots may be missing")
+        print_note("there is no leader, so the newest slots may be missing")
     if first > last and not is_endless and method is None:
         return
     async with connect(endpoints, name="replog log tail") as client:
@@ -118,7 +118,7 @@ async def _tail(
             wants_past_calls = bool(lines or from_slot)
             if not matches and wants_past_calls:
                 _check_method(method, await converter.method_names())
-                note(f"no call of {method} is in the slots {oldest:,} to {last:,}")
+                print_note(f"no call of {method} is in the slots {oldest:,} to {last:,}")
             if not (matches or is_endless):
                 return
             first = from_slot or min(matches, default=last + 1)
@@ -134,7 +134,7 @@ async def _print_slots(
     from replog.client.log_subscription import through_outages
 
     async with aclosing(client.follow(first)) as log:
-        entries = through_outages(log, note) if last is None else log
+        entries = through_outages(log, print_note) if last is None else log
         async for entry in entries:
             calls = _calls(entry.value, method)
             if calls or method is None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.cli_kit.printing import new_table, note, print_json, print_table
+from replog.cli_kit.printing import new_table, print_json, print_note, print_table
 
 
 def list_logs(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False) -> None:
@@ -29,7 +29,7 @@ async def _list(endpoints: tuple[str, ...], timeout_s: float, is_json: bool) -> 
     if is_json:
         print_json({"logs": logs})
     elif not logs:
-        note("the state machine has no Log; `replog log tail` prints the cluster's own log of commands")
+        print_note("the state machine has no Log; `replog log tail` prints the cluster's own log of commands")
     else:
         numeric = ("RECORDS", "FIRST", "LAST", "CHECKPOINT", "CHECKPOINT BYTES")
         table = new_table("LOG", *numeric, right=numeric, whole=["LOG"])

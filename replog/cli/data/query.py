@@ -74,12 +74,12 @@ class _Printer:
             print_line(shown(reply, is_hex=self.is_hex))
 
     def print_failed(self, error: CommandFailed) -> None:
-        from replog.cli_kit.printing import note, print_json
+        from replog.cli_kit.printing import print_json, print_note
 
         self.failed_count += 1
         if self._is_json:
             print_json({"failed": error.text}, is_line=True)
-        note(("failed:", "bold red"), f" line {self.count}: {error.text}")
+        print_note(("failed:", "bold red"), f" line {self.count}: {error.text}")
 
 
 async def _query(

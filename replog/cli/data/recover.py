@@ -10,7 +10,16 @@ from cyclopts import Parameter
 from replog.cli.node.init import keep_addresses
 from replog.cli.support.machine_loader import machine_maker, print_replayed
 from replog.cli_kit.options import AsJson
-from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text, typed, warn
+from replog.cli_kit.printing import (
+    new_table,
+    print_json,
+    print_note,
+    print_table,
+    print_text,
+    reporting_result,
+    shell_command,
+    warn,
+)
 from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
@@ -60,16 +69,18 @@ def survey(
 
     from replog.backup.disaster_recovery import make_plan, write_plan
 
-    made = make_plan([directory, *directories], backup=backup, tell=note)
+    made = make_plan([directory, *directories], backup=backup, tell=print_note)
     write_plan(plan, made)
     if json:
         print_json(msgspec.structs.asdict(made))
         return
     _print_plan(made)
     if made.through:
-        command = typed("replog", "recover", "apply", plan, "NEW_DIRECTORY", "--config", "replica.toml")
-        note(("next:", "bold"), f"  read {plan}, then: {command}")
-        note("without a configuration file, set REPLOG_STATE_MACHINE, and REPLOG_DATA_DIR to a surviving directory")
+        command = shell_command("replog", "recover", "apply", plan, "NEW_DIRECTORY", "--config", "replica.toml")
+        print_note(("next:", "bold"), f"  read {plan}, then: {command}")
+        print_note(
+            "without a configuration file, set REPLOG_STATE_MACHINE, and REPLOG_DATA_DIR to a surviving directory"
+        )
 
 
 @cleaning_up_on_termination()
@@ -100,9 +111,11 @@ def apply(
     planned = read_plan(plan)
     (loaded, machine) = _load(config)
     warnings = list(planned.warnings)
-    identity, stood, replayed = recover(planned, directory, archive=archive, tell=note, warn=warnings.append, **machine)
+    identity, stood, replayed = recover(
+        planned, directory, archive=archive, tell=print_note, warn=warnings.append, **machine
+    )
     warn(*warnings)
-    with done("the directory was created"):
+    with reporting_result("the directory was created"):
         name = node_name(NodeId(identity.node))
         if address := loaded.members.get(identity.node):
             keep_addresses(directory, {identity.node: address})
@@ -126,11 +139,15 @@ def apply(
         print_text(f"cluster      {identity.cluster.hex()}, a new one: nodes and clients of the old one are refused")
         compared = ("--archive", archive) if archive else ()
         configured = ("--config", config) if config else ()
-        command = typed("replog", "recover", "verify", plan, directory, *configured, *compared)
-        note(("next:", "bold"), f"  {command}")
+        command = shell_command("replog", "recover", "verify", plan, directory, *configured, *compared)
+        print_note(("next:", "bold"), f"  {command}")
         if address:
-            note(f"{name} keeps the address {address}; on another host, change it in the configuration or members.toml")
-        note(("then:", "bold"), f"  set data_dir to {directory}, start {name}, and let the others join (`replog join`)")
+            print_note(
+                f"{name} keeps the address {address}; on another host, change it in the configuration or members.toml"
+            )
+        print_note(
+            ("then:", "bold"), f"  set data_dir to {directory}, start {name}, and let the others join (`replog join`)"
+        )
 
 
 @cleaning_up_on_termination()
@@ -158,7 +175,9 @@ def verify(
     planned = read_plan(plan)
     (_, machine) = _load(config)
     warnings = list(planned.warnings)
-    stood, replayed = verify_recovered(planned, directory, archive=archive, tell=note, warn=warnings.append, **machine)
+    stood, replayed = verify_recovered(
+        planned, directory, archive=archive, tell=print_note, warn=warnings.append, **machine
+    )
     warn(*warnings)
     if json:
         verdict = {"is_right": True, "slot": stood.applied_through, "digest": stood.digest}

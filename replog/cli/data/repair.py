@@ -10,7 +10,7 @@ from cyclopts import Parameter
 from replog.cli.support import payloads
 from replog.cli.support.row_view import changed_text, json_text, row_fields, row_text
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.cli_kit.printing import done, print_json, print_line
+from replog.cli_kit.printing import print_json, print_line, reporting_result
 from replog.errors import ConfigError, OutcomeUnknown
 
 from .table import TableName
@@ -189,7 +189,7 @@ async def _submit(repairs: RepairClient, repair: Repair, options: _Options, read
 def _print_result(
     fields: dict[str, Any], lines: list[str], slot: int | None, options: _Options, advice: str = ""
 ) -> None:
-    with done("nothing was changed" if slot is None else "the repair was made"):
+    with reporting_result("nothing was changed" if slot is None else "the repair was made"):
         if options.is_json:
             print_json(fields | {"is_dry_run": slot is None, "slot": slot})
             return

@@ -114,12 +114,12 @@ class _Printer:
 
     def print(self, results: Sequence[object]) -> None:
         """Print the commands' ``results`` in order, stopping at the first None (a command whose outcome is unknown)."""
-        from replog.cli_kit.printing import done
+        from replog.cli_kit.printing import reporting_result
 
         for result in itertools.takewhile(lambda result: result is not None, results):
             self.count += 1
             is_failed = isinstance(result, CommandFailed)
-            with done("the command failed and changed nothing" if is_failed else "the command was applied"):
+            with reporting_result("the command failed and changed nothing" if is_failed else "the command was applied"):
                 if isinstance(result, CommandFailed):
                     self.failed_count += 1
                     self._print_failed(result)
@@ -137,8 +137,8 @@ class _Printer:
             print_line(shown(receipt.reply, is_hex=self.is_hex))
 
     def _print_failed(self, error: CommandFailed) -> None:
-        from replog.cli_kit.printing import note, print_json
+        from replog.cli_kit.printing import print_json, print_note
 
         if self._is_json:
             print_json({"slot": error.slot, "offset": error.offset, "failed": error.text}, is_line=True)
-        note(("failed:", "bold red"), f" line {self.count} (slot {error.slot}): {error.text}")
+        print_note(("failed:", "bold red"), f" line {self.count} (slot {error.slot}): {error.text}")

@@ -10,7 +10,7 @@ from cyclopts import Parameter
 from replog.cli.support.row_view import json_text, row_fields, row_text
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
-from replog.cli_kit.printing import new_table, note, print_json, print_line, print_table
+from replog.cli_kit.printing import new_table, print_json, print_line, print_note, print_table
 from replog.errors import Refused
 
 if TYPE_CHECKING:
@@ -182,4 +182,4 @@ def scan(
     if json:
         print_json({"table": table, "rows": list(map(row_fields, rows)), "next": cursor})
     elif cursor is not None:
-        note(f"there are more rows; raise --limit, or go on with --after {cursor}")
+        print_note(f"there are more rows; raise --limit, or go on with --after {cursor}")

@@ -39,7 +39,7 @@ def list_timers(
     """
     import trio
 
-    from replog.cli_kit.printing import note, print_json, print_line
+    from replog.cli_kit.printing import print_json, print_line, print_note
 
     failed_count, rows, pending_count, pending = trio.run(_fetch, endpoints, method, limit, after, timeout)
     if json:
@@ -56,7 +56,7 @@ def list_timers(
     for timer in pending.timers:
         print_line(timer_line(timer))
     if pending.next is not None:
-        note(f"there may be more; raise --limit, or go on with --after {pending.next}")
+        print_note(f"there may be more; raise --limit, or go on with --after {pending.next}")
     return ExitCode.OK
 
 

@@ -8,7 +8,7 @@ from cyclopts import Parameter
 
 from replog.cli.support import payloads
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.cli_kit.printing import note, print_json, print_line
+from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.errors import CommandFailed, ConfigError
 
 if TYPE_CHECKING:
@@ -71,7 +71,9 @@ async def _watch(
         tables = await _table_names(client) if is_name else []
         table = name if name in tables else None
         if table is None and {name + LOG_MARK, f"{name}._checkpoints.headers"} <= set(tables):
-            note(f"{name} is a log; `replog log tail {name} --follow` prints its records, also with --json or --after")
+            print_note(
+                f"{name} is a log; `replog log tail {name} --follow` prints its records, also with --json or --after"
+            )
             if not is_json and after is None:
                 await print_records(client, name, "start", None, is_endless=not is_once, is_json=False)
                 return
@@ -134,7 +136,7 @@ def _print_rows(batch: WatchBatch[bytes, bytes], changes: list[dict[str, Any]], 
         _print_json(batch, changes)
         return
     if batch.reset:
-        note(f"snapshot at slot {batch.slot:,}")
+        print_note(f"snapshot at slot {batch.slot:,}")
     for change in changes:
         key = json.dumps(change["key"])
         print_line(f"delete {key}" if change["is_deleted"] else f"put {key} {json.dumps(change['value'])}")
@@ -142,7 +144,7 @@ def _print_rows(batch: WatchBatch[bytes, bytes], changes: list[dict[str, Any]], 
 
 def _print_text(batch: WatchBatch[bytes, bytes], *, is_hex: bool) -> None:
     if batch.reset:
-        note(f"snapshot at slot {batch.slot:,}")
+        print_note(f"snapshot at slot {batch.slot:,}")
     for change in batch.changes:
         key = payloads.shown(change.key, is_hex=is_hex)
         print_line(

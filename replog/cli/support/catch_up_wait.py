@@ -16,7 +16,7 @@ import trio
 from cyclopts import Parameter
 
 from replog.cli_kit.options import Seconds
-from replog.cli_kit.printing import note, stderr_console
+from replog.cli_kit.printing import print_note, stderr_console
 from replog.client.admin.cluster_report import is_catching_up, lag_of
 from replog.client.admin.status_poll import poll_cluster
 from replog.errors import Unavailable
@@ -172,6 +172,6 @@ def progress_reporter(what: str) -> Iterator[Callable[[str], None]]:
         if text != message and trio.current_time() >= printed_s + PROGRESS_INTERVAL_S:
             message = text
             printed_s = trio.current_time()
-            note(what + text)
+            print_note(what + text)
 
     yield report_progress

@@ -9,7 +9,7 @@ import attrs
 
 from replog.cli_kit.advice import with_endpoints
 from replog.cli_kit.console import shown
-from replog.cli_kit.printing import note, print_line
+from replog.cli_kit.printing import print_line, print_note
 from replog.client import connect
 from replog.client.admin.erasure import ErasureResult
 from replog.client.data.data_reader import DataReader, time_text
@@ -87,7 +87,9 @@ def print_erasure(erasure: ErasureResult, jobs: Mapping[str, int] | None, logs: 
     """Print whether an erasure is complete, and what it has left."""
     if not erasure.is_complete:
         failed = ", ".join(node.node for node in erasure.nodes if node.problems)
-        note(("error:", "bold red"), f" the erasure is incomplete on {failed}. Nothing is lost; run the command again.")
+        print_note(
+            ("error:", "bold red"), f" the erasure is incomplete on {failed}. Nothing is lost; run the command again."
+        )
         return
     print_line(
         f"Erased on every member: all calls up to slot {erasure.mark.slot:,}, and what they deleted or overwrote."
@@ -100,7 +102,7 @@ def print_erasure(erasure: ErasureResult, jobs: Mapping[str, int] | None, logs: 
 
 def warn_of_history(erasure: ErasureResult) -> None:
     """Print what an erasure means for replays, and where it does not reach."""
-    note(
+    print_note(
         ("warning:", "bold yellow"),
         f" `replog history` and `replog bisect` now need an older backup and the archive for the slots up to "
         f"{erasure.mark.slot:,}, and a newer backup for later ones; take one now. Older backups, the archive and text "

@@ -10,7 +10,7 @@ from datetime import datetime
 import trio
 
 from replog.cli_kit.console import shown_in_json
-from replog.cli_kit.printing import note, print_json, print_line
+from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.client import Client
 from replog.client.data.data_reader import DataReader
 from replog.client.data.json_log import JsonLogReader, JsonRecord, last_position, log_names
@@ -60,7 +60,7 @@ async def _next_through_outages(reader: JsonLogReader) -> list[JsonRecord]:
         except Unavailable as error:
             if trio.current_time() >= report_at_s:
                 report_at_s = trio.current_time() + 60
-                note(f"{error} Retrying until a leader answers.")
+                print_note(f"{error} Retrying until a leader answers.")
         await trio.sleep(0.1)
 
 

@@ -10,7 +10,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from replog.cli_kit.console import shown
-from replog.cli_kit.printing import note, print_text
+from replog.cli_kit.printing import print_note, print_text
 from replog.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def print_replayed(replayed: Replayed) -> None:
     if replayed.compared_through:
         print_text(f"compared     the state matches the replicas' up to slot {replayed.compared_through:,}")
     if replayed.is_doubtful:
-        note(
+        print_note(
             "if these commands did not fail on the replicas, the replicas ran another state machine or version, and "
             "acknowledged writes are missing here; remove this directory and repeat with the one that they ran."
         )

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from replog.cli_kit.printing import note, stderr_console
+from replog.cli_kit.printing import print_note, stderr_console
 from replog.cli_kit.signals import cleaning_up_on_termination
 
 _LINE_EVERY_S = 5.0
@@ -31,13 +31,13 @@ def bytes_progress(what: str) -> Iterator[Callable[[int, int], None]]:
 def count_progress(what: str) -> Callable[[int], None]:
     """Return a progress callback for work of unknown size, which takes the number of ``what`` done."""
     is_due = _every(_LINE_EVERY_S)
-    return lambda count: note(f"{what}: {count:,}") if is_due() else None
+    return lambda count: print_note(f"{what}: {count:,}") if is_due() else None
 
 
 def text_progress() -> Callable[[str], None]:
     """Return a progress callback that takes a line of text, and prints one such line now and then."""
     is_due = _every(_LINE_EVERY_S)
-    return lambda text: note(text) if is_due() else None
+    return lambda text: print_note(text) if is_due() else None
 
 
 @contextmanager
@@ -48,13 +48,15 @@ def noting_interruption(consequence: str) -> Iterator[None]:
             yield
         except (KeyboardInterrupt, BaseExceptionGroup) as error:
             if isinstance(error, KeyboardInterrupt) or error.subgroup(KeyboardInterrupt):
-                note(("note:", "bold"), f"  {consequence}")
+                print_note(("note:", "bold"), f"  {consequence}")
             raise
 
 
 def _lines(what: str) -> Callable[[int, int], None]:
     is_due = _every(_LINE_EVERY_S)
-    return lambda done, total: note(f"{what}: {done / _MIB:,.0f} of {total / _MIB:,.0f} MiB") if is_due() else None
+    return lambda done, total: (
+        print_note(f"{what}: {done / _MIB:,.0f} of {total / _MIB:,.0f} MiB") if is_due() else None
+    )
 
 
 @contextmanager

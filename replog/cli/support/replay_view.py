@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 from cyclopts import Parameter
 
 from replog.cli_kit.options import DEV_ENDPOINTS, Endpoints
-from replog.cli_kit.printing import note, print_line, warn
+from replog.cli_kit.printing import print_line, print_note, warn
 from replog.errors import Refused, Unavailable
 
 from .backup_streams import PathOrDash, needing_space, readable_backup
@@ -132,9 +132,9 @@ def beginning_text(span: Span) -> str:
 def warn_of_missing_end(span: Span) -> None:
     """Say why slots after the verified ones are left out."""
     if span.verified_through < span.last_slot:
-        note(
+        print_note(
             f"warning: slots {span.verified_through + 1:,} to {span.last_slot:,} are left out, because no digest "
             "verifies them; add --endpoints to continue with the cluster's log."
         )
     if span.gap:
-        note(f"warning: the slots after {span.last_slot:,} are left out: {span.gap}.")
+        print_note(f"warning: the slots after {span.last_slot:,} are left out: {span.gap}.")

@@ -10,7 +10,7 @@ import trio
 
 from replog.cli_kit.console import shown
 from replog.cli_kit.exit_codes import ExitCode
-from replog.cli_kit.printing import new_table, note, print_json, print_table, stdout_console
+from replog.cli_kit.printing import new_table, print_json, print_note, print_table, stdout_console
 from replog.client.admin.status_poll import ClusterObservation, poll_cluster
 from replog.errors import Unavailable
 
@@ -51,7 +51,7 @@ def show_slow(endpoints: tuple[str, ...], *, timeout_s: float, is_json: bool) ->
     elif slots:
         print_table(_table(slots, width=stdout_console().width))
     else:
-        note("no command was applied in the last minutes.")
+        print_note("no command was applied in the last minutes.")
     return ExitCode.OK
 
 

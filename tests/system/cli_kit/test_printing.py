@@ -21,7 +21,7 @@ def test_an_unwritable_stdout_does_not_fail_a_completed_command(full: str, tmp_p
     A command whose only job is to print exits with 2 on a full disk.
     """
     prints = "from replog.cli_kit import *; import sys; sys.exit(run(lambda _: {}, []))"
-    told = "exec('with done(): print_text(\"told\")')"
+    told = "exec('with reporting_result(): print_text(\"told\")')"
     for program, code in ((prints.format(told), 0), (prints.format("print_text('asked')"), 2)):
         command = f'exec {sys.executable} -c "$0" {">/dev/full" if full == "/dev/full" else ">&-"}'
         ended = subprocess.run(["sh", "-c", command, program], capture_output=True, text=True, cwd=tmp_path)

@@ -136,10 +136,10 @@ def test_a_second_ctrl_c_does_not_change_the_message_or_exit_code(tmp_path: Path
     text = """
 import os
 from replog.cli_kit import runner
-told = runner.note
+told = runner.print_note
 def app(tokens): raise KeyboardInterrupt
 def note(*parts): os.kill(os.getpid(), 2); told(*parts)
-def command(tokens): runner.note = note; return runner.run(app, tokens)
+def command(tokens): runner.print_note = note; return runner.run(app, tokens)
 """
     ended = _run_probe(tmp_path, text)
     assert (ended.returncode, ended.stderr) == (130, "stopped: interrupted\n")

@@ -40,10 +40,10 @@ def test_a_second_signal_ends_a_process_with_a_blocked_event_loop(hang: str) -> 
 import time, trio
 from replog.cli_kit import signals
 from replog.cli_kit.signals import stopped_by_signals
-from replog.command_start import end_at_once
+from replog.command_start import exit_on_signal
 signals.DEBOUNCE_S = 0.0
 async def main():
-    with stopped_by_signals(next_one=end_at_once):
+    with stopped_by_signals(next_one=exit_on_signal):
         print("hangs", flush=True)
         {hang}
 trio.run(main)

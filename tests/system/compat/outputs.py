@@ -27,7 +27,7 @@ shop_sm order return o-1 tea=1 --reference parcel-1
 shop_sm order place o-2 --customer ann tea=1
 shop_sm order pay o-2
 shop_sm order cancel o-2
-shop_sm order refund o-2 {refund_amount}
+shop_sm order refund o-2 --amount 2.50
 shop_sm order place o-3 --customer ann mug=1  # fails
 shop_sm order show unknown  # fails
 shop_sm order show o-1
@@ -71,7 +71,7 @@ replog cert list certs
 replog cert check certs
 replog cert renew certs
 replog sim --seeds 0:1 --jobs 1
-bench steady {steady_duration} --clients 4 --connections 2 {short}
+bench steady --clients 4 --connections 2 {short}
 bench throughput --clients 4 --connections 2 --value-bytes 175 --replicas 1 --batches 4 {short}
 bench latency --rates 200 --connections 2 {short}
 bench reads --clients 4 --connections 2 {short}
@@ -99,8 +99,6 @@ def describe_outputs(tree: Tree, interface: Interface, folder: Path, *, has_http
     found: dict[str, Any] = {}
     with Cluster(folder, "shop", 3) as cluster:
         values = {
-            "refund_amount": "--amount 2.50" if "flag shop_sm order refund --amount" in interface else "",
-            "steady_duration": "--minutes 0.04" if "flag bench steady --minutes" in interface else "",
             "short": "--rounds 1 --seconds 1 --warmup 0.1 --results results --data .",
         }
 

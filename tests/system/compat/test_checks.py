@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from replog.backup.disaster_recovery import OpenSlot
 from tests.repository.test_layers import PUBLIC as PUBLIC_LAYERS
 
 from .datasets import Expected, check_state
@@ -81,6 +82,11 @@ def test_wrong_data_is_detected(fault: dict[str, Any]) -> None:
 
 def test_every_public_module_is_compared() -> None:
     assert set(PUBLIC) >= PUBLIC_LAYERS
+
+
+def test_an_open_slot_of_a_recovery_plan_keeps_its_json_keys() -> None:
+    """``make compat`` cannot compare them, because a cluster that stops has an open slot only by chance."""
+    assert {"slot", "held_by", "value_bytes", "time_ms"} <= {*OpenSlot.__struct_encode_fields__}
 
 
 def test_a_missing_commit_is_explained(tmp_path: Path) -> None:

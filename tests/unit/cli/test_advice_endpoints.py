@@ -13,7 +13,7 @@ import pytest
 from replog import Refused
 from replog.cli.app import command
 from replog.cli_kit.advice import named_endpoints, with_endpoints
-from replog.cli_kit.printing import note
+from replog.cli_kit.printing import print_note
 from replog.client.admin import status_poll, upgrade
 from replog.client.admin.cluster_report import judge
 from replog.wire.status import NodeVersions
@@ -30,7 +30,7 @@ def advising(request, monkeypatch):
             return judge([up(1), attrs.evolve(down(2), is_voter=False)], voter_count=1)
         if request.param == "error":
             raise Refused("run `replog member remove n2`")
-        note("run `replog member remove n2`")
+        print_note("run `replog member remove n2`")
         return judge([up(1)], voter_count=1)
 
     monkeypatch.setattr(status_poll, "survey", survey)

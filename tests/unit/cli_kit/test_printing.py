@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli_kit import done, new_table, note, print_json, print_line, print_table, print_text, run
+from replog.cli_kit import new_table, print_json, print_line, print_note, print_table, print_text, reporting_result, run
 from replog.cli_kit.console import shown
 from replog.cli_kit.printing import stdout_console
 
@@ -53,8 +53,8 @@ def test_markup_is_printed_literally_and_control_characters_are_escaped(
     print_text(text)
     print_text(("styled", "bold"), " ", (text, "red"))
     print_line(text)
-    note(text)
-    note(("next:", "bold"), f" {text}")
+    print_note(text)
+    print_note(("next:", "bold"), f" {text}")
     output = capsys.readouterr()
     assert output.out.count(as_shown(text)) >= 6
     assert output.err.count(as_shown(text)) == 2
@@ -170,8 +170,8 @@ def test_characters_missing_from_the_output_encoding_are_escaped(
 
 
 def test_done_suppresses_only_errors_on_stdout() -> None:
-    """``done()`` suppresses only errors on stdout. An error on another file propagates."""
-    with pytest.raises(OSError, match="data"), done():
+    """``reporting_result()`` suppresses only errors on stdout. An error on another file propagates."""
+    with pytest.raises(OSError, match="data"), reporting_result():
         raise OSError(28, "No space left on device", "data")
 
 
@@ -212,7 +212,7 @@ def test_a_note_is_printed_as_plain_text_if_rich_cannot_be_loaded(
         raise lack
 
     monkeypatch.setattr("replog.cli_kit.printing.stderr_console", refuse)
-    note(("error:", "bold red"), " it is so")
+    print_note(("error:", "bold red"), " it is so")
     assert capsys.readouterr().err == "error: it is so\n"
 
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from replog.cli_kit.signals import stopped_by_signals
-from replog.command_start import pass_over
+from replog.command_start import ignore_signal
 
 
 @pytest.fixture(autouse=True)
@@ -33,7 +33,7 @@ async def test_the_first_signal_cancels_and_the_handlers_are_restored() -> None:
 @pytest.mark.parametrize(("is_there", "first"), [(True, "SIGHUP"), (False, "SIGTERM")])
 async def test_sighup_is_a_stop_request_only_with_a_terminal(is_there: bool, first: str) -> None:
     """Without a terminal, SIGHUP is not a stop request. An archiver that exited with 0 would not be restarted."""
-    signal.signal(signal.SIGHUP, signal.SIG_DFL if is_there else pass_over)
+    signal.signal(signal.SIGHUP, signal.SIG_DFL if is_there else ignore_signal)
     told: list[str] = []
     with trio.fail_after(20.0), stopped_by_signals(on_stop=told.append):
         signal.raise_signal(signal.SIGHUP)

@@ -259,7 +259,7 @@ def test_whole_records_are_appended_with_one_warning(shell, monkeypatch):
         documents = Log[dict[str, Any]]()
 
     shell._replog_sandbox = FastSandbox(Documents())
-    monkeypatch.setattr(log_appender, "note", (warnings := []).append)
+    monkeypatch.setattr(log_appender, "print_note", (warnings := []).append)
     shell.append("documents", '{"position": 1, "value": 2}\n' * 7)
     assert not warnings
     tail("documents", json=True)

@@ -32,12 +32,12 @@ def cluster(old: Tree, tmp_path: Path) -> Iterator[Cluster]:
     with Cluster(tmp_path, "amounts", 3) as cluster:
         cluster.init(old)
         cluster.start(old)
-        amounts(cluster, ROWS)
+        amounts(cluster, old, ROWS)
         yield cluster
 
 
-def amounts(cluster: Cluster, *rows: int) -> list[str]:
-    return json.loads(TODAY.run(PROGRAMS / "amounts.py", cluster.endpoints, *rows))
+def amounts(cluster: Cluster, tree: Tree, *rows: int) -> list[str]:
+    return json.loads(tree.run(PROGRAMS / "amounts.py", cluster.endpoints, *rows))
 
 
 def deploy(cluster: Cluster, tree: Tree, name: str) -> None:
@@ -47,7 +47,9 @@ def deploy(cluster: Cluster, tree: Tree, name: str) -> None:
 
 
 def test_a_dry_run_that_was_killed_halfway_ends_without_an_activation(cluster: Cluster, old: Tree) -> None:
-    before, program, cluster.program = amounts(cluster), cluster.program, (PROGRAMS / "delayed_node.py",)
+    before = amounts(cluster, old)
+    program = cluster.program
+    cluster.program = (PROGRAMS / "delayed_node.py",)
     deploy(cluster, old, "Corrected")
     words = ("upgrade", "activate", "--dry-run", "--endpoints", cluster.endpoints, "--timeout", WAIT_S_MAX)
     dry_run = cluster.spawn(old, "dry_run.log", "-m", "replog", *words)
@@ -58,10 +60,10 @@ def test_a_dry_run_that_was_killed_halfway_ends_without_an_activation(cluster: C
     cluster.start(TODAY)
     cluster.wait_until("it has passed", lambda: cluster.upgrade(TODAY, "status")["activation_phase"] == "passed")
     tried = cluster.upgrade(TODAY, "activate", "--dry-run")
-    assert cluster.upgrade(old, "activate", "--dry-run") == tried
-    assert not cluster.upgrade(old, "abort")["has_changed"]
+    assert cluster.upgrade(TODAY, "activate", "--dry-run") == tried
+    assert not cluster.upgrade(TODAY, "abort")["has_changed"]
     deploy(cluster, TODAY, "Texts")
-    assert amounts(cluster) == before
+    assert amounts(cluster, TODAY) == before
     check_replicas_agree(cluster)
 
 
@@ -73,11 +75,10 @@ def test_a_paused_preparation_is_corrected_and_backed_up_again(cluster: Cluster,
     deploy(cluster, old, "Faulty")
     activate(old, "--backup", backup := tmp_path / "before.backup")
     taken = backup.read_bytes()
-    for count, node in enumerate(cluster.addresses, 1):
-        cluster.stop_node(node, is_killed=count == 1)
-        cluster.start_node(node, TODAY)
-        amounts(cluster, ROWS + count)
-        check_replicas_agree(cluster)
+    cluster.kill()
+    cluster.start(TODAY)
+    amounts(cluster, TODAY, ROWS + 3)
+    check_replicas_agree(cluster)
     activate(TODAY)
     cluster.upgrade(TODAY, "finalize")
     deploy(cluster, TODAY, "Corrected")
@@ -85,7 +86,7 @@ def test_a_paused_preparation_is_corrected_and_backed_up_again(cluster: Cluster,
     assert any("new backup" in step for step in cluster.status(TODAY)["next_steps"])
     assert cluster.upgrade(TODAY, "activate", "--backup", backup)["backup"] == str(tmp_path / "before.2.backup")
     assert (backup.read_bytes(), cluster.upgrade(TODAY, "status")["needs_backup"]) == (taken, False)
-    assert amounts(cluster) == list(map(str, range(ROWS + 3)))
+    assert amounts(cluster, TODAY) == list(map(str, range(ROWS + 3)))
     check_replicas_agree(cluster)
 
 

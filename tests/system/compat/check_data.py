@@ -19,9 +19,7 @@ IN_FIXTURES_ONLY = ("ledger", "events")
 
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("ending", ENDINGS)
-@pytest.mark.parametrize(
-    ("release", "machine"), live_cases(RELEASES, lambda release: release.machines, IN_FIXTURES_ONLY)
-)
+@pytest.mark.parametrize(("release", "machine"), live_cases(IN_FIXTURES_ONLY))
 def test_data_of_a_release_opens(
     release: Release, machine: str, ending: str, tree_of: Callable[[Release], Tree], tmp_path: Path
 ) -> None:

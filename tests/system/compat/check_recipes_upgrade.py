@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
 from subprocess import Popen
 
@@ -15,7 +14,7 @@ from replog import blocking
 from .cluster import WAIT_S_MAX, Cluster
 from .datasets import check_replicas_agree
 from .programs.crew import Crew
-from .releases import PROGRAMS, RELEASES, TODAY, Release, Tree, live_cases
+from .releases import PREVIOUS, PROGRAMS, TODAY, Tree
 
 PROGRAM = PROGRAMS / "crew.py"
 
@@ -25,14 +24,11 @@ class Crews:
 
     def __init__(self, cluster: Cluster, **trees: Tree) -> None:
         self._cluster, self._stop_file = cluster, cluster.folder / "stop"
-        self._processes: dict[Path, Popen[bytes]] = {}
+        self._processes: dict[Path, Popen[str]] = {}
         for name, tree in trees.items():
-            self.add(name, tree)
-
-    def add(self, name: str, tree: Tree) -> None:
-        cluster, output = self._cluster, f"{name}.out"
-        process = cluster.spawn(tree, output, PROGRAM, cluster.endpoints, "work", self._stop_file)
-        self._processes[cluster.folder / output] = process
+            output = f"{name}.out"
+            process = cluster.spawn(tree, output, PROGRAM, cluster.endpoints, "work", self._stop_file)
+            self._processes[cluster.folder / output] = process
 
     def _steps(self) -> list[Counter[str]]:
         for output, process in self._processes.items():
@@ -62,12 +58,9 @@ class Crews:
         assert client.call(Crew.count) == lines.count("counted")
 
 
-@pytest.mark.parametrize("release", live_cases([one for one in RELEASES if one.has_services]))
 @pytest.mark.timeout(1800)
-def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(
-    release: Release, tree_of: Callable[[Release], Tree], tmp_path: Path
-) -> None:
-    previous, options = tree_of(release), replog.ClientOptions(timeout_s=WAIT_S_MAX)
+def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(previous: Tree, tmp_path: Path) -> None:
+    options = replog.ClientOptions(timeout_s=WAIT_S_MAX)
     with Cluster(tmp_path, "crew", 2) as cluster:
         cluster.init(previous)
         cluster.start(previous)
@@ -81,29 +74,8 @@ def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(
             cluster.wait_until_healthy(TODAY)
             crews.wait_for_progress()
 
-        def assert_new_calls_fail() -> None:
-            if release.cluster_version > 12:
-                return
-            with pytest.raises(replog.CommandFailed, match="LookupError"):
-                client.call(Crew.parked._finish_and_take, [], [], [], [], 0)
-            with pytest.raises(replog.CommandFailed, match="TypeError"):
-                client.call(Crew.parked.fail, 1, 1, is_failure=False)
-            if release.cluster_version > 11:
-                return
-            with pytest.raises(replog.CommandFailed, match="LookupError"):
-                client.call(Crew.parked.requeue_dead)
-            if release.cluster_version > 10:
-                return
-            with pytest.raises(replog.CommandFailed, match="TypeError"):
-                client.call(Crew.parked.push, "keyed", key=None)
-            with pytest.raises(replog.CommandFailed, match="LookupError"):
-                client.call(Crew.parked.scan)
-            with pytest.raises(replog.Refused, match="idempotency keys"):
-                client.with_options(idempotency_key="k").call(Crew.parked.push, "once")
-
         with blocking.connect(cluster.endpoints.split(","), options=options) as client:
             crews.wait_for_progress()
-            assert_new_calls_fail()
             for node, tree in (
                 ("n1", TODAY),
                 ("n3", previous),
@@ -111,10 +83,8 @@ def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(
                 *((n, TODAY) for n in cluster.addresses),
             ):
                 restart(node, tree)
-                assert_new_calls_fail()
 
-            assert cluster.upgrade(TODAY, "finalize")["has_changed"] == release.needs_finalizing
-            crews.add("batching", TODAY)  # the running workers try no batch for a minute after one has failed
+            assert cluster.upgrade(TODAY, "finalize")["has_changed"] == PREVIOUS.needs_finalizing
             crews.wait_for_progress()
             assert [job.value == job.state for job in client.call(Crew.parked.scan)] == [True] * 4
             previous.run(PROGRAM, cluster.endpoints, "resume")

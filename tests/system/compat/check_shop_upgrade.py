@@ -1,10 +1,14 @@
-"""A shop of release 0.1.0 upgrades to versions 2 and 4 under load. Only ``make compat`` collects this file."""
+"""A shop of release 0.1.0 stops for the upgrade of replog, and then activates versions 2 and 4 under load.
+
+Only ``make compat`` collects this file.
+"""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable
 from pathlib import Path
+from subprocess import Popen
 from typing import Any
 
 import pytest
@@ -20,10 +24,11 @@ WITH_VERSION_1 = RELEASES[1]
 
 @pytest.mark.timeout(1800)
 def test_the_shop_upgrades_under_load_and_keeps_exact_totals(
-    tree_of: Callable[[Release], Tree], tmp_path: Path
+    tree_of: Callable[[Release], Tree], previous: Tree, tmp_path: Path
 ) -> None:
     old = tree_of(WITH_VERSION_1)
     history, sales, stop_file = tmp_path / "history.txt", tmp_path / "sales.csv", tmp_path / "stop"
+    shoppers: dict[str, Popen[str]] = {}
     sales.write_text("order,date,sku,quantity,price,currency\n#1,2026-01-05,A 1,3,1.25,GBP\n")
 
     def shop(tree: Tree, *words: object, code: int = 0) -> Any:
@@ -44,14 +49,19 @@ def test_the_shop_upgrades_under_load_and_keeps_exact_totals(
         return [line for line in output.splitlines() if '"reply"' in line]
 
     def wait_for_progress() -> None:
-        goals = {name: len(rounds(name)) + 5 for name in shoppers}
-        cluster.wait_until("the shoppers go on", lambda: all(len(rounds(name)) >= goals[name] for name in shoppers))
+        goals = {name: len(rounds(name)) + 5 for name, process in shoppers.items() if process.returncode != 0}
+        cluster.wait_until("the shoppers go on", lambda: all(len(rounds(name)) >= goals[name] for name in goals))
 
-    def restart(node: str, *, is_killed: bool) -> None:
-        cluster.stop_node(node, is_killed=is_killed)
-        cluster.start_node(node, TODAY)
-        cluster.wait_until_healthy(TODAY)
+    def start_shoppers(**trees: Tree) -> None:
+        for name, tree in trees.items():
+            program = PROGRAMS / "shoppers.py"
+            shoppers[name] = cluster.spawn(tree, f"{name}.out", program, cluster.endpoints, name, stop_file)
         wait_for_progress()
+
+    def stop_shoppers() -> None:
+        stop_file.touch()
+        assert {process.wait(WAIT_S_MAX) for process in shoppers.values()} == {0}
+        stop_file.unlink()
 
     def totals(currency: str) -> Any:
         return next(row for row in shop(TODAY, "totals")["currencies"] if row["currency"] == currency)
@@ -60,15 +70,14 @@ def test_the_shop_upgrades_under_load_and_keeps_exact_totals(
         cluster.init(old)
         cluster.start(old)
         load_history(old, 40)
-        shoppers = {
-            name: cluster.spawn(tree, f"{name}.out", PROGRAMS / "shoppers.py", cluster.endpoints, name, stop_file)
-            for name, tree in (("old", old), ("new", TODAY))
-        }
-        wait_for_progress()
+        start_shoppers(old=old)
+        stop_shoppers()
+        cluster.stop_node("n2", is_killed=True)
+        cluster.stop()
+        cluster.start(TODAY)
+        start_shoppers(previous=previous, new=TODAY)
         load_history(TODAY, 50)
-        for node in cluster.addresses:
-            restart(node, is_killed=node == "n2")
-            assert submit(commands.SetAddress("old-1", "2 Street")) == results.Malformed()
+        assert submit(commands.SetAddress("old-1", "2 Street")) == results.Malformed()
         assert "replog upgrade activate 2" in json.dumps(shop(TODAY, "order", "import", sales, code=4))
 
         where = ("--endpoints", cluster.endpoints, "--timeout", WAIT_S_MAX)
@@ -76,19 +85,21 @@ def test_the_shop_upgrades_under_load_and_keeps_exact_totals(
         wait_for_progress()
         TODAY.replog("upgrade", "activate", 2, *where)
         assert shop(TODAY, "order", "import", sales)["written"] == 1
-        assert shop(old, "order", "show", "#1")["total_minor"] == 375
+        assert shop(previous, "order", "show", "#1")["total_minor"] == 375
         assert isinstance(submit(commands.SignUp("twin", "OLD@example.org", "$argon2id$")), results.NameTaken)
         load_history(TODAY, 60)
         TODAY.replog("upgrade", "activate", 4, *where)
         submit(commands.RegisterCustomer("leaver", "Leaver"))
         shop(TODAY, "customer", "forget", "leaver")
-        assert shop(old, "customer", "add", "leaver", "--name", "Leaver", code=4)["result"] == "InvalidField"
+        assert shop(previous, "customer", "add", "leaver", "--name", "Leaver", code=4)["result"] == "InvalidField"
         while not (leader := cluster.status(TODAY)["leader"]):
             wait_for_progress()
-        restart(leader, is_killed=True)
+        cluster.stop_node(leader, is_killed=True)
+        cluster.start_node(leader, TODAY)
+        cluster.wait_until_healthy(TODAY)
+        wait_for_progress()
 
-        stop_file.touch()
-        assert [process.wait(WAIT_S_MAX) for process in shoppers.values()] == [0, 0]
+        stop_shoppers()
         cluster.wait_until("the timer has expired every unpaid order", lambda: not totals("EUR")["reserved_units"])
         sold, last = totals("EUR"), [json.loads(rounds(name)[-1]) for name in shoppers]
         for field in ("units", "revenue_minor"):

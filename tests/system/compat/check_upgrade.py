@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -10,8 +9,6 @@ from pathlib import Path
 
 import pytest
 
-import replog
-from replog import blocking
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.wire.version_negotiation import RELEASE
 
@@ -19,12 +16,8 @@ from .catalog_data import start_at_version_1
 from .cluster import WAIT_S_MAX, Cluster
 from .datasets import Expected, check_replicas_agree, check_state, dump_state
 from .other_python import VERSION, other_python
-from .programs.ledger import Ledger
-from .releases import RELEASES, ROOT, TODAY, Release, Tree, live_cases
+from .releases import PREVIOUS, RELEASES, ROOT, TODAY, Release, Tree
 
-each_release = pytest.mark.parametrize("release", live_cases(RELEASES[1:]))
-"""The nodes of the first release connect to no others."""
-NEED_FINALIZING = [release for release in RELEASES[1:] if release.needs_finalizing]
 REPLIES_PER_STEP = 10
 SUBMIT = """
 import sys, trio, replog
@@ -32,7 +25,7 @@ import sys, trio, replog
 async def main():
     async with replog.connect([sys.argv[1]]) as client:
         try:
-            await client.submit(b"a:b", timeout=5.0)
+            await client.submit(b"a:b", timeout=2.0)
         except replog.Unavailable as error:
             print(error)
 
@@ -109,13 +102,13 @@ def failure_of(tree: Tree, *words: object) -> tuple[int, str]:
     return process.returncode, " ".join(errors.split())
 
 
-def assert_not_finalized(cluster: Cluster, release: Release) -> None:
-    """Ask to finalize while a node runs ``release``, which must change nothing."""
+def assert_not_finalized(cluster: Cluster) -> None:
+    """Ask to finalize while a node runs the previous release, which must change nothing."""
     code, error = failure_of(TODAY, "upgrade", "finalize", "--endpoints", cluster.endpoints)
     versions = {one["versions"]["cluster_max"] for one in cluster.upgrade(TODAY, "status")["members"]}
-    is_upgrade_not_begun = code == 0 and versions == {release.cluster_version}
-    assert is_upgrade_not_begun or (code, f"runs replog {release.version}" in error) == (4, True), error
-    assert cluster.upgrade(TODAY, "status")["cluster_version"] == release.cluster_version
+    is_upgrade_not_begun = code == 0 and versions == {PREVIOUS.cluster_version}
+    assert is_upgrade_not_begun or (code, f"runs replog {PREVIOUS.version}" in error) == (4, True), error
+    assert cluster.upgrade(TODAY, "status")["cluster_version"] == PREVIOUS.cluster_version
 
 
 def use_features(cluster: Cluster, *clients: Tree) -> None:
@@ -135,25 +128,18 @@ def start(cluster: Cluster, tree: Tree) -> None:
         tree.run(*cluster.workload("seed"))
 
 
-# In CI, check_shop_upgrade.py rolls the oldest of these releases, whose only machine here is the ledger.
-@pytest.mark.parametrize(
-    ("release", "machine"),
-    live_cases(RELEASES[1:], lambda release: release.services or ["ledger"], ["ledger", "events"]),
-)
+@pytest.mark.parametrize("machine", ["catalog", pytest.param("events", marks=pytest.mark.long)])
 @pytest.mark.timeout(1800)
-def test_rolling_upgrade_rollback_and_finalizing(
-    release: Release, machine: str, tree_of: Callable[[Release], Tree], tmp_path: Path
-) -> None:
-    previous = tree_of(release)
+def test_rolling_upgrade_rollback_and_finalizing(machine: str, previous: Tree, tmp_path: Path) -> None:
     with Cluster(tmp_path, machine, 3) as cluster:
         start(cluster, previous)
         with under_load(cluster, old=previous, new=TODAY) as load:
             for node in cluster.addresses:
-                assert_not_finalized(cluster, release)
+                assert_not_finalized(cluster)
                 use_features(cluster, previous, TODAY)
                 restart(cluster, load, node, TODAY)
             status = cluster.upgrade(TODAY, "status")
-            assert status["cluster_version"] == release.cluster_version
+            assert status["cluster_version"] == PREVIOUS.cluster_version
             assert status["cluster_version_available"] == NEWEST_CLUSTER_VERSION
             use_features(cluster, previous, TODAY)
             for node in cluster.addresses:
@@ -163,12 +149,12 @@ def test_rolling_upgrade_rollback_and_finalizing(
             for node in cluster.addresses:
                 restart(cluster, load, node, TODAY, is_killed=node == "n3")
 
-            assert cluster.upgrade(TODAY, "finalize")["has_changed"] == release.needs_finalizing
+            assert cluster.upgrade(TODAY, "finalize")["has_changed"] == PREVIOUS.needs_finalizing
             cluster.stop_node("n1", is_killed=True)
-            if release.needs_finalizing:
+            if PREVIOUS.needs_finalizing:
                 code, error = failure_of(previous, "serve", "--config", tmp_path / "n1.toml")
                 assert (code, "a newer release wrote this state" in error) == (5, True), error
-            cluster.start_node("n1", TODAY if release.needs_finalizing else previous)
+            cluster.start_node("n1", TODAY if PREVIOUS.needs_finalizing else previous)
             cluster.wait_until_healthy(previous)
             load.wait_for_progress()
             use_features(cluster, previous, TODAY)
@@ -177,9 +163,8 @@ def test_rolling_upgrade_rollback_and_finalizing(
 
 
 @pytest.mark.timeout(900)
-def test_followers_of_two_releases_replace_a_killed_leader(tree_of: Callable[[Release], Tree], tmp_path: Path) -> None:
+def test_followers_of_two_releases_replace_a_killed_leader(previous: Tree, tmp_path: Path) -> None:
     """The releases may rank the candidates differently. The leader is first an old node, then a new one."""
-    previous = tree_of(RELEASES[-1])
     with Cluster(tmp_path, "ledger", 3) as cluster:
         start(cluster, previous)
         with under_load(cluster, old=previous, new=TODAY) as load:
@@ -193,9 +178,8 @@ def test_followers_of_two_releases_replace_a_killed_leader(tree_of: Callable[[Re
 
 
 @pytest.mark.timeout(1800)
-def test_rolling_change_of_python(tree_of: Callable[[Release], Tree], other: Tree, tmp_path: Path) -> None:
+def test_rolling_change_of_python(previous: Tree, other: Tree, tmp_path: Path) -> None:
     """The first node changes its Python before the upgrade of replog is finalized, and the others afterwards."""
-    previous = tree_of(NEED_FINALIZING[-1])
     with Cluster(tmp_path, "catalog", 3) as cluster:
         start(cluster, previous)
         with under_load(cluster, old=previous, new=TODAY) as load:
@@ -208,12 +192,10 @@ def test_rolling_change_of_python(tree_of: Callable[[Release], Tree], other: Tre
             assert all(member["versions"]["python"].startswith(VERSION) for member in members)
 
 
-@pytest.mark.parametrize("release", live_cases(NEED_FINALIZING))
 @pytest.mark.timeout(900)
-def test_a_new_cluster_mixes_pythons_and_refuses_an_older_release(
-    release: Release, tree_of: Callable[[Release], Tree], other: Tree, tmp_path: Path
+def test_a_new_cluster_mixes_pythons_and_refuses_the_previous_release(
+    previous: Tree, other: Tree, tmp_path: Path
 ) -> None:
-    previous = tree_of(release)
     with Cluster(tmp_path, "ledger", 3) as cluster:
         cluster.init(TODAY)
         cluster.configure()
@@ -222,19 +204,15 @@ def test_a_new_cluster_mixes_pythons_and_refuses_an_older_release(
         with under_load(cluster, old=previous, new=other) as load:
             cluster.start_node("n3", previous)
             refusal = (
-                f"n3 runs replog {release.version}, which has cluster versions up to {release.cluster_version}, "
+                f"n3 runs replog {PREVIOUS.version}, which has cluster versions up to {PREVIOUS.cluster_version}, "
                 f"but n1 runs replog {RELEASE}"
             )
             cluster.wait_until("n3 is refused", lambda: refusal in (tmp_path / "n1.log").read_text())
             restart(cluster, load, "n3", TODAY)
 
 
-@each_release
 @pytest.mark.timeout(900)
-def test_mixed_releases_found_a_cluster_that_both_can_join(
-    release: Release, tree_of: Callable[[Release], Tree], tmp_path: Path
-) -> None:
-    previous = tree_of(release)
+def test_mixed_releases_found_a_cluster_that_both_can_join(previous: Tree, tmp_path: Path) -> None:
     with Cluster(tmp_path, "ledger", 2) as cluster:
         cluster.configure()
         for node, tree in (("n1", TODAY), ("n2", previous)):
@@ -244,35 +222,28 @@ def test_mixed_releases_found_a_cluster_that_both_can_join(
             for node, tree in (("n3", TODAY), ("n4", previous)):
                 cluster.join(node, tree)
                 load.wait_for_progress()
-            assert_not_finalized(cluster, release)
+            assert_not_finalized(cluster)
 
 
 @pytest.mark.timeout(600)
-def test_follower_reads_and_min_slot_work_beside_release_0_1(
+def test_an_older_release_is_refused_and_upgrades_with_all_nodes_stopped(
     tree_of: Callable[[Release], Tree], tmp_path: Path
 ) -> None:
-    """Today's embedded replica follows a leader that serves no read index, and old nodes ignore ``min_slot``."""
-    previous = tree_of(RELEASES[1])
-    options = replog.ClientOptions(timeout_s=WAIT_S_MAX, follower_reads=True)
+    """The operator first tries a rolling upgrade by mistake, which must lose nothing."""
+    release = RELEASES[-2]
+    old = tree_of(release)
+    refusal = f"runs replog {release.version}"
     with Cluster(tmp_path, "ledger", 3) as cluster:
-        cluster.init(previous)
-        cluster.start(previous)
-        cluster.stop_node("n3")
-        with blocking.open_replica(tmp_path / "n3.toml", Ledger(), options=options) as replica:
-            for count, address in enumerate([*cluster.addresses.values()] * 3, 1):
-                with blocking.connect([address], options=options) as client:
-                    slot = replica.submit(b"a%d:" % count).slot
-                    readers = (replica, client) if count % 2 else (client, replica)
-                    replies = [reader.query(b"", consistency="stale", min_slot=slot) for reader in readers]
-                    replies += [reader.query(b"") for reader in readers]
-                    assert {json.loads(reply)["count"] for reply in replies} == {str(count)}
-        assert "can't be decoded" not in (tmp_path / "n1.log").read_text() + (tmp_path / "n2.log").read_text()
-
-
-@pytest.mark.timeout(600)
-def test_a_client_of_the_first_release_is_told_to_upgrade(tree_of: Callable[[Release], Tree], tmp_path: Path) -> None:
-    with Cluster(tmp_path, "ledger", 1) as cluster:
-        cluster.init(TODAY)
+        start(cluster, old)
+        assert refusal in TODAY.run("-c", SUBMIT, cluster.addresses["n1"])
+        cluster.stop_node("n1")
+        cluster.start_node("n1", TODAY)
+        cluster.wait_until("n1 refuses its peers", lambda: refusal in (tmp_path / "n1.log").read_text())
+        expected = Expected.after({"count": "0"}, old.run(*cluster.workload("step", "old", REPLIES_PER_STEP)))
+        assert len(expected.acknowledged) == REPLIES_PER_STEP
+        cluster.stop()
         cluster.start(TODAY)
-        assert f"n1 runs replog {RELEASE}" in tree_of(RELEASES[0]).run("-c", SUBMIT, cluster.endpoints)
+        assert refusal in old.run("-c", SUBMIT, cluster.addresses["n1"])
+        check_state("ledger", dump_state(TODAY, cluster), expected)
+        check_replicas_agree(cluster)
         cluster.stop()

@@ -12,7 +12,7 @@ import pytest
 
 pytest.register_assert_rewrite("tests.system.compat.catalog_data", "tests.system.compat.datasets")
 
-from .releases import MissingRelease, Release, Tree, extract  # noqa: E402
+from .releases import PREVIOUS, MissingRelease, Release, Tree, extract  # noqa: E402
 
 
 @pytest.fixture(scope="session")
@@ -41,3 +41,9 @@ def tree_of(run_folder: Path) -> Callable[[Release], Tree]:
         return Tree(folder)
 
     return extracted
+
+
+@pytest.fixture(scope="session")
+def previous(tree_of: Callable[[Release], Tree]) -> Tree:
+    """Return the source tree of the previous release."""
+    return tree_of(PREVIOUS)

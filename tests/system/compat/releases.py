@@ -6,7 +6,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -47,11 +47,6 @@ class Release:
         return self.cluster_version < NEWEST_CLUSTER_VERSION
 
     @property
-    def has_services(self) -> bool:
-        """Whether it has typed services, recipes, timers and state machine versions."""
-        return self.cluster_version >= 10
-
-    @property
     def services(self) -> tuple[str, ...]:
         """Its machines that are typed services. Each has a recorded log."""
         return tuple(name for name, since in (("catalog", 10), ("events", 13)) if self.cluster_version >= since)
@@ -78,23 +73,22 @@ RELEASES = (
     Release("298ee15a", "0.12.0.dev0", 15),
 )
 """Oldest first. To add a release, add a row."""
+PREVIOUS = RELEASES[-1]
+"""The only release whose nodes and clients talk to today's."""
 
 
-def live_cases(
-    releases: Sequence[Release],
-    machines: Callable[[Release], Sequence[str]] | None = None,
-    long_machines: Sequence[str] = (),
-) -> list[Any]:
-    """Return the parameters of a test that runs a cluster of each release, or of each of its ``machines``.
+def live_cases(long_machines: Sequence[str]) -> list[Any]:
+    """Return the parameters of a test that runs a cluster of each release with each of its machines.
 
     All but the oldest and the newest release are marked ``long``, so that CI does not grow with each release. So are
     the cases of ``long_machines``.
     """
     cases = []
-    for one in releases:
-        for rest in [[name] for name in machines(one)] if machines else [[]]:
-            is_long = one in releases[1:-1] or any(name in long_machines for name in rest)
-            cases.append(pytest.param(one, *rest, id="-".join([one.commit, *rest]), marks=[pytest.mark.long] * is_long))
+    for one in RELEASES:
+        for machine in one.machines:
+            is_long = one in RELEASES[1:-1] or machine in long_machines
+            marks = [pytest.mark.long] if is_long else []
+            cases.append(pytest.param(one, machine, id=f"{one.commit}-{machine}", marks=marks))
     return cases
 
 

@@ -1,7 +1,8 @@
-"""Today's code opens the stored fixtures of each release. These tests need no git history.
+"""Today's code opens the stored fixtures of each release. Only ``make compat`` collects this file.
 
 CI opens every fixture and reads every key. It goes on to use only the killed directories, because the other fixtures
-of a release hold the same kinds of data. It restores a backup only with its archive. ``make long`` runs the rest.
+of a release hold the same kinds of data. It restores a backup only with its archive. ``make compat-long`` does
+the rest.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ each_depth = pytest.mark.parametrize(
     "is_used", [False, pytest.param(True, marks=pytest.mark.long)], ids=["read", "used"]
 )
 
-# The tests of the migration have the fixtures of the first release.
+# ``check_data.py`` opens the first release's directories, and the tests of the migration have its fixtures.
 CASES = [pytest.param(one, machine, id=f"{one.commit}-{machine}") for one in RELEASES[1:] for machine in one.machines]
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize(("release", "machine"), CASES)]
+pytestmark = pytest.mark.parametrize(("release", "machine"), CASES)
 
 
 @pytest.mark.processes

@@ -1,8 +1,7 @@
 """The queries that a node answers in place of the state machine: its kind, schema, stored rows and timers.
 
 The answers have user data, so they are queries and not part of the status. Each does a bounded amount of work. Neither
-UTF-8 nor MessagePack uses the first byte of a request. An earlier release passes the request to its state machine,
-which may answer anything, so an answer has a prefix too.
+UTF-8 nor MessagePack uses the first byte of a request. An answer has a prefix too, which clients remove.
 """
 
 from __future__ import annotations

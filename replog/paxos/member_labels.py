@@ -5,7 +5,7 @@ a member through the incarnation (the data directory id), which the log records 
 
     6 random bytes | 2 marker bytes | 8 bytes of the label's hash
 
-Labels therefore need no field in the log or the handshake, and earlier releases carry them without knowing it. The
+Labels therefore need no field in the log or the handshake. The
 label of a member whose directory was formatted without one is the first component of its host name.
 """
 

@@ -17,18 +17,15 @@ from .version_negotiation import Version
 
 
 class UpgradeAction(enum.StrEnum):
-    """What an ``UpgradeRequest`` asks for.
-
-    A node below wire version 5 ignores the action and would activate the version, so it must get only ``ACTIVATE``.
-    """
+    """What an ``UpgradeRequest`` asks for."""
 
     ACTIVATE = "activate"
     DRY_RUN = "dry_run"
-    """Try the version on the stored data. A leader of release 0.4 logs a preparation for that, and stops at its end."""
+    """Try the version on the stored data."""
     ABORT = "abort"
     """Undo the preparation that is running or has stopped, whichever version it is for."""
     ABORT_DRY_RUN = "abort_dry_run"
-    """Undo a logged dry run, if there is one. It is refused if another operator's activation is running."""
+    """Undo a dry run that release 0.4 has logged. It is refused if another operator's activation is running."""
     REINDEX = "reindex"
     """Correct the index entries of a service that do not match their rows."""
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
 
 from shop_sm.limits import QUANTITY_MAX, SHIP_TO_BYTES_MAX
 from shop_sm.model.money import parse_money
@@ -45,15 +44,6 @@ def parse_hidden(text: str) -> int:
     if WHOLE.fullmatch(text) is None:
         raise Problem(422, "InvalidField", INCOMPLETE)
     return int(text)
-
-
-def parse_seen(form: Mapping[str, str], name: str) -> int:
-    """Parse a hidden form field that holds a value as it was when the page was rendered.
-
-    The shop compares that value with the current one to detect a concurrent change. Return -1, which skips the
-    comparison, if the form was rendered by the previous release and lacks the field.
-    """
-    return parse_hidden(form[name]) if name in form else -1
 
 
 def parse_pieces(text: str) -> int:

@@ -13,7 +13,7 @@ from replog.apply.execution.state_access import Rows
 from replog.apply.inspection import ANSWER_PREFIX, REQUEST_PREFIX, AskRows, StoredRows
 from replog.blocking import Client
 from replog.determinism.detector import unwatched
-from replog.errors import CommandFailed, Refused
+from replog.errors import Refused
 from replog.service.schema import description
 from replog.service.tools.schema_report.schema_file import Deployed
 
@@ -26,7 +26,7 @@ class ClusterState:
     It has the methods of ``Reader`` that tables and indexes use, because a conversion may read them.
 
     Raises:
-        Refused: The cluster runs no service, or a release that cannot describe it.
+        Refused: The cluster runs no service.
     """
 
     is_local = False
@@ -87,10 +87,4 @@ class ClusterState:
             return self._client.query(prefix + msgspec.msgpack.encode(request), timeout=self._timeout_s)
 
     def _ask(self, request: SchemaRequest) -> SchemaAnswer:
-        try:
-            return msgspec.msgpack.decode(self._query(SCHEMA_QUERY, request), type=SchemaAnswer)
-        except (CommandFailed, msgspec.DecodeError, UnicodeDecodeError):
-            raise Refused(
-                "the leader's release of replog cannot describe its service. Upgrade it, or run `replog schema dump "
-                "FILE --state-machine MODULE:CLASS` on the deployed code, and check against that file."
-            ) from None
+        return msgspec.msgpack.decode(self._query(SCHEMA_QUERY, request), type=SchemaAnswer)

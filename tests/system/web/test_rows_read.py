@@ -131,7 +131,7 @@ MERCHANT_REQUESTS: dict[str, Any] = {
     "GET /desk/orders/{paid}/cancel": None,
     "POST /desk/orders/{paid}/cancel": {},
     f"GET /desk/orders/{{shipped}}/return?units-{BEST_SELLER}=1": None,
-    "POST /desk/orders/{shipped}/return": {f"units-{BEST_SELLER}": "1", "reference": "back"},
+    "POST /desk/orders/{shipped}/return": {f"units-{BEST_SELLER}": "1", "units": "2", "reference": "back"},
     "GET /desk/orders/{paid}/shipping-refund": None,
     "POST /desk/orders/{paid}/shipping-refund": {},
     "GET /desk/orders/{refund_due}/refund": None,

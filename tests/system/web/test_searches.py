@@ -1,4 +1,4 @@
-"""Searches find what was asked for, also on nodes of an earlier release, and leave room for other reads."""
+"""Searches find what was asked for, and leave room for other reads."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ import pytest
 import trio
 import trio.testing
 
-from replog.errors import CommandFailed
 from shop_sm import commands as c
 from shop_sm import queries as q
 from shop_sm.answers import decode_answer
@@ -20,12 +19,10 @@ from .test_pages import pages_of
 LINES = [c.ImportedLine("old", 2, 100)]
 
 
-def record_answers(site: ShopSite, monkeypatch: pytest.MonkeyPatch, *, is_old_node: bool) -> list[object]:
+def record_answers(site: ShopSite, monkeypatch: pytest.MonkeyPatch) -> list[object]:
     answers, query = [], site.log.query
 
     async def recording(request, **options):
-        if is_old_node and isinstance(q.decode_query(request), q.ProductSearchQuery | q.RefundsDueQuery):
-            raise CommandFailed("unknown tag", text="unknown tag")
         answers.append(decode_answer(reply := await query(request, **options)))
         return reply
 
@@ -33,32 +30,28 @@ def record_answers(site: ShopSite, monkeypatch: pytest.MonkeyPatch, *, is_old_no
     return answers
 
 
-@pytest.mark.parametrize("is_old_node", [False, True])
-async def test_the_node_filters_products(site: ShopSite, monkeypatch: pytest.MonkeyPatch, is_old_node: bool) -> None:
+async def test_the_node_filters_products(site: ShopSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shop_sm.handlers.queries.SEARCHED_PER_QUERY_MAX", 2)
     names = {"zz-1": "Große Kanne", "zz-2": "Grosse Tasse", "zz-3": "Kanne, grosse"}
     site.log.shop.do(c.Batch([*(c.PutProduct(*one, 1, "EUR") for one in names.items()), c.WithdrawProduct("zz-3")]))
-    answers = record_answers(site, monkeypatch, is_old_node=is_old_node)
+    answers = record_answers(site, monkeypatch)
     for visit, path, expected in (
         (site.visit(), "/", {"zz-1"}),
         (await site.merchant(), "/desk/products", {"zz-1", "zz-3"}),
     ):
         assert set(re.findall(r"zz-\d", (await visit.get(f"{path}?q=kanne+GROSS+ZZ")).text)) == expected
-    assert is_old_node or sum(len(getattr(answer, "products", ())) for answer in answers) == 3
+    assert sum(len(getattr(answer, "products", ())) for answer in answers) == 3
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_old_node", [False, True])
-async def test_the_dashboard_reads_only_the_days_that_owe(
-    site: ShopSite, monkeypatch: pytest.MonkeyPatch, is_old_node: bool
-) -> None:
+async def test_the_dashboard_reads_only_the_days_that_owe(site: ShopSite, monkeypatch: pytest.MonkeyPatch) -> None:
     orders = [c.ImportOrder(f"o-{n}", "", LINES, "EUR", MARCH_MS + n // 4 * 86_400_000) for n in range(240)]
     site.log.shop.do(c.Batch(orders))
     site.log.shop.do(c.Batch([c.ReturnLines(order.order, "r", [c.Wanted("old", 1)]) for order in orders[3::8]]))
-    answers = record_answers(site, monkeypatch, is_old_node=is_old_node)
+    answers = record_answers(site, monkeypatch)
     page = await (await site.merchant()).get("/desk")
     assert re.findall(r"o-\d+", page.words) == [order.order for order in orders[3::8]]
-    assert sum(len(getattr(answer, "orders", ())) for answer in answers) == (150 if is_old_node else 30)
+    assert sum(len(getattr(answer, "orders", ())) for answer in answers) == 30
 
 
 @pytest.mark.slow

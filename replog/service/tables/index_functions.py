@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dis
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import pairwise
 from operator import attrgetter, itemgetter
 from typing import Any
@@ -27,9 +27,10 @@ def takes_key(function: Callable[..., Any]) -> bool:
 
 
 def tuple_length(function: Callable[..., Any]) -> int:
-    """Return the length of the tuples that a function always returns, or 0 unless its code shows that it does.
+    """Return the length of the tuples that a function returns, or 0 unless its code shows one length. None is ignored.
 
-    The answer may differ between versions of Python, so no replicated result may depend on it.
+    A command's result depends on the answer, so it must be the same on every version of Python. It therefore follows
+    jumps, and does not depend on how the compiler has arranged the branches.
     """
     if isinstance(function, (attrgetter, itemgetter)):
         count = len(function.__reduce__()[1])
@@ -37,13 +38,21 @@ def tuple_length(function: Callable[..., Any]) -> int:
     if not inspect.isfunction(function):
         return 0
     lengths = {
-        before.argval if before.opname == "BUILD_TUPLE" and _returns_only_it(last) else 0
-        for before, last in pairwise(dis.get_instructions(function))
-        if last.opname.startswith("RETURN_")
+        result.argval if result.opname == "BUILD_TUPLE" else 0
+        for result in _results(list(dis.get_instructions(function)))
+        if not (result.opname.endswith("_CONST") and result.argval is None)
     }
     return lengths.pop() if len(lengths) == 1 else 0
 
 
-def _returns_only_it(instruction: dis.Instruction) -> bool:
-    """Return whether an instruction always returns the result of the one before it."""
-    return instruction.opname == "RETURN_VALUE" and not instruction.is_jump_target
+def _results(code: list[dis.Instruction]) -> Iterator[dis.Instruction]:
+    """Yield each instruction after which the function may return without computing anything more."""
+    exits = {one.offset for one in code if one.opname == "RETURN_VALUE"}
+    for one in reversed(code):
+        if one.opname == "JUMP_FORWARD" and one.argval in exits:
+            exits.add(one.offset)
+    for one, following in pairwise([*code, code[0]]):
+        target = one.argval if one.opcode in dis.hasjrel else None
+        is_last = one.opname == "RETURN_CONST" or following.offset in exits or target in exits
+        if is_last and one.offset not in exits:
+            yield one

@@ -119,6 +119,11 @@ class Page(Generic[K, V]):
             return self.rows
 
 
+def is_empty(page: Page[Any, Any]) -> bool:
+    """Return whether a page has no rows, without decoding any."""
+    return not vars(page).get(_STORED, page).rows
+
+
 class PageRequest:
     """The arguments of ``page``, checked. ``source`` is the prefix of the table or index.
 

@@ -14,7 +14,7 @@ import msgspec
 from replog.errors import ConfigError
 from replog.service.calls.rejections import shape_of
 from replog.service.context import Frame
-from replog.service.tables.index import ORDERED_BYTES_MAX, Index
+from replog.service.tables.index import Index
 from replog.service.tables.table import Table
 from replog.service.tools.json import json_form
 from replog.service.values import keys
@@ -59,31 +59,43 @@ class KeyRange(NamedTuple):
 
 
 def key_range(frame: Frame, table: Table[Any, Any], index: Index[Any, Any, Any] | None, wanted: RowFilter) -> KeyRange:
-    """Return the keys of the rows, or of the entries of ``index``, that ``wanted`` selects.
+    """Return the keys that ``select_keys`` does."""
+    return select_keys(frame, table, index, wanted)[0]
+
+
+def select_keys(
+    frame: Frame, table: Table[Any, Any], index: Index[Any, Any, Any] | None, wanted: RowFilter
+) -> tuple[KeyRange, bool]:
+    """Return the keys of the rows or the entries of ``index`` that ``wanted`` selects, and whether entries are whole.
 
     Raises:
         ConfigError, JsonError: An option does not fit the type of the keys or indexed values.
     """
-    base = (table if index is None else index)._prefix
+    source = table if index is None else index
+    base = source._prefix
     if wanted.value is not None and wanted.prefix is not None:
         raise ConfigError("give a value or a prefix, not both")
     if (wanted.value, wanted.prefix, wanted.start, wanted.stop) == (None,) * 4:
-        return KeyRange(base, None, None)
+        return KeyRange(base, None, None), False
     shape = table._codec.key if index is None else _indexed_shape(frame, table, index)
 
-    def position(text: str | None, subject: str) -> bytes | None:
+    def encoded(text: str | None, subject: str) -> bytes | None:
         if text is None:
             return None
-        value = json_form.from_text(shape, text, subject) if subject == "value" else _leading(shape, text, subject)
+        parse, encode = (json_form.from_text, keys.encode) if subject == "value" else (_leading, source._encode_bound)
+        value = parse(shape, text, subject)
         try:
-            return base + keys.encode(value) if index is None else index._position(value)
+            return encode(value)
         except (TypeError, ValueError) as error:
             raise ConfigError(f"{subject} is invalid: {error}") from None
 
-    prefix = position(wanted.value, "value") or base
-    if wanted.prefix is not None:
-        prefix += _prefix(shape, wanted.prefix)[: None if index is None else ORDERED_BYTES_MAX]
-    return KeyRange(prefix, position(wanted.start, "start"), position(wanted.stop, "stop"))
+    value = encoded(wanted.value, "value") or b""
+    shared = b"" if wanted.prefix is None else _prefix(shape, wanted.prefix)
+    start, stop = encoded(wanted.start, "start"), encoded(wanted.stop, "stop")
+    if index is None:
+        return KeyRange(base + shared + value, start and base + start, stop and base + stop), False
+    entries, is_whole = index._entry_range(shared, value, start, stop)
+    return KeyRange(*entries), is_whole
 
 
 def _present(shape: Shape) -> Shape:

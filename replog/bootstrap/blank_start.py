@@ -15,7 +15,7 @@ from replog.errors import ConfigError
 from replog.net.tls.expiry_log import ExpiryLog
 from replog.node.event_log import EventLog
 from replog.node.settings import ReplicaConfig
-from replog.node.transport.tls_policy import TlsPolicy
+from replog.node.tls_policy import TlsPolicy
 from replog.paxos.ballot import node_name
 from replog.storage.datadir.bootstrap_marker import CandidateDirectory
 from replog.storage.datadir.create import cluster_bytes

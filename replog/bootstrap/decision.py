@@ -21,10 +21,10 @@ from collections.abc import Mapping
 import attrs
 import msgspec
 
-from replog.manual import DOCS
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.member_labels import has_label, label_hash
 from replog.paxos.membership import Member, Membership
+from replog.support.manual import DOCS
 
 
 @attrs.frozen(kw_only=True)

@@ -16,7 +16,7 @@ import trio
 
 from replog.net.link import Link, LinkClosed
 from replog.node.monitoring.health import Check
-from replog.node.transport.tls_policy import TlsPolicy
+from replog.node.tls_policy import TlsPolicy
 from replog.node.transport.transport import accepted
 from replog.wire.client_messages import RequestRefused, Status, StatusRequest
 from replog.wire.codec import (

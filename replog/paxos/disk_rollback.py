@@ -9,6 +9,8 @@ A peer's record must never claim more than the node had made durable when it rep
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import msgspec
 
 from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot
@@ -38,3 +40,15 @@ class Watermark(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 EMPTY_WATERMARK = Watermark()
 """The empty watermark, used when nothing is known about a node or nothing should be compared."""
+
+
+class SuspectedRollback(NamedTuple):
+    """A peer's unverified claim that this node has lost data.
+
+    Attributes:
+        had: This node's highest slot and promised ballot when it was last able to send anything to that peer.
+        at_s: The monotonic time of the peer's latest claim.
+    """
+
+    had: Watermark
+    at_s: float

@@ -121,7 +121,7 @@ def test_the_sections_that_messages_name_exist() -> None:
 
 
 def test_messages_cite_the_installed_manual() -> None:
-    """A user of a wheel has no repository. Write f"{DOCS}/operate/page.md", with ``DOCS`` of ``replog.manual``."""
+    """A user of a wheel has no repository. Write f"{DOCS}/operate/page.md", with ``replog.support.manual.DOCS``."""
     bare = re.compile(r"(?<![\w/.-])\w[\w/-]*\.md\b")
     for path in files("replog", "shop_sm"):
         if ".md" in (text := path.read_text()):

@@ -53,9 +53,9 @@ def test_the_wheel_has_the_whole_library_and_no_tests_or_benchmarks(wheel: zipfi
 
 def test_an_installed_wheel_finds_every_page_of_the_manual(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
     wheel.extractall(
-        tmp_path, [name for name in wheel.namelist() if name.startswith(("replog/docs/", "replog/manual"))]
+        tmp_path, [name for name in wheel.namelist() if name.startswith(("replog/docs/", "replog/support/manual"))]
     )
-    installed = Path(runpy.run_path(str(tmp_path / "replog/manual.py"))["DOCS"])
+    installed = Path(runpy.run_path(str(tmp_path / "replog/support/manual.py"))["DOCS"])
     assert installed.is_relative_to(tmp_path)
     assert all((installed / page.relative_to(ROOT / "docs")).exists() for page in ROOT.glob("docs/**/*.md"))
 

@@ -8,7 +8,7 @@ from itertools import combinations
 
 import attrs
 
-from replog.manual import DOCS
+from replog.support.manual import DOCS
 
 from .member_report import MemberReport
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from replog.node.driver.wiped_disk_detector import UNREACHABLE_WAIT_S
+from replog.node.disk_guards.wiped_disk_detector import UNREACHABLE_WAIT_S
 from replog.paxos.ballot import node_name
 from replog.sim.disk import SimDisk
 from replog.sim.host.host import REFORMATTED_INCARNATION, Host

@@ -15,7 +15,6 @@ import lmdb
 import msgspec
 
 from replog.errors import Damaged, StorageError
-from replog.manual import DOCS
 from replog.paxos.ballot import node_name
 from replog.process.operating_system import expect_sequential_reads
 from replog.process.resource_limits import lacking
@@ -23,6 +22,7 @@ from replog.storage.files.preallocation import exhaustion_error
 from replog.storage.lmdb.environment import DATA_FILE, begin_reading, finish_commit, make_environment, open_environment
 from replog.storage.lmdb.page_check import Layout, PageReport, check_pages
 from replog.storage.lmdb.startup_fsync import settle
+from replog.support.manual import DOCS
 
 from .interface import Identity
 from .records import (

@@ -11,7 +11,7 @@ import trio
 import replog
 from replog.embedding import copy_check
 from replog.errors import Refused
-from replog.node.transport.copy_decision import Occupant
+from replog.node.disk_guards.copy_decision import Occupant
 from replog.storage.datadir import copy_mark
 from replog.storage.datadir.copy_mark import COPY_MARK_FILE, mark_as_copy
 from replog.storage.datadir.inspection import is_sound

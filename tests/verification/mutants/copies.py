@@ -5,11 +5,11 @@ from __future__ import annotations
 from .edges import Target
 from .mutation import Change, Mutant
 
-_NODES = "tests/unit/node/test_copies.py"
+_NODES = "tests/unit/node/disk_guards/test_copies.py"
 _OWN_ADDRESS = "tests/unit/node/test_copy_check.py"
 
-DECISION = Target("node/transport/copy_decision.py", ("tests/unit/node/transport/test_copy_decision.py",))
-GUARD = Target("node/transport/copy_guard.py", ("tests/unit/node/transport/test_copy_guard.py",))
+DECISION = Target("node/disk_guards/copy_decision.py", ("tests/unit/node/disk_guards/test_copy_decision.py",))
+GUARD = Target("node/disk_guards/copy_guard.py", ("tests/unit/node/disk_guards/test_copy_guard.py",))
 TRANSPORT = Target("node/transport/transport.py", (_NODES,))
 GREETING = Target("node/transport/transport.py", ("tests/unit/node/transport/test_changes_during_a_handshake.py",))
 RUNNER = Target("embedding/runner.py", (_NODES,))

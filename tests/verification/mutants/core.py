@@ -475,12 +475,12 @@ MUTANTS = (
     Mutant(
         "a node with an empty log votes before it has asked the founders about its identity",
         19,
-        (Change("node/driver/wiped_disk_detector.py", "now_s, blocks_vote=True)", "now_s, blocks_vote=False)"),),
+        (Change("node/disk_guards/wiped_disk_detector.py", "now_s, blocks_vote=True)", "now_s, blocks_vote=False)"),),
     ),
     Mutant(
         "a node votes although its peers know it by another incarnation",
         19,
-        (Change("node/driver/wiped_disk_detector.py", "        self._replica.abstain(reason)\n", ""),),
+        (Change("node/disk_guards/wiped_disk_detector.py", "        self._replica.abstain(reason)\n", ""),),
     ),
     Mutant(
         "a node whose disk was rolled back votes",

@@ -44,7 +44,9 @@ SUBMITTED = Target("wire/client_messages.py", ("tests/unit/wire/test_submissions
 NOTES = Target("node/transport/connection_failure_log.py", ("tests/unit/node/transport/test_link_log.py",))
 ADMISSION = Target("node/handshake_decision.py", ("tests/unit/node/test_cluster_identity.py",))
 FOLLOWED = Target("client/log_subscription.py", ("tests/unit/client/test_follow.py",))
-IDENTITY = Target("node/driver/wiped_disk_detector.py", ("tests/unit/node/driver/test_identity_check.py",))
+IDENTITY = Target(
+    "node/disk_guards/wiped_disk_detector.py", ("tests/unit/node/disk_guards/test_wiped_disk_detector.py",)
+)
 SURVEY = Target("client/admin/status_poll.py", ("tests/unit/cli/test_reformatted_majority.py",))
 JOINING = Target("joining/join.py", ("tests/unit/node/test_cluster_identity.py",))
 RANKING = Target("paxos/leader/election.py", ("tests/unit/paxos/leader/test_apply_lag.py",))

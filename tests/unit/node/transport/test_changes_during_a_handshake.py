@@ -17,11 +17,11 @@ from replog.net.dial import connected_socket
 from replog.net.link import Link
 from replog.net.memory_budget import MemoryBudget
 from replog.net.tls.credentials import TLS_OFF
+from replog.node.disk_guards import copy_guard
 from replog.node.interface.address_book import Route
 from replog.node.settings import TransportOptions
-from replog.node.transport import copy_guard
+from replog.node.tls_policy import TlsPolicy
 from replog.node.transport.connection_failure_log import ConnectionFailureLog
-from replog.node.transport.tls_policy import TlsPolicy
 from replog.node.transport.transport import Transport, accepted
 from replog.paxos.ballot import NodeId
 from replog.paxos.cluster_identity import Lineage

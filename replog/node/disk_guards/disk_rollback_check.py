@@ -8,17 +8,17 @@ answers; a timeout never counts as an answer. With TLS the handshake is authenti
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 import trio
 
 from replog.net.rpc import RpcResult
-from replog.node.driver.peer_handler import PeerHandler
 from replog.node.event_log import EventLog
+from replog.node.interface.address_book import AddressBook
 from replog.node.interface.events import Event, WatermarkReported
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot, node_name, parse_ballot
-from replog.paxos.disk_rollback import Watermark
+from replog.paxos.disk_rollback import SuspectedRollback, Watermark
 from replog.paxos.replica import Replica
 from replog.wire.client_messages import Status
 from replog.wire.codec import FrameError
@@ -37,16 +37,23 @@ class DiskRollbackCheck:
     """Concurrently queries all peers that claim that this node has lost data.
 
     Args:
-        peer_handler: Holds the suspected rollbacks and the peers' addresses.
+        suspected: The unresolved claims, by peer. The driver adds and removes them.
         deliver: Queues an event for the driver and runs a driver iteration.
         ask: Sends the request to one address.
     """
 
     def __init__(
-        self, replica: Replica, peer_handler: PeerHandler, log: EventLog, deliver: Callable[[Event], None], ask: Ask
+        self,
+        replica: Replica,
+        suspected: Mapping[NodeId, SuspectedRollback],
+        address_book: AddressBook,
+        log: EventLog,
+        deliver: Callable[[Event], None],
+        ask: Ask,
     ) -> None:
         self._replica = replica
-        self._peer_handler = peer_handler
+        self._suspected = suspected
+        self._address_book = address_book
         self._log = log
         self._deliver = deliver
         self._ask = ask
@@ -58,23 +65,23 @@ class DiskRollbackCheck:
     async def run(self) -> None:
         """Periodically query the peers that claim that this node's disk was rolled back, until cancelled."""
         while True:
-            if not self._peer_handler.suspected_rollbacks:
+            if not self._suspected:
                 await self.idle.park()
             await trio.sleep(ASKED_EACH_S)
             async with trio.open_nursery() as nursery:
-                for peer in self._peer_handler.suspected_rollbacks:
+                for peer in self._suspected:
                     nursery.start_soon(self._verify, peer)
 
     async def _verify(self, peer: NodeId) -> None:
         """Query ``peer`` at each of its addresses until its claim that this node lost data is confirmed or cleared."""
-        route = self._peer_handler.address_book.routes.get(peer)
+        route = self._address_book.routes.get(peer)
         problems = []
         for address in route.addresses if route else ():
             answer = await self._ask(address)
             remembered = self._watermark_from(peer, answer)
             if remembered is not None:
                 self._deliver(remembered)
-                suspected = self._peer_handler.suspected_rollbacks.get(peer)
+                suspected = self._suspected.get(peer)
                 # cleared, or confirmed and the node is stopping
                 if suspected is None or suspected.had.lack_of(remembered.watermark):
                     return

@@ -22,9 +22,8 @@ from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.status import NodeStatus
 from tests.polling import eventually
 from tests.ports import reserved_ports
-
-from .in_process_cluster import CLUSTER, DEADLINE_S
-from .machines import Ledger
+from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S
+from tests.unit.node.machines import Ledger
 
 pytestmark = pytest.mark.slow
 

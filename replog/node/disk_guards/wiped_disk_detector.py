@@ -12,7 +12,7 @@ member's cluster has a leader. Its operator may have wanted a new cluster, so th
 
 The same answers reveal a node that was formatted as a founder although it should have joined a running cluster.
 
-This module makes the decisions and does no I/O. ``node.runtime.wiped_disk_probe`` sends the requests in production,
+This module makes the decisions and does no I/O. ``wiped_disk_probe`` sends the requests in production,
 and ``sim.host.peer_connections`` sends them in the simulator.
 """
 

@@ -15,12 +15,12 @@ import trio
 
 from replog.net.rpc import ask
 from replog.node.event_log import EventLog
+from replog.node.tls_policy import TlsPolicy
 from replog.paxos.ballot import NodeId, node_name
 from replog.wire.client_messages import Ping, Pong
 from replog.wire.codec import Hello
 
 from .copy_decision import Admission, Occupant, admission_of
-from .tls_policy import TlsPolicy
 
 OCCUPANT_TIMEOUT_S: Final = 1.0
 """How long an address may take to answer. A member that its peers cannot dial restarts this much later."""

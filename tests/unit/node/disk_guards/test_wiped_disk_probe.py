@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from replog.node.runtime.wiped_disk_probe import WipedDiskProbe
+from replog.node.disk_guards.wiped_disk_probe import WipedDiskProbe
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import Status
 

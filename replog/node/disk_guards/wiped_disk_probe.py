@@ -1,6 +1,6 @@
 """Ask peers whether this node's disk was reformatted, and convert each result to a driver event.
 
-``node.driver.wiped_disk_detector`` decides whom to ask. The request is an ordinary status request, so peers of earlier
+``wiped_disk_detector`` decides whom to ask. The request is an ordinary status request, so peers of earlier
 releases answer it too.
 """
 
@@ -12,15 +12,8 @@ from contextlib import suppress
 import trio
 
 from replog.net.rpc import RpcResult, ask
-from replog.node.driver.wiped_disk_detector import (
-    RETRY_INTERVAL_S,
-    UNREACHABLE_WAIT_S,
-    UNRESPONSIVE_WAIT_S,
-    WipedDiskDetector,
-    absence_from,
-)
 from replog.node.interface.events import Event, IdentityAnswered, IdentityUnanswered
-from replog.node.transport.tls_policy import TlsPolicy
+from replog.node.tls_policy import TlsPolicy
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.paxos.membership import Membership
 from replog.storage.log.interface import Identity
@@ -28,6 +21,14 @@ from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import FrameError
 from replog.wire.connection_byte_counters import HANGS
 from replog.wire.status import decode_status
+
+from .wiped_disk_detector import (
+    RETRY_INTERVAL_S,
+    UNREACHABLE_WAIT_S,
+    UNRESPONSIVE_WAIT_S,
+    WipedDiskDetector,
+    absence_from,
+)
 
 
 class WipedDiskProbe:

@@ -7,12 +7,11 @@ docs/internals/bootstrap.md.
 
 from __future__ import annotations
 
+from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId
 from replog.paxos.member_labels import has_label, label_hash
 from replog.paxos.membership import Membership
 from replog.wire.codec import Hello
-
-from .settings import ReplicaConfig
 
 
 def second_founding_warning(config: ReplicaConfig, membership: Membership) -> str:

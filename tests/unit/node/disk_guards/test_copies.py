@@ -17,7 +17,7 @@ from replog.errors import MemberRemoved, Refused
 from replog.joining import join_directory, rejoin_directory
 from replog.joining.membership_changes import replacing, submit_change
 from replog.net.tls.credentials import TLS_OFF, TlsOptions
-from replog.node.transport.copy_guard import occupant_at
+from replog.node.disk_guards.copy_guard import occupant_at
 from replog.storage.datadir.copy_mark import COPY_MARK_FILE
 from replog.storage.datadir.layout import write_origin
 from replog.wire.codec import Hello
@@ -25,9 +25,8 @@ from replog.wire.version_negotiation import CLIENT_PROFILE
 from tests.certificates import cluster_certificates, forge
 from tests.polling import eventually
 from tests.ports import reserved_ports
-
-from .in_process_cluster import CLUSTER, DEADLINE_S, running_cluster
-from .machines import Ledger
+from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, running_cluster
+from tests.unit.node.machines import Ledger
 
 pytestmark = pytest.mark.slow
 

@@ -13,12 +13,12 @@ from structlog.testing import capture_logs
 
 from replog.errors import SetBack
 from replog.net.rpc import RpcResult, ask
+from replog.node.disk_guards.disk_rollback_check import ASKED_EACH_S, TOLD_EACH_S, Ask, DiskRollbackCheck
 from replog.node.driver.driver import Driver
 from replog.node.driver.peer_handler import PeerHandler
 from replog.node.event_log import SteadyLog
 from replog.node.interface.address_book import Route
 from replog.node.interface.events import Event, PeerOpened, WatermarkReported
-from replog.node.runtime.disk_rollback_check import ASKED_EACH_S, TOLD_EACH_S, Ask, DiskRollbackCheck
 from replog.node.server import log
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.disk_rollback import EMPTY_WATERMARK, Watermark
@@ -46,7 +46,10 @@ def rollback_check(node: DrivenNode, ask: Ask) -> DiskRollbackCheck:
         node.driver.put(event)
         node.turn()
 
-    return DiskRollbackCheck(node.driver.replica, node.driver.peer_handler, SteadyLog(log), deliver, ask)
+    peers = node.driver.peer_handler
+    return DiskRollbackCheck(
+        node.driver.replica, peers.suspected_rollbacks, peers.address_book, SteadyLog(log), deliver, ask
+    )
 
 
 def higher_watermark(driver: Driver) -> Watermark:

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 import replog
-from replog.node.second_founding import proves_second_founding, second_founding_warning
+from replog.node.disk_guards.second_founding import proves_second_founding, second_founding_warning
 from replog.paxos.ballot import NodeId
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.member_labels import labelled_incarnation

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import product
 
-from replog.node.transport.copy_decision import Admission, Finding, Occupant, admission_of, finding_of
+from replog.node.disk_guards.copy_decision import Admission, Finding, Occupant, admission_of, finding_of
 
 PROCESSES = (b"one", b"two", b"three")
 """The decisions only compare ids, so three ids stand for all."""

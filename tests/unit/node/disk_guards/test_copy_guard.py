@@ -8,8 +8,8 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from replog.node.transport import copy_guard
-from replog.node.transport.copy_guard import CopyGuard
+from replog.node.disk_guards import copy_guard
+from replog.node.disk_guards.copy_guard import CopyGuard
 from replog.paxos.ballot import NodeId
 from replog.wire.codec import Hello, Welcome
 

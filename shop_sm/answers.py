@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from .order_status import Status
+from .commands import THE_REST
+from .order_status import Capture, CardRefund, Status
 
 
 class NotFound(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
@@ -26,9 +27,10 @@ class InvalidQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2
 
 
 class ProductAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """A product and its stock levels, where ``on_hand + reserved + sold == received``.
+    """A product and its stock levels, where ``on_hand - shortage + reserved + sold == received``.
 
-    ``on_hand`` units are available to order. ``reserved`` units belong to unpaid orders.
+    ``on_hand`` units are available to order. ``reserved`` units belong to unpaid orders. ``shortage`` units are needed
+    by open orders, but a count has not found them.
     """
 
     sku: str
@@ -42,6 +44,7 @@ class ProductAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     reserved: int
     sold: int
     received: int
+    shortage: int = 0
 
 
 class StockAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
@@ -50,6 +53,7 @@ class StockAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4)
     reserved: int
     sold: int
     received: int
+    shortage: int = 0
 
 
 class ProductsPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=5):
@@ -112,6 +116,9 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
         discount_minor, refunded_before_minor: An imported order's discount and earlier partial refunds. Both are
             already subtracted from ``total_minor``.
         utc_offset_min, imported_status: The time zone and the status that ``ImportOrder`` gave, if it made the order.
+        is_delivery_assumed, shipped_units, included_tax_minor: As the import gave them; see ``ImportDetailedOrder``.
+        capture: Whether the money of a card payment has arrived.
+        card_refunds: The state of each refund through the provider, by its part's reference or ``THE_REST``.
     """
 
     order: str
@@ -142,6 +149,11 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
     utc_offset_min: int = 0
     imported_status: Status | None = None
     customer_name: str = ""
+    is_delivery_assumed: bool = False
+    shipped_units: list[int] = []
+    included_tax_minor: int = 0
+    capture: Capture = Capture.UNTRACKED
+    card_refunds: dict[str, CardRefund] = {}
 
     @property
     def lines_left(self) -> list[tuple[LineAnswer, int]]:
@@ -152,6 +164,23 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
         ]
 
     @property
+    def lines_to_pack(self) -> list[tuple[LineAnswer, int]]:
+        """The lines that had not left before the import, with their remaining units. A partly shipped one is whole."""
+        if self.is_delivery_assumed:
+            return []
+        pairs = zip(self.lines_left, self.shipped_units or [0] * len(self.lines), strict=True)
+        to_pack = [(line, units - max(shipped, 0)) for (line, units), shipped in pairs]
+        return [(line, units) for line, units in to_pack if units > 0]
+
+    @property
+    def refunds_due(self) -> dict[str, int]:
+        """The amounts still to be refunded, by the reference of their part. ``THE_REST`` comes last."""
+        due = {part.reference: part.value_minor for part in self.cancellations if part.is_owed and not part.refunded_ms}
+        if self.status is Status.REFUND_DUE:
+            due[THE_REST] = self.total_minor
+        return due
+
+    @property
     def paid_minor(self) -> int:
         """The amount paid or payable for the order, excluding parts cancelled before payment."""
         return self.total_minor + sum(part.value_minor for part in self.cancellations if part.is_owed)
@@ -159,8 +188,7 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
     @property
     def owed_minor(self) -> int:
         """The amount that still has to be refunded to the customer."""
-        parts = sum(part.value_minor for part in self.cancellations if part.is_owed and not part.refunded_ms)
-        return parts + (self.total_minor if self.status is Status.REFUND_DUE else 0)
+        return sum(self.refunds_due.values())
 
 
 class OrdersPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8):
@@ -242,7 +270,7 @@ class LoginAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=12
     """A customer's credentials.
 
     ``epoch`` is a counter that is incremented to log the customer out everywhere. A login session that was issued under
-    a lower value is invalid.
+    a lower value is invalid. So are the ``ended_sessions``.
     """
 
     customer: str
@@ -250,6 +278,7 @@ class LoginAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=12
     password_hash: str
     is_merchant: bool
     epoch: int
+    ended_sessions: list[str] = []
 
 
 class CartLine(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -296,7 +325,7 @@ class EventsPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=14)
 
 
 class AdjustmentAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One stock adjustment. ``on_hand`` is the available stock immediately after the adjustment."""
+    """One stock adjustment. ``on_hand`` is the available stock immediately afterwards; a shortage is negative."""
 
     reference: str
     delta: int
@@ -331,11 +360,15 @@ class Shelf(msgspec.Struct, array_like=True, frozen=True, gc=False):
         on_hand: The units on sale, or 0 if the product does not exist.
         open_units: The units of unpaid and unshipped orders, including imported ones.
         booked_reason: The reason of the adjustment with the query's reference, or None if there is no such adjustment.
+        shortage: The part of ``open_units`` that an earlier count did not find.
+        partly_shipped_order: An open order of which an unknown part of this product has left, or an empty string.
     """
 
     on_hand: int
     open_units: int
     booked_reason: str | None
+    shortage: int = 0
+    partly_shipped_order: str = ""
 
 
 class ShelvesAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=20):

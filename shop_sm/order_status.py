@@ -44,6 +44,36 @@ class Action(enum.StrEnum):
     TAKE_BACK = "take back"
     SET_ADDRESS = "change of address"
     REFUND_SHIPPING = "refund of shipping"
+    SHIP_UNCHARGED = "shipping before the card is charged"
+    REFUND_UNCHARGED = "a refund before the card is charged"
+    FORGET_ADDRESS = "erasing the address that the parcel needs"
+
+
+class Capture(enum.StrEnum):
+    """Whether the money of a card payment has arrived. The values are stored."""
+
+    UNTRACKED = "untracked"
+    """The order was not paid with ``PayByCard``."""
+    PENDING = "pending"
+    CAPTURED = "captured"
+    REFUSED = "refused"
+    """The provider refused the capture, so the order was cancelled."""
+    RELEASED = "released"
+    """The order was cancelled before a capture was recorded, and the provider has released the payment."""
+
+
+class CardRefund(enum.StrEnum):
+    """The state of a refund through the payment provider. The values are stored."""
+
+    STARTED = "started"
+    DONE = "done"
+    FAILED = "failed"
+    """The money did not reach the customer, so the merchant must pay it back."""
+    UNKNOWN = "unknown"
+    """The provider gave no answer while a retry was safe, so the merchant must look the refund up."""
+
+
+NOT_SHIPPED = (Status.PLACED, Status.PAID)
 
 
 TRANSITIONS: dict[tuple[Status, Action], Status] = {

@@ -9,8 +9,8 @@ from typing import TypeVar
 
 import msgspec
 
-from .commands import Command, version_needed
-from .order_status import Status
+from .commands import Command, needs_finalize, version_needed
+from .order_status import CardRefund, Status
 
 
 class ProductStored(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
@@ -129,6 +129,7 @@ class CustomerForgotten(msgspec.Struct, array_like=True, frozen=True, gc=False, 
     """The customer's name, login and cart are deleted.
 
     Attributes:
+        customer: The ID that the customer's orders have from now on.
         addresses_removed: The number of orders whose address this call removed.
         addresses_kept: The number of orders that keep their address, because they are still to be shipped.
         next_cursor: Where the next ``ForgetCustomer`` continues; empty after the last order.
@@ -138,6 +139,13 @@ class CustomerForgotten(msgspec.Struct, array_like=True, frozen=True, gc=False, 
     addresses_removed: int
     addresses_kept: int
     next_cursor: bytes = b""
+
+
+class PaymentRecorded(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=19):
+    """The result of ``RecordPayment``. For a step of a refund, ``refund`` is the state that the refund has now."""
+
+    order: str
+    refund: CardRefund | None = None
 
 
 class Refusal(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -166,6 +174,15 @@ class NeedsUpgrade(Refusal, frozen=True, tag=47):
         return (
             f"this needs version {self.version} of the shop; start every replica with this release, then run "
             f"`replog upgrade finalize` and `replog upgrade activate {self.version}`"
+        )
+
+
+class NeedsFinalize(Refusal, frozen=True, tag=49):
+    """A refusal: the command needs a newer cluster version. The client converts the reply ``Malformed`` to this."""
+
+    def __str__(self) -> str:
+        return (
+            "this needs cluster version 16; start every replica with this release, then run `replog upgrade finalize`"
         )
 
 
@@ -262,6 +279,22 @@ class OrderDiffers(Refusal, frozen=True, tag=32):
 
     def __str__(self) -> str:
         return f"order {self.order} already exists with different content; a new order needs a new id"
+
+
+class OrderChanged(Refusal, frozen=True, tag=50):
+    """A refusal: a condition of ``IfUnchanged`` does not hold."""
+
+    order: str
+
+    def __str__(self) -> str:
+        return f"order {self.order} has changed since you saw it, so nothing was done; check it and try again"
+
+
+class UnknownPayment(Refusal, frozen=True, tag=51):
+    reference: str
+
+    def __str__(self) -> str:
+        return f"payment {self.reference} has paid no order"
 
 
 class OrderInUse(Refusal, frozen=True, tag=48):
@@ -445,7 +478,11 @@ SingleResult = (
     | AddressSet
     | OrderImported
     | CustomerForgotten
+    | PaymentRecorded
     | Malformed
+    | NeedsFinalize
+    | OrderChanged
+    | UnknownPayment
     | NeedsUpgrade
     | InvalidField
     | UnknownSku
@@ -492,7 +529,7 @@ _decoder: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result)
 Outcome = TypeVar("Outcome", bound=Result)
 
 
-def explained(command: Command, result: Outcome) -> Outcome | InvalidField | NeedsUpgrade:
+def explained(command: Command, result: Outcome) -> Outcome | InvalidField | NeedsUpgrade | NeedsFinalize:
     """Return ``result``, but replace ``Malformed`` with its cause if ``command`` shows one.
 
     The cause is a field of the wrong type, or a command that needs a newer version of the shop. Version 1 must reply
@@ -502,6 +539,8 @@ def explained(command: Command, result: Outcome) -> Outcome | InvalidField | Nee
         return result
     if invalid := _field_of_wrong_type(command):
         return invalid
+    if needs_finalize(command):
+        return NeedsFinalize()
     return NeedsUpgrade(version) if (version := version_needed(command)) > 1 else result
 
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import itertools
 
 from replog.state_machine import State
-from shop_sm.commands import ChangeLogin, RegisterCustomer, SignUp
-from shop_sm.limits import MIGRATED_PER_STEP_MAX, PASSWORD_HASH_BYTES_MAX
+from shop_sm.commands import ChangeLogin, EndSession, RegisterCustomer, SignUp
+from shop_sm.limits import ENDED_SESSIONS_MAX, LOG_TIME_MS_MAX, MIGRATED_PER_STEP_MAX, PASSWORD_HASH_BYTES_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
-from shop_sm.model.records import Login
-from shop_sm.model.validation import check_name, fold_case, may_be_stored, short
+from shop_sm.model.records import Login, LoginWithLogouts
+from shop_sm.model.validation import check_name, fold_case, identifier_refusal, is_identifier, may_be_stored, short
 from shop_sm.results import CustomerRegistered, InvalidField, NameTaken, SingleResult, UnknownCustomer
 
 from .catalogue import register_customer
@@ -55,19 +55,42 @@ def index_logins(state: State, after: bytes) -> bytes | None:
 
 
 def change_login(state: State, command: ChangeLogin) -> SingleResult:
-    key = keys.LOGIN + command.customer.encode()
-    stored = state.get(key) if may_be_stored(command.customer) else None
-    if stored is None:
+    login = login_of(state, command.customer)
+    if login is None:
         return UnknownCustomer(short(command.customer))
-    login = records.decode_login(stored)
     if command.password_hash:
         refusal = check_hash(command.password_hash)
         if refusal is not None:
             return refusal
         login.password_hash = command.password_hash
-    login.epoch += 1
-    state.put(key, records.encode(login))
+    login = Login(login.password_hash, login.is_merchant, login.epoch + 1)  # the new epoch covers the ended sessions
+    state.put(keys.LOGIN + command.customer.encode(), records.encode(login))
     return CustomerRegistered(command.customer)
+
+
+def end_session(state: State, command: EndSession, context: CommandContext) -> SingleResult:
+    """Remember that a session has ended, and drop the ended sessions that have expired."""
+    if not is_identifier(command.session):
+        return identifier_refusal("session")
+    if not 0 < command.valid_ms <= LOG_TIME_MS_MAX:
+        return InvalidField("valid_ms", f"must be 1 to {LOG_TIME_MS_MAX}")
+    login = login_of(state, command.customer)
+    if login is None:
+        return UnknownCustomer(short(command.customer))
+    ended = {
+        session: until_ms for session, until_ms in records.ended_sessions(login).items() if until_ms > context.now_ms
+    }
+    ended.setdefault(command.session, context.now_ms + command.valid_ms)
+    if len(ended) > ENDED_SESSIONS_MAX:
+        return change_login(state, ChangeLogin(command.customer))
+    login = LoginWithLogouts(login.password_hash, login.is_merchant, login.epoch, ended)
+    state.put(keys.LOGIN + command.customer.encode(), records.encode(login))
+    return CustomerRegistered(command.customer)
+
+
+def login_of(state: State, customer: str) -> Login | None:
+    stored = state.get(keys.LOGIN + customer.encode()) if may_be_stored(customer) else None
+    return None if stored is None else records.decode_login(stored)
 
 
 def check_hash(password_hash: str) -> InvalidField | None:

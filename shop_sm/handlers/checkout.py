@@ -147,7 +147,7 @@ def check_out(state: State, command: CheckOut, context: CommandContext) -> Singl
 
 
 def repeat_check_out(state: State, command: CheckOut, plain: PlaceOrder, order: Order) -> SingleResult:
-    ship_to = order.ship_to if isinstance(order, ChargedOrder) else ""
+    ship_to = records.address_of(order)
     is_same_price = command.total_minor in (-1, ordered_minor(order))
     is_same_currency = command.currency in ("", keys.currency_of(order.position))
     is_same_address = command.ship_to == ship_to or (not ship_to and orders.is_forgotten(state, order.customer))

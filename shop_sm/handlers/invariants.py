@@ -21,11 +21,13 @@ import msgspec
 
 from replog.state_machine import StateView
 from shop_sm.answers import AuditPage
-from shop_sm.limits import EVENTS_KEPT, QUANTITY_MAX
+from shop_sm.commands import THE_REST
+from shop_sm.limits import ENDED_SESSIONS_MAX, EVENTS_KEPT, QUANTITY_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.context import INDEX_COMPLETE, INDEX_PARTIAL, load_context
 from shop_sm.model.pricing import goods_of, owed_minor_of, total_of, units_left
-from shop_sm.order_status import HOLDING, Holding, Status
+from shop_sm.model.validation import are_shipped_units
+from shop_sm.order_status import HOLDING, Capture, CardRefund, Holding, Status
 
 from .accounts import login_name_key
 from .orders import index_key
@@ -33,6 +35,9 @@ from .orders import index_key
 MODULUS = 2**61 - 1
 VIOLATIONS_MAX = 10_000
 """The number of violations after which ``audit_all_records`` only counts them, because an answer's size is limited."""
+
+
+STATUSES_AT_CAPTURE = {Capture.REFUSED: (Status.CANCELLED,), Capture.RELEASED: (Status.REFUNDED,)}
 
 
 class Books(Protocol):
@@ -128,9 +133,12 @@ def check_record(view: StateView, key: bytes, value: bytes, books: Books) -> Ite
 def check_product(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     product = records.decode_product(value)
     sku = key[1:]
-    if min(product.on_hand, product.reserved, product.sold) < 0:  # S1
+    shortage = records.shortage_of(product)
+    if min(product.on_hand, product.reserved, product.sold, shortage) < 0:  # S1
         yield f"product {sku.decode()}: negative stock in {product}"
-    if product.on_hand + product.reserved + product.sold != product.received:  # S2
+    if product.on_hand and shortage:  # S1
+        yield f"product {sku.decode()}: units are on sale despite a shortage in {product}"
+    if product.on_hand - shortage + product.reserved + product.sold != product.received:  # S2
         yield f"product {sku.decode()}: on hand + reserved + sold is not received in {product}"
     books.book("reserved units", sku, product.reserved)  # S3
     books.book("sold units", sku, product.sold)  # S3
@@ -154,6 +162,11 @@ def check_customer(view: StateView, key: bytes, value: bytes, books: Books) -> I
             yield f"customer {key[1:].decode()} was forgotten, but has a login or a cart"
     elif view.get(keys.NAME + customer.name.encode()) != key[1:]:  # S8
         yield f"customer {key[1:].decode()}: the name index entry for {customer.name!r} does not point to this customer"
+
+
+def check_former_id(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
+    if view.get(keys.CUSTOMER + value) != records.FORGOTTEN_CUSTOMER:  # S16
+        yield f"a forgotten ID points to customer {value.decode()}, who is missing or was not forgotten"
 
 
 def check_payment(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
@@ -195,7 +208,28 @@ def check_order(view: StateView, key: bytes, value: bytes, books: Books) -> Iter
             yield f"order {name}: its deadline is earlier than the stored earliest deadline"
         if context.unpaid_index == INDEX_COMPLETE and view.get(keys.PLACED_ORDER + order.position) != key[1:]:  # S7
             yield f"order {name}: missing in the list of placed orders"
+    if isinstance(order, records.TrackedOrder | records.TrackedImport):
+        yield from check_card_payment(name, order)
+    if isinstance(order, records.TrackedImport):
+        quantities = [line.quantity for line in order.lines]
+        if not are_shipped_units(order.shipped_units, quantities):  # S12
+            yield f"order {name}: the shipped units {order.shipped_units} do not fit its lines"
     book_order(order, books)
+
+
+def check_card_payment(name: str, order: records.TrackedOrder | records.TrackedImport) -> Iterator[str]:
+    capture = order.card.capture
+    refunded = {part.reference: bool(part.refunded_ms) for part in order.cancellations if part.is_owed}
+    if order.status in (Status.REFUND_DUE, Status.REFUNDED):
+        refunded[THE_REST] = order.status is Status.REFUNDED
+    has_left_unpaid = isinstance(order, records.ImportedOrder) and order.is_delivery_assumed
+    if capture is Capture.PENDING and (any(refunded.values()) or (order.shipped_ms and not has_left_unpaid)):  # S17
+        yield f"order {name}: shipped or refunded before its card was charged"
+    if order.status not in STATUSES_AT_CAPTURE.get(capture, Status):  # S17
+        yield f"order {name}: {order.status.name}, although its capture is {capture}"
+    for part, refund in order.card.refunds.items():
+        if part not in refunded or (refund.state is CardRefund.DONE and not refunded[part]):  # S17
+            yield f"order {name}: the card refund {part!r} is {refund.state}, which does not match the order"
 
 
 def book_order(order: records.Order, books: Books) -> None:
@@ -293,7 +327,8 @@ def check_reply_until(view: StateView, key: bytes, value: bytes, books: Books) -
 
 
 def check_login(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
-    records.decode_login(value)
+    if len(records.ended_sessions(records.decode_login(value))) > ENDED_SESSIONS_MAX:
+        yield f"the login of {key[1:].decode()!r} has more than {ENDED_SESSIONS_MAX} ended sessions"
     if view.get(keys.CUSTOMER + key[1:]) is None:  # S8
         yield f"a login exists for unknown customer {key[1:].decode()!r}"
 
@@ -322,6 +357,7 @@ CHECKS: dict[bytes, Callable[[StateView, bytes, bytes, Books], Iterator[str]]] =
     keys.PRODUCT: check_product,
     keys.ADJUSTMENT: check_adjustment,
     keys.CUSTOMER: check_customer,
+    keys.FORMER_ID: check_former_id,
     keys.PAYMENT: check_payment,
     keys.NAME: check_name,
     keys.ORDER: check_order,

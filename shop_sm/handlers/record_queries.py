@@ -23,7 +23,19 @@ from shop_sm.commands import Wanted
 from shop_sm.limits import LINES_MAX, QUANTITY_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.pricing import price_of, shipping_of, units_left
-from shop_sm.model.records import Cart, ChargedOrder, ImportedOrder, Line, NamedOrder, Order, Product, Terms, TriedOrder
+from shop_sm.model.records import (
+    Cart,
+    ChargedOrder,
+    ImportedOrder,
+    Line,
+    NamedOrder,
+    Order,
+    Product,
+    Terms,
+    TrackedImport,
+    TrackedOrder,
+    TriedOrder,
+)
 from shop_sm.model.validation import check_name, may_be_stored, short
 from shop_sm.queries import CartQuery, CustomerQuery, LoginQuery
 
@@ -48,11 +60,14 @@ def product_answer(sku: str, product: Product) -> ProductAnswer:
         product.reserved,
         product.sold,
         product.received,
+        records.shortage_of(product),
     )
 
 
 def stock_answer(sku: str, product: Product) -> StockAnswer:
-    return StockAnswer(sku, product.on_hand, product.reserved, product.sold, product.received)
+    return StockAnswer(
+        sku, product.on_hand, product.reserved, product.sold, product.received, records.shortage_of(product)
+    )
 
 
 def find_order(view: StateView, order_id: str) -> OrderAnswer | NotFound:
@@ -86,6 +101,13 @@ def order_answer(view: StateView, order_id: str, order: Order) -> OrderAnswer:
         is_imported=order.booked_day != 0,
         customer_name="" if customer is None else records.decode_customer(customer).name,
     )
+    if isinstance(order, TrackedOrder | TrackedImport):
+        refunds = {part: refund.state for part, refund in order.card.refunds.items()}
+        answer = msgspec.structs.replace(answer, capture=order.card.capture, card_refunds=refunds)
+    if isinstance(order, TrackedImport):
+        answer = msgspec.structs.replace(
+            answer, shipped_units=order.shipped_units, included_tax_minor=order.included_tax_minor
+        )
     if not isinstance(order, ImportedOrder):
         return answer
     return msgspec.structs.replace(
@@ -95,6 +117,7 @@ def order_answer(view: StateView, order_id: str, order: Order) -> OrderAnswer:
         refunded_before_minor=order.refunded_minor,
         utc_offset_min=order.utc_offset_min,
         imported_status=order.imported_status,
+        is_delivery_assumed=order.is_delivery_assumed,
     )
 
 
@@ -139,7 +162,8 @@ def find_login(view: StateView, query: LoginQuery) -> LoginAnswer | NotFound:
     if stored is None:
         return NotFound("login of customer", customer.customer)
     login = records.decode_login(stored)
-    return LoginAnswer(customer.customer, customer.name, login.password_hash, login.is_merchant, login.epoch)
+    ended = list(records.ended_sessions(login))
+    return LoginAnswer(customer.customer, customer.name, login.password_hash, login.is_merchant, login.epoch, ended)
 
 
 def cart_answer(view: StateView, query: CartQuery) -> CartAnswer | InvalidQuery:

@@ -3,6 +3,7 @@
     p <sku>                          Product            includes stock, so an order touches one key per line
     a <sku> 00 <reference>           Adjustment         a product's stock ledger shares one prefix
     c <customer>                     Customer
+    g <digest of a customer id>      customer id        the opaque ID that replaces a forgotten personal one
     n <name>                         customer id        keeps names unique
     o <order>                        Order              ascending order IDs append
     k <customer> 00 <position>       order id           a customer's orders, newest last
@@ -30,9 +31,12 @@ to every order.
 
 from __future__ import annotations
 
+import hashlib
+
 PRODUCT = b"p"
 ADJUSTMENT = b"a"
 CUSTOMER = b"c"
+FORMER_ID = b"g"
 NAME = b"n"
 ORDER = b"o"
 CUSTOMER_ORDER = b"k"
@@ -61,6 +65,10 @@ NUMBER_BYTES = 4
 
 IMPORTED_STOCK = "(import "
 """The start of the references of stock figures from imports. No client can choose it, and it sorts before theirs."""
+RESTOCKED = "(order "
+"""The start of the references under which the goods of imported orders return to stock."""
+FORGOTTEN_PREFIX = "forgotten-"
+"""The start of the opaque ID of a forgotten customer."""
 
 
 def day_key(day: int, currency: str) -> bytes:
@@ -99,6 +107,11 @@ def due(at_ms: int) -> bytes:
 def customer_orders(customer: str) -> bytes:
     """Return the key prefix of a customer's order index."""
     return CUSTOMER_ORDER + customer.encode() + SEPARATOR
+
+
+def former_id(customer: str) -> bytes:
+    """Return the key by which the shop recognises a forgotten customer's ID without storing it."""
+    return FORMER_ID + hashlib.sha256(customer.encode()).digest()
 
 
 def adjustments(sku: str) -> bytes:

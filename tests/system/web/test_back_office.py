@@ -237,9 +237,8 @@ async def test_the_merchant_forgets_a_customer(tmp_path: Path, version: int) -> 
         return
     assert "1 order keeps its address" in (await merchant.get(answer.location)).text
     assert ((await ann.get("/api/cart")).status, (await ann.get("/orders")).status) == (401, 303)
-    await merchant.send("POST", f"/api/orders/{order}/shipment")
     assert "Totnes" in (await merchant.get(f"/desk/orders/{order}")).words
-    await merchant.post(path)
+    await merchant.send("POST", f"/api/orders/{order}/shipment")
     assert not re.search("Totnes|Smith", (await merchant.get(f"/desk/orders/{order}")).words)
     assert (await merchant.post("/desk/customers/nobody/forget")).status == 404
     assert (await (await site.customer("Ann Smith")).get("/api/orders")).json["orders"] == []

@@ -33,9 +33,12 @@ class Mutant:
 
 
 MUTANTS = [
-    Mutant("forgets to return stock", "handlers/orders.py", "product.on_hand += quantity", "pass"),
+    Mutant("forgets to return stock", "handlers/orders.py", "records.with_free_units(product, quantity)", "product"),
     Mutant(
-        "returns stock twice", "handlers/orders.py", "product.on_hand += quantity", "product.on_hand += 2 * quantity"
+        "returns stock twice",
+        "handlers/orders.py",
+        "with_free_units(product, quantity)",
+        "with_free_units(product, 2 * quantity)",
     ),
     Mutant("reserves nothing", "handlers/orders.py", "product.on_hand -= quantity", "pass"),
     Mutant("sells what is not there", "handlers/orders.py", "if quantity > product.on_hand:", "if False:"),

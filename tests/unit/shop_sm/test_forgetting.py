@@ -59,7 +59,7 @@ async def test_only_orders_that_are_to_be_shipped_keep_personal_data(
 
     for command in (c.ShipOrder("PAID"), c.CancelOrder("PLACED"), c.RefundOrder("REFUND_DUE")):
         assert isinstance(shop.do(command), r.OrderAdvanced)
-    assert await client.forget_customer("bea") == r.CustomerForgotten("bea", 2, 0)
+    assert await client.forget_customer("bea") == r.CustomerForgotten("bea", 0, 0)
     assert (secrets(shop), shop.violations()) == ([], [])
 
 
@@ -138,7 +138,7 @@ def test_the_command_says_what_remains(shop: Shop, log: MemoryLog) -> None:
     assert ("ID bea stays" in done.err, "compact --erase" in done.err) == (True, True)
     assert shop("customer", "forget", "bea", "--json").fields["addresses_kept"] == 2
     assert "forgotten" in shop("customer", "show", "bea").out
-    assert "email" in shop("customer", "forget", OLD.customer).err
+    assert keys.FORGOTTEN_PREFIX in shop("customer", "forget", OLD.customer).err
 
 
 @pytest.mark.slow

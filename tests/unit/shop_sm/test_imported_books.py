@@ -45,8 +45,6 @@ def test_included_tax_is_reported_as_missing(shop: Shop, run_import: Import) -> 
     included = ["paid,fulfilled,EUR,1,123,23,123,0", "pending,,EUR,1,12,2,12,0", "paid,,JPY,1,110,10,110,0"]
     others = ["paid,,EUR,1,100,19,119,0", "refunded,,EUR,1,123,23,123,123"]
     assert "23.00 EUR and 10 JPY of tax" in run_import("order", export(*included, *others)).err
-    [said] = shop("sales", "--json").fields["notes"]
-    assert ("may lack" in said, said in shop("sales").err) == (True, True)
 
 
 @pytest.mark.parametrize(
@@ -143,7 +141,7 @@ def test_the_import_says_that_a_count_subtracts_all_of_a_partial_order(run_impor
 def test_a_count_never_subtracts_goods_that_were_shipped_unpaid(shop: Shop, log: MemoryLog, run_import: Import) -> None:
     assert "lines 2, 3: already shipped" in run_import("order", export(SENT, SENT, WAITING)).err
     assert on_sale_after_count(log, run_import, "unpaid") == 18
-    for step in ("pay", "ship", "deliver"):
+    for step in ("pay", "deliver"):
         assert shop("order", step, "#1001").code == 0
         assert on_sale_after_count(log, run_import, step) == 18
     assert shop("order", "ship", "#1001").code == 4

@@ -75,8 +75,8 @@ def test_the_advice_for_an_edited_export_keeps_sold_goods_sold(run_import: Impor
     assert "--column stock=" in run_import("product", edited).err.partition("refused:")[2]
     run_import("product", edited, "--update", "--column", "stock=")
     assert exported(shop, "product", "price", "stock") == ["6.00 2"]
-    assert "replaces the stock of 1 product" in run_import("product", edited, "--update").err
-    assert exported(shop, "product", "stock") == ["10"]
+    assert run_import("product", edited, "--update").code == ExitCode.REFUSED
+    assert exported(shop, "product", "stock") == ["2"]
 
 
 @pytest.mark.parametrize(("stored", "price"), [("JPY", "1200"), ("CAD", "$12")])

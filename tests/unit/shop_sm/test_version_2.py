@@ -149,7 +149,7 @@ def test_shipping_is_refunded_once_with_its_tax() -> None:
 
 
 @pytest.mark.parametrize("status", list(Status))
-def test_an_imported_order_keeps_its_status_and_moves_no_stock(status: Status) -> None:
+def test_an_imported_order_keeps_its_status_and_moves_stock_only_when_goods_come_back(status: Status) -> None:
     store = Store()
     store.do(c.OpenFeed())
     order = msgspec.structs.replace(OLD, lines=[c.ImportedLine("tea", 2, 100)], status=status, utc_offset_min=-300)
@@ -157,6 +157,7 @@ def test_an_imported_order_keeps_its_status_and_moves_no_stock(status: Status) -
     store.sandbox.advance(timedelta(days=30))
     assert (store.order("#1").status, store.order("#1").booked_day) == (status, MARCH_2_MS // 86_400_000 - 1)
     assert store.ask(q.EventsQuery()) == a.EventsPage([], 1, 1)
+    assert store.ask(q.StockQuery("tea")) == a.StockAnswer("tea", 1_000, 0, 0, 1_000)
     for step in (c.PayOrder("#1", 200, "EUR", "p"), c.CancelOrder("#1"), c.RefundOrder("#1")):
         store.do(step)
     assert store.do(order) == r.OrderImported("#1")
@@ -166,7 +167,8 @@ def test_an_imported_order_keeps_its_status_and_moves_no_stock(status: Status) -
     assert store.do(order) == r.OrderImported("#1")
     store.do(msgspec.structs.replace(order, order="#2", currency="CHF", tax_minor=1))
     assert isinstance(store.do(c.ReturnLines("#2", "back", [c.Wanted("tea", 1)])), r.InvalidField)
-    assert store.ask(q.StockQuery("tea")) == a.StockAnswer("tea", 1_000, 0, 0, 1_000)
+    units = 1_000 + {Status.PLACED: 2, Status.PAID: 2, Status.SHIPPED: 1, Status.DELIVERED: 1}.get(status, 0)
+    assert store.ask(q.StockQuery("tea")) == a.StockAnswer("tea", units, 0, 0, units)
     assert store.totals("EUR").orders == 1
 
 
@@ -187,8 +189,8 @@ def test_a_repeated_product_import_does_not_undo_sales() -> None:
     store.do(c.PlaceOrder("o-1", "ann", [c.Wanted("CRÈME 01/W", 2)]))
     assert store.do(jug) == r.ProductStored("CRÈME 01/W", 1)
     assert store.ask(q.StockQuery("CRÈME 01/W")) == a.StockAnswer("CRÈME 01/W", 5, 2, 0, 7)
-    store.do(msgspec.structs.replace(jug, stock=9))
-    assert store.ask(q.StockQuery("CRÈME 01/W")) == a.StockAnswer("CRÈME 01/W", 9, 2, 0, 11)
+    assert store.do(msgspec.structs.replace(jug, stock=9)).field == "stock"
+    assert store.ask(q.StockQuery("CRÈME 01/W")) == a.StockAnswer("CRÈME 01/W", 5, 2, 0, 7)
     assert store.do(c.PutProduct("CRÈME 01/W", "Jug", 999, "USD")) == r.ProductStored("CRÈME 01/W", 2)
     assert store.do(jug) == r.ProductChanged("CRÈME 01/W", 2)
     assert isinstance(store.do(c.PutProduct("NEW 1", "Jug", 999, "USD")), r.InvalidField)

@@ -13,7 +13,7 @@ NULL_WORDS: Final = frozenset(
 )
 """What databases and data frames write for a missing value."""
 
-ROUNDED_NUMBER: Final = re.compile(r"-?[0-9]([.,][0-9]+)?E\+[0-9]{2,}")
+ROUNDED_NUMBER: Final = re.compile(r"-?[0-9](?:[.,]([0-9]+))?E\+([0-9]{2,})")
 """How a spreadsheet shows a long number, of which it then saves only the digits shown."""
 
 FORMULA_START: Final = re.compile("[=+\\-@\uff1d\uff0b\uff0d\uff20]")
@@ -24,6 +24,12 @@ ERROR_VALUE: Final = re.compile(
     r"|Err:5[0-9]{2}|###+"
 )
 """What a spreadsheet shows for a failed formula, in any language, or for a column that is too narrow."""
+
+
+def has_lost_digits(cell: str) -> bool:
+    """Return whether a number such as ``1.23457E+17`` lacks digits before its point. ``1.2505E+03`` has them all."""
+    found = ROUNDED_NUMBER.fullmatch(cell)
+    return found is not None and len(found[1] or "") < float(found[2])
 
 
 def is_error_value(cell: str) -> bool:

@@ -9,8 +9,11 @@ from typing import Final
 
 import attrs
 
+from replog.client.data.data_reader import TableInfo
 from replog.errors import ConfigError
+from replog.service.tools.json.csv_cells import Spelling
 from replog.service.tools.json.json_scalars import closest, shown
+from replog.service.tools.queries.import_check import Columns
 
 from .export_formats import key_header
 
@@ -112,6 +115,13 @@ class ColumnMatch:
                 f"line {self._line} must name the columns, and none is {shown(name)}; {advice}. It has {listed}."
             )
         return found[0]
+
+
+def spellings_by_column(table: TableInfo, columns: Columns) -> list[tuple[int, Spelling]]:
+    """Return the first column of the key and the column of each field that the file has, each with its spelling."""
+    names = ["row"] if table.fields is None else table.fields
+    places = [columns.key[0], *map(columns.fields.get, names)]
+    return [(at, spelling) for at, spelling in zip(places, table.spellings, strict=False) if at is not None]
 
 
 def no_field(header: str, free: set[str]) -> str:

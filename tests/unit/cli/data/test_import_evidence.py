@@ -2,12 +2,14 @@
 
 import csv
 import io
+from datetime import date
 from decimal import Decimal
 from random import Random
 from typing import Any, NotRequired, TypedDict
 
 import pytest
 
+from replog.cli.support import import_dates
 from replog.client.data import table_import
 from replog.service.tools.queries.import_check import AskImport
 
@@ -78,6 +80,32 @@ def test_missing_or_contrary_evidence_needs_an_option(run_import: Import, lines:
 def test_other_evidence_decides(run_import: Import, lines: list[str], first: Any) -> None:
     done = run_import(target := service(int, Part), "rows", parts_file(*lines))
     assert target.rows(target.table).get(1) == first, done.err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(12))
+def test_one_date_anywhere_shows_the_order_of_day_and_month(run_import: Import, seed: int) -> None:
+    random = Random(seed)
+    form = random.choice(["%d/%m/%Y", "%m/%d/%Y", "%d.%m.%Y", "%m-%d-%Y"])
+    header, line = random.choice([("key,row\n", "{},{}\n"), ("", '{{"key":{},"row":"{}"}}\n')])
+    days = [date(2030, random.randint(1, 6), random.randint(7, 12)) for _ in range(3)]
+
+    def imported() -> list[date]:
+        text = header + "".join(line.format(key, day.strftime(form)) for key, day in enumerate(days))
+        run_import(target := service(int, date), "rows", text, "--key", "key")
+        return list(target.rows(target.table).values())
+
+    assert imported() == []
+    days.insert(random.randint(0, 3), date(2030, 3, random.randint(13, 31)))
+    assert imported() == days
+
+
+def test_only_a_part_of_the_file_waits_for_the_order_of_dates(
+    run_import: Import, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(import_dates, "_HELD_CHARACTERS_MAX", 1)
+    done = run_import(target := service(int, date), "rows", "key,row\n1,01/02/2030\n2,14/02/2030\n")
+    assert (done.code, state_of(target), "1 problem:" in done.err) == (2, {}, True), done.err
 
 
 def test_a_cell_that_is_not_imported_raises_no_doubt(run_import: Import) -> None:

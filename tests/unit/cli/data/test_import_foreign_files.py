@@ -49,6 +49,14 @@ Access = enum.Flag("Access", ["READ", "WRITE"])
         (str, "NA", "NA"),
         (str | None, '"NA"', "NA"),
         (Decimal, "0.125", Decimal("0.125")),
+        *((date, cell, date(2026, 3, 4)) for cell in ("2026/03/04", "2026.3.4", "4-MAR-2026", "March 4, 2026")),
+        (datetime, "2026/03/14 9:30", datetime(2026, 3, 14, 9, 30)),
+        (datetime, "3/14/2026 12:05:00 AM", datetime(2026, 3, 14, 0, 5)),
+        (time, "12:30 pm", time(12, 30)),
+        (date, "05/05/2026", date(2026, 5, 5)),
+        *((Decimal, cell, Decimal("-1250.5")) for cell in ("(1,250.50)", "1.250,50-", "\u22121 250,5", "-1.2505E+03")),
+        (int, "1,200,300", 1_200_300),
+        (int, "\uff11\uff12", 12),
     ],
 )
 def test_a_spelling_with_one_meaning_needs_no_option(run_import: Import, hint: Any, cell: str, value: Any) -> None:
@@ -79,6 +87,15 @@ def test_a_spelling_with_one_meaning_needs_no_option(run_import: Import, hint: A
         (timedelta, '[{"key":1,"row":5}]', {"--verbatim": [timedelta(seconds=5)]}),
         (Decimal, '[{"key":1,"row":19.899999999999998578}]', {"--verbatim": [Decimal("19.899999999999998578")]}),
         (int, "key,row\n1,9007199254740992.0", {}),
+        (Decimal | None, "key,row\n1,nan", {"--null nan": [None]}),
+        (Decimal, "key,row\n1,NaN", {}),
+        (Decimal, "key;row\n1;1,200", {"--decimal-mark ,": [Decimal("1.2")]}),
+        (Decimal, "key;row\n1;(1.200)", {"--decimal-mark .": [Decimal("-1.2")]}),
+        (Decimal, "key;row\n1;1.200\n2;1 250,5", {}),
+        *((Decimal, f"key;row\n1;{cell}", {}) for cell in ("1,25,000", "1,250,5", "(-4)", "1 25")),
+        *((date, f"key;row\n1;{cell}", {}) for cell in ("14/03/26", "2026/14/03", "4 Mrz 2026", "31/02/2026")),
+        (date, "key,row\n1,14/03/2026\n2,03/14/2026", {}),
+        (time, "key,row\n1,13:30 AM", {}),
         (int | str, "key,row\n1,2.0", {"--verbatim": ["2.0"]}),
         (Any, "key,row\n1,True", {"--verbatim": ["True"]}),
         (bool | str | None, "key,row\n1,False", {"--verbatim": ["False"]}),
@@ -100,7 +117,7 @@ def test_a_doubtful_file_is_refused_with_the_options_that_decide(
     assert (refusal.code, state_of(target)) == (2, {})
     for option, values in readings.items():
         assert option in refusal.err
-        run_import(target := service(int, hint), "rows", text, *shlex.split(option))
+        run_import(target := service(int, hint), "rows", f"{text}\n", *shlex.split(option))
         assert list(target.rows(target.table).values()) == values
 
 
@@ -127,19 +144,10 @@ def test_options_decide_a_cell_between_tabs(
     assert (done.code, list(target.rows(target.table).values())) == (0 if values else 2, values)
 
 
-@pytest.mark.slow
-def test_a_node_of_release_0_4_checks_csv_with_a_note_and_gets_no_flat_json(run_import: Import) -> None:
-    def outcome(text: str) -> tuple[int, bool]:
-        return (done := run_import(service(int, int), "rows", text)).code, "release 0.4" in done.err
-
-    texts, answer = ('"key",row\n"1",2\n', "key,row\n1,2\n", '[{"key":1,"row":2}]'), import_check.CheckedRecords
-    assert list(map(outcome, texts)) == [(0, False)] * 3
-    with mock.patch.object(import_check, "CheckedRecords", lambda *fields, **_: answer(*fields)):
-        assert list(map(outcome, texts)) == [(0, False), (0, True), (4, True)]
-
-
-def test_a_text_file_that_ends_inside_a_line_gets_a_note(run_import: Import) -> None:
-    assert "is complete" in run_import(service(int, str), "rows", "key\trow\n1\tcut o", "--format", "text").err
+@pytest.mark.parametrize(("text", "options"), [("key\trow\n1\t125", "--format text"), ('"key",row\n"1",125', "")])
+def test_an_export_that_ends_inside_a_line_is_refused(run_import: Import, text: str, options: str) -> None:
+    done = run_import(target := service(int, int), "rows", text, *options.split())
+    assert (done.code, state_of(target), "cut off" in done.err) == (2, {}, True)
 
 
 def test_doubled_backslashes_that_copy_cannot_have_written_need_no_option(run_import: Import) -> None:
@@ -175,6 +183,25 @@ def test_a_flat_object_may_have_a_field_named_row(run_import: Import) -> None:
 class Order:
     customer_id: int
     note: str | None = "none"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("text", "is_refused"),
+    [
+        ("key,customer_id\n1,9\n", True),
+        ('{"key":1,"customer_id":9}', True),
+        ('{"key":1,"row":{"customer_id":9}}', True),
+        ("key,customer_id\n2,9\n", False),
+        ("key,customer_id,note\n1,9,none\n", False),
+        ('{"key":1,"row":{"customer_id":9,"note":"none"}}', False),
+    ],
+)
+def test_overwriting_resets_no_field_that_the_file_leaves_out(run_import: Import, text: str, is_refused: bool) -> None:
+    rows = {1: Order(7, "fragile"), 2: Order(8)}
+    done = run_import(target := service(int, Order, rows), "rows", text, "--overwrite")
+    assert (done.code, target.rows(target.table) == rows) == ((4, True) if is_refused else (0, False)), done.err
+    assert run_import(target, "rows", text, "--skip-existing").code == 0
 
 
 @pytest.mark.slow

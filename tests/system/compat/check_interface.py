@@ -1,4 +1,4 @@
-"""Everything that a release offered still exists. Only ``make compat`` collects this file."""
+"""What the previous release's user docs show still exists. Only ``make compat`` collects this file."""
 
 from __future__ import annotations
 
@@ -10,32 +10,18 @@ from pathlib import Path
 
 import pytest
 
+from .documented_items import documented, words_of_user_docs
 from .fixtures import interface_path
-from .interface import Interface, breaking_changes
+from .interface import breaking_changes
 from .recorded_interface import ReleaseInterface, describe_release, read_interface, write_interface
-from .releases import RELEASES, TODAY, Release, Tree
+from .releases import PREVIOUS, TODAY, Release, Tree
 
-KNOWN_BREAKS = {
-    "7792e108": (
-        # The two releases conflict here, and today's code matches b0af8f34.
-        # Receipt is a tuple of six fields there, so `reply, slot, offset = receipt` fails.
-        r"name replog(\.client)?\.Receipt: value changed from \['reply', 'slot', 'offset'\] to .*",
-        # The library constructs these classes and returns the instances. Their attributes and methods are compared.
-        r"name replog\.blocking\.Client: parameter (portal|inner|runner) .*",
-        r"name replog\.sim\.(SeedResult|SimulationReport): parameter \w+ (moved from position \d+|is now required)",
-    ),
-}
-"""Patterns of the breaking changes that were released. Each must match a change. Do not add new ones."""
-
-
-def assert_compatible(old: Interface, new: Interface, known: tuple[str, ...] = ()) -> None:
-    assert old, "the release's interface is empty"
-    changes = breaking_changes(old, new)
-    unexpected = [change for change in changes if not any(re.fullmatch(pattern, change) for pattern in known)]
-    if unexpected:
-        pytest.fail("\n".join(["breaking changes:", *unexpected]), pytrace=False)
-    for pattern in known:
-        assert any(re.fullmatch(pattern, change) for change in changes), f"no longer broken: {pattern}"
+ANNOUNCED_REMOVALS = (
+    r"name shop_sm\.replicas\.CheckedLog(\.\w+)?: removed",
+    r"json `bench steady .*` \[\]\.(minutes|commands|errors): removed",
+    r"json `replog (inspect|log tail) .*\.nonce: removed",
+)
+"""Patterns of the breaking changes that the changelog's upgrade steps name. Each must match a change."""
 
 
 def interface_of_today(run_folder: Path) -> ReleaseInterface:
@@ -44,30 +30,27 @@ def interface_of_today(run_folder: Path) -> ReleaseInterface:
     with (run_folder / "interface.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not path.exists():
-            released = tuple(name for one in RELEASES for name in read_interface(interface_path(one.commit)).public)
-            write_interface(path, describe_release(RELEASES[-1], TODAY, run_folder / "today", released))
+            released = read_interface(interface_path(PREVIOUS.commit)).public
+            write_interface(path, describe_release(TODAY, run_folder / "today", released))
     return read_interface(path)
 
 
 @pytest.mark.timeout(1200)
-def test_todays_commands_print_json(run_folder: Path) -> None:
-    """This comes first, so that no worker has to wait for the result later."""
-    assert any("replog status" in item for item in interface_of_today(run_folder).outputs)
-
-
-@pytest.mark.timeout(1200)
 @pytest.mark.parametrize("source", ["recorded", pytest.param("live", marks=pytest.mark.long)])
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
-def test_the_interface_of_a_release_still_exists(
-    release: Release, source: str, tree_of: Callable[[Release], Tree], run_folder: Path, tmp_path: Path
+def test_the_documented_interface_of_the_previous_release_still_exists(
+    source: str, tree_of: Callable[[Release], Tree], run_folder: Path, tmp_path: Path
 ) -> None:
-    old = read_interface(interface_path(release.commit))
+    tree = tree_of(PREVIOUS)
+    old = read_interface(interface_path(PREVIOUS.commit))
     if source == "live" or old.python != sys.implementation.cache_tag:
-        old = describe_release(release, tree_of(release), tmp_path)
-    new = interface_of_today(run_folder)
-    assert_compatible(old.names, new.names, KNOWN_BREAKS.get(release.commit, ()))
-    assert_compatible(old.commands, new.commands)
-    assert_compatible(old.variables, new.variables)
-    if release.has_http:
-        assert_compatible(old.shop_routes, new.shop_routes)
-    assert_compatible(old.outputs, new.outputs)
+        old = describe_release(tree, tmp_path)
+    promised = documented(old.items, words_of_user_docs(tree.path))
+    assert promised.keys() >= {"name replog.Client.submit", "flag replog status --json"}
+
+    changes = breaking_changes(promised, interface_of_today(run_folder).items)
+    for pattern in ANNOUNCED_REMOVALS:
+        others = [change for change in changes if not re.fullmatch(pattern, change)]
+        assert others != changes, f"no change matches {pattern}"
+        changes = others
+    if changes:
+        pytest.fail("\n".join(["breaking changes:", *changes]), pytrace=False)

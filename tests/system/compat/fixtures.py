@@ -1,4 +1,4 @@
-"""A release's interface, and small one-node datasets and logs that it wrote, stored in the repository for the tests.
+"""Small one-node datasets and logs of every release, and the previous release's interface, stored for the tests.
 
 ``python -m tests.system.compat.fixtures COMMIT`` writes them with the code of that release, which needs git history.
 """
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from .datasets import ENDINGS, write_dataset
 from .recorded_interface import describe_release, write_interface
-from .releases import PROGRAMS, RELEASES, MissingRelease, Release, Tree, extract
+from .releases import PREVIOUS, PROGRAMS, RELEASES, MissingRelease, Release, Tree, extract
 
 FOLDER = Path(__file__).parent / "data"
 _CONTENTS = ("n1", "saved.backup", "archive", "expected.json")
@@ -71,7 +71,8 @@ def regenerate(release: Release) -> None:
     """Replace the fixtures of a release."""
     with tempfile.TemporaryDirectory() as source, tempfile.TemporaryDirectory() as scratch:
         tree = extract(release.commit, Path(source))
-        write_interface(interface_path(release.commit), describe_release(release, tree, Path(scratch) / "interface"))
+        if release == PREVIOUS:
+            write_interface(interface_path(release.commit), describe_release(tree, Path(scratch) / "interface"))
         for machine in release.machines:
             for ending in ENDINGS:
                 dataset = _write(release, tree, Path(scratch), machine, ending)

@@ -94,7 +94,7 @@ For example, a link counter appears with its first event, and a status has advic
 """
 
 
-def describe_outputs(tree: Tree, interface: Interface, folder: Path, *, has_http: bool) -> Interface:
+def describe_outputs(tree: Tree, interface: Interface, folder: Path) -> Interface:
     """Run a shop on three nodes and describe what the commands print. ``interface`` lists the tree's commands."""
     found: dict[str, Any] = {}
     with Cluster(folder, "shop", 3) as cluster:
@@ -116,14 +116,13 @@ def describe_outputs(tree: Tree, interface: Interface, folder: Path, *, has_http
                 found.update(json_keys(f"`{label}`", _json_values(output)))
 
         found |= json_keys("`replog init`", cluster.init(tree))
-        admin_address = cluster.reserve_address() if has_http else ""
+        admin_address = cluster.reserve_address()
         cluster.settings = "[paxos]\nelection_rounds = 30\n"  # `replog status` fails during an election
         cluster.start(tree, admin_address=admin_address)
         values["follower"] = "n2" if cluster.status(tree)["leader"] == "n1" else "n1"
         run_all(WHILE_RUNNING)
-        if has_http:
-            cluster.wait_until_healthy(tree)
-            found |= _describe_admin_listener(admin_address)
+        cluster.wait_until_healthy(tree)
+        found |= _describe_admin_listener(admin_address)
         cluster.stop()
         values["backup"] = str(next(folder.glob("backups/*.backup"), ""))
         run_all(AFTER_STOP)

@@ -30,7 +30,6 @@ class Release:
         version: The release that its nodes announce.
         cluster_version: Its newest cluster version.
         has_backups: Whether it has ``replog backup`` and ``replog archive``.
-        has_http: Whether it has the admin listener and the shop's web application.
         has_journal: Whether its log has a write-ahead journal.
     """
 
@@ -38,7 +37,6 @@ class Release:
     version: str
     cluster_version: int
     has_backups: bool = True
-    has_http: bool = True
     has_journal: bool = True
 
     @property
@@ -58,7 +56,7 @@ class Release:
 
 
 RELEASES = (
-    Release("7792e108", "0.1.0", 9, has_backups=False, has_http=False, has_journal=False),
+    Release("7792e108", "0.1.0", 9, has_backups=False, has_journal=False),
     Release("b0af8f34", "0.1.0", 9),
     Release("46631f8c", "0.2.0.dev0", 10),
     Release("1597d9a7", "0.3.0.dev0", 11),

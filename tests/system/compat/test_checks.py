@@ -12,10 +12,12 @@ from replog.backup.disaster_recovery import OpenSlot
 from tests.repository.test_layers import PUBLIC as PUBLIC_LAYERS
 
 from .datasets import Expected, check_state
+from .documented_items import documented, words_of_user_docs
+from .fixtures import FOLDER, interface_path
 from .interface import Interface, breaking_changes, json_keys
 from .programs.describe import describe_function
 from .recorded_interface import PUBLIC
-from .releases import MissingRelease, extract
+from .releases import PREVIOUS, MissingRelease, extract
 
 
 def function(value: Callable[..., object]) -> Interface:
@@ -78,6 +80,20 @@ def test_wrong_data_is_detected(fault: dict[str, Any]) -> None:
     check_state("ledger", state, expected)
     with pytest.raises(AssertionError):
         check_state("ledger", {key: value for key, value in (state | fault).items() if value is not None}, expected)
+
+
+def test_only_the_names_and_flags_of_the_user_docs_are_promised(tmp_path: Path) -> None:
+    (tmp_path / "docs/internals").mkdir(parents=True)
+    (tmp_path / "README.md").write_text("Iterate over a `replog.Page`, or run `replog run --dry-run` for minutes.")
+    (tmp_path / "docs/internals/design.md").write_text("`replog.Page.cache` and `--minutes`")
+    shown = {"name replog.Page", "name replog.Page.__iter__", "flag replog run --dry-run", "json `replog run` .slot"}
+    hidden = {"name replog.Page.cache", "flag replog run --minutes", "flag replog run --dry"}
+    interface: Interface = {item: {} for item in shown | hidden}
+    assert documented(interface, words_of_user_docs(tmp_path)).keys() == shown
+
+
+def test_only_the_previous_release_has_a_recorded_interface() -> None:
+    assert list(FOLDER.glob("*/interface.json.xz")) == [interface_path(PREVIOUS.commit)]
 
 
 def test_every_public_module_is_compared() -> None:

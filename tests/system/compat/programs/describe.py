@@ -5,7 +5,7 @@
     describe.py shop-routes       HTTP routes of the shop
 
 Each key names one item of the interface. ``tests/system/compat/interface.py`` compares two such objects.
-This program runs against every release, so it uses nothing that the oldest one lacks.
+This program also runs against the previous release, so it uses nothing that this release lacks.
 """
 
 from __future__ import annotations

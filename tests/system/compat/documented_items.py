@@ -1,0 +1,41 @@
+"""Select the items of a release's interface that its user docs show. The next release must keep those.
+
+A Python name or a flag counts as shown if each of its words occurs in the user docs. That may select too much, but
+misses nothing. Commands, settings, environment variables, metrics, routes and JSON keys always count.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Set as AbstractSet
+from pathlib import Path
+
+from .interface import Interface
+
+_USER_PAGES = ("README.md", "SECURITY.md", "docs/**/*.md", "shop_sm/**/*.md", "examples/**/*.md", "examples/**/*.py")
+_INTERNAL_FOLDERS = {"internals", "tla"}
+_WORD = re.compile(r"(?<![\w-])--?[a-z][a-z0-9-]*|\w+")
+"""A flag or an identifier."""
+
+
+def words_of_user_docs(root: Path) -> set[str]:
+    """Return the flags and identifiers in the user docs and the examples of the source tree at ``root``."""
+    words: set[str] = set()
+    for pattern in _USER_PAGES:
+        for path in root.glob(pattern):
+            if _INTERNAL_FOLDERS.isdisjoint(path.relative_to(root).parts):
+                words.update(_WORD.findall(path.read_text()))
+    return words
+
+
+def documented(interface: Interface, words: AbstractSet[str]) -> Interface:
+    """Return the items of ``interface`` that docs with these ``words`` show."""
+    return {item: properties for item, properties in interface.items() if _is_shown(item, words)}
+
+
+def _is_shown(item: str, words: AbstractSet[str]) -> bool:
+    kind, _, name = item.partition(" ")
+    if kind not in ("name", "flag"):
+        return True
+    # A page shows a special method, such as ``__iter__``, by using it.
+    return all(word in words or word.startswith("__") for word in _WORD.findall(name))

@@ -17,6 +17,7 @@ from .recorded_interface import ReleaseInterface, describe_release, read_interfa
 from .releases import PREVIOUS, TODAY, Release, Tree
 
 ANNOUNCED_REMOVALS = (
+    r"name replog\.config\.MIB: removed",
     r"name shop_sm\.replicas\.CheckedLog(\.\w+)?: removed",
     r"json `bench steady .*` \[\]\.(minutes|commands|errors): removed",
     r"json `replog (inspect|log tail) .*\.nonce: removed",

@@ -1,7 +1,7 @@
 """Select the items of a release's interface that its user docs show. The next release must keep those.
 
-A Python name or a flag counts as shown if each of its words occurs in the user docs. That may select too much, but
-misses nothing. Commands, settings, environment variables, metrics, routes and JSON keys always count.
+A Python name or a flag counts as shown if each of its words occurs as code in the user docs. That errs towards
+selecting too much. Commands, settings, environment variables, metrics, routes and JSON keys always count.
 """
 
 from __future__ import annotations
@@ -14,18 +14,27 @@ from .interface import Interface
 
 _USER_PAGES = ("README.md", "SECURITY.md", "docs/**/*.md", "shop_sm/**/*.md", "examples/**/*.md", "examples/**/*.py")
 _INTERNAL_FOLDERS = {"internals", "tla"}
+_CODE = re.compile(r"```.*?```|`[^`]+`", re.DOTALL)
+"""A code block or a code span of Markdown."""
 _WORD = re.compile(r"(?<![\w-])--?[a-z][a-z0-9-]*|\w+")
 """A flag or an identifier."""
 
 
 def words_of_user_docs(root: Path) -> set[str]:
-    """Return the flags and identifiers in the user docs and the examples of the source tree at ``root``."""
+    """Return the flags and identifiers in the code of the user docs and examples of the source tree at ``root``."""
     words: set[str] = set()
     for pattern in _USER_PAGES:
         for path in root.glob(pattern):
             if _INTERNAL_FOLDERS.isdisjoint(path.relative_to(root).parts):
-                words.update(_WORD.findall(path.read_text()))
+                words.update(_WORD.findall(_code_of(path)))
     return words
+
+
+def _code_of(path: Path) -> str:
+    text = path.read_text()
+    if path.suffix == ".py":
+        return text
+    return " ".join(_CODE.findall(text))
 
 
 def documented(interface: Interface, words: AbstractSet[str]) -> Interface:

@@ -84,7 +84,7 @@ def test_wrong_data_is_detected(fault: dict[str, Any]) -> None:
 
 def test_only_the_names_and_flags_of_the_user_docs_are_promised(tmp_path: Path) -> None:
     (tmp_path / "docs/internals").mkdir(parents=True)
-    (tmp_path / "README.md").write_text("Iterate over a `replog.Page`, or run `replog run --dry-run` for minutes.")
+    (tmp_path / "README.md").write_text("Iterate over a `replog.Page`, or run `replog run --dry-run` to fill a cache.")
     (tmp_path / "docs/internals/design.md").write_text("`replog.Page.cache` and `--minutes`")
     shown = {"name replog.Page", "name replog.Page.__iter__", "flag replog run --dry-run", "json `replog run` .slot"}
     hidden = {"name replog.Page.cache", "flag replog run --minutes", "flag replog run --dry"}

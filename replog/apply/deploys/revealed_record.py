@@ -1,18 +1,18 @@
-"""A node's record of the results that it has revealed, which outlives its process (V10, V11).
+"""A node's record of the results that it has revealed or vouched for, which outlives its process (V10, V11, V13).
 
 The record is kept in a shared memory map that is never fsynced. It therefore costs no I/O per slot, and survives the
 death of the process but not a loss of power. Its checksum covers the id of the boot and of the data directory, so a
 record that may be out of date is not accepted.
 
-The record is stored twice. A process that dies while it writes the first copy has not yet revealed the new result, so
-the second copy is still true.
+Each of its two parts is stored twice. A process that dies while it writes the first copy has not yet revealed the new
+result, so the second copy is still true.
 """
 
 from __future__ import annotations
 
 import mmap
 import struct
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
@@ -22,8 +22,21 @@ from replog.paxos.recovered_state import RecoveredState
 
 _FIELDS: Final = struct.Struct("<QQQ16s")
 _COPY_BYTES: Final = _FIELDS.size + 8
-RECORD_BYTES: Final = 2 * _COPY_BYTES
+_REVEALED_AT: Final = 0
+_VOUCHED_AT: Final = 2 * _COPY_BYTES
+"""Where each part begins. Release 0.12 has only the first."""
+RECORD_BYTES: Final = 4 * _COPY_BYTES
 EVERY_SLOT: Final = Slot(2**62)
+
+
+class Point(NamedTuple):
+    """A slot and the state digest after it."""
+
+    slot: Slot
+    digest: bytes
+
+
+NO_POINT: Final = Point(BEFORE_LOG, b"")
 
 
 class RevealedRecord:
@@ -49,17 +62,29 @@ class RevealedRecord:
         self._seed = xxh3_64_intdigest(owner)
         self.slot = self.unknown_through = self.held_through = BEFORE_LOG
         self.digest = b""
-        if not self._read() and recovered is not None:
+        if fields := self._read_part(_REVEALED_AT):
+            self.slot, self.unknown_through, self.held_through, self.digest = fields
+        elif recovered is not None:
             self._assume_nothing(recovered, applied_through)
         self._write()
+        self.vouched = NO_POINT
+        """The newest digest that this node has offered to a quorum. Another node may have revealed its results."""
+        if fields := self._read_part(_VOUCHED_AT):
+            self.vouched = Point(fields[0], fields[-1])
 
-    def _read(self) -> bool:
-        for start in (0, _COPY_BYTES):
+    def _read_part(self, part_at: int) -> tuple[Any, ...] | None:
+        """Return the fields of the part's first intact copy, if it has one."""
+        for start in (part_at, part_at + _COPY_BYTES):
             copy = bytes(self._memory[start : start + _COPY_BYTES])
             if copy[_FIELDS.size :] == xxh3_64_digest(copy[: _FIELDS.size], self._seed):
-                self.slot, self.unknown_through, self.held_through, self.digest = _FIELDS.unpack_from(copy)
-                return True
-        return False
+                return _FIELDS.unpack_from(copy)
+        return None
+
+    def _write_part(self, part_at: int, fields: bytes) -> None:
+        copy = fields + xxh3_64_digest(fields, self._seed)
+        second_at = part_at + _COPY_BYTES
+        self._memory[part_at:second_at] = copy
+        self._memory[second_at : second_at + _COPY_BYTES] = copy
 
     def _assume_nothing(self, recovered: RecoveredState, applied_through: Slot) -> None:
         """Start without a record: the node may have revealed any slot of its log.
@@ -73,9 +98,12 @@ class RevealedRecord:
             self.held_through = EVERY_SLOT
 
     def _write(self) -> None:
-        fields = _FIELDS.pack(self.slot, self.unknown_through, self.held_through, self.digest)
-        self._memory[:_COPY_BYTES] = copy = fields + xxh3_64_digest(fields, self._seed)
-        self._memory[_COPY_BYTES:] = copy
+        self._write_part(_REVEALED_AT, _FIELDS.pack(self.slot, self.unknown_through, self.held_through, self.digest))
+
+    def vouch(self, point: Point) -> None:
+        """Record that ``point`` may count towards a quorum. Call this before it does."""
+        self.vouched = point
+        self._write_part(_VOUCHED_AT, _FIELDS.pack(point.slot, 0, 0, point.digest))
 
     def store(self, slot: Slot, digest: bytes) -> None:
         """Record that the results up to ``slot`` may leave this node. Call this before they do."""

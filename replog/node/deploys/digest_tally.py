@@ -10,15 +10,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
+from replog.apply.deploys.revealed_record import Point
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
 from replog.paxos.messages import DigestChain
-
-
-class Point(NamedTuple):
-    """A slot and the state digest after it."""
-
-    slot: Slot
-    digest: bytes
 
 
 class Agreement(NamedTuple):
@@ -71,6 +65,11 @@ def _agreements(base: Point, chains: Mapping[NodeId, DigestChain], reference: No
     for slot in sorted(digests, reverse=True):
         if base.slot < slot <= trusted_through:  # V4
             yield Agreement(Point(slot, digests[slot]), [node for node in chains if matched[node] >= slot])
+
+
+def supporters(point: Point, chains: Mapping[NodeId, DigestChain]) -> list[NodeId]:
+    """Return the nodes that have reported ``point``."""
+    return [node for node, chain in chains.items() if chain.digests.get(point.slot) == point.digest]
 
 
 def extends(chain: DigestChain, base: Point) -> bool:

@@ -24,6 +24,7 @@ from .test_verified_results import Log, Machine
 
 FIRST, SECOND = b"1" * 16, b"2" * 16
 LOG = RecoveredState(BALLOT_ZERO, 8, 0, (AcceptedSlot(9, BALLOT_ZERO, b"", 0),), (), "", Membership(1, (1,)))
+PART_BYTES = RECORD_BYTES // 2
 UNKNOWN = Revealed(0, bytes(16), 9, 0)
 
 
@@ -54,11 +55,11 @@ def test_a_write_that_is_interrupted_at_any_byte_leaves_the_old_or_the_new_recor
 
 
 def test_damage_never_yields_an_older_or_a_wrong_record():
-    for position in range(RECORD_BYTES):
+    for position in range(PART_BYTES):
         memory = stored(FIRST, SECOND)
         memory[position] ^= 1
         assert reopened(bytearray(memory)).digest == SECOND
-        memory[(position + RECORD_BYTES // 2) % RECORD_BYTES] ^= 1
+        memory[(position + PART_BYTES // 2) % PART_BYTES] ^= 1
         assert reopened(memory) == UNKNOWN
 
 

@@ -16,6 +16,7 @@ from replog.paxos.messages import (
     CommandResult,
     CompareReply,
     CompareRequest,
+    Computed,
     Confirm,
     Confirmed,
     DigestChain,
@@ -29,6 +30,7 @@ from replog.paxos.messages import (
     Message,
     Nack,
     Prepare,
+    Progress,
     Promise,
     ReadIndexReply,
     ReadIndexRequest,
@@ -75,6 +77,9 @@ TOLD: list[tuple[Message, str]] = [
     ),
     (CompareRequest({Slot(4): b"", Slot(5): b""}), "CompareRequest slots 4..5"),
     (CompareReply("old", CommandResult(Slot(5), 1, b"", {})), "CompareReply code old: slot 5 command 1"),
+    (Progress(B, Slot(5), Slot(6)), "Progress 3.n1 chosen through 5, voted through 6"),
+    (Progress(B, Slot(5), Slot(0), Slot(4), b"ab"), "Progress 3.n1 chosen through 5, agreed through 4"),
+    (Computed(Slot(5), b"ab", Slot(4)), "Computed slot 5, awaits 4"),
 ]
 
 

@@ -15,6 +15,7 @@ from replog.paxos.messages import (
     CommandResult,
     CompareReply,
     CompareRequest,
+    Computed,
     Confirm,
     Confirmed,
     DigestChain,
@@ -28,6 +29,7 @@ from replog.paxos.messages import (
     Message,
     Nack,
     Prepare,
+    Progress,
     Promise,
     ReadIndexReply,
     ReadIndexRequest,
@@ -127,6 +129,8 @@ PEER_MESSAGES: list[Message] = [
     ),
     CompareRequest({Slot(7): b"8 bytes."}),
     CompareReply("v2", CommandResult(Slot(7), 1, b"8 bytes.", {b"key": b""})),
+    Progress(BALLOT, Slot(7), Slot(8), Slot(6), b"digest"),
+    Computed(Slot(7), b"digest", Slot(6)),
 ]
 
 CLIENT_MESSAGES: list[ClientMessage] = [

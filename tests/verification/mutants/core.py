@@ -309,8 +309,8 @@ MUTANTS = (
         (
             Change(
                 REPLICA,
-                "max(proposer.inflight.chosen_through, proposer.barrier_slot)",
-                "proposer.inflight.chosen_through",
+                "inflight.announced_vote, proposer.barrier_slot)",
+                "inflight.announced_vote)",
             ),
         ),
     ),

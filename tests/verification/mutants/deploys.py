@@ -80,8 +80,8 @@ MUTANTS = (
     _mutant(
         "V3: a result is released before earlier unverified results",
         LEDGER,
-        "            return Slot(first - 1)\n",
-        "            return Slot(first - 1) if is_guarded else slot\n",
+        "        return through\n",
+        "        return through if self.is_checking else applied_through\n",
         LEDGER_TESTS,
     ),
     _mutant(
@@ -284,7 +284,7 @@ MUTANTS = (
     _mutant(
         "V10: a result is revealed without a record",
         LEDGER,
-        "            self.record.store(self.last_effective, self._digests[self.last_effective])  # V10\n",
+        "            self.record.store(newest, self._digests[newest])  # V10\n",
         "            pass\n",
     ),
     _mutant(
@@ -316,7 +316,13 @@ MUTANTS = (
         "EVERY_SLOT if recovered.damaged_reason else last",
         "BEFORE_LOG",
     ),
-    _mutant("V10: the record has one copy", RECORD, "        self._memory[_COPY_BYTES:] = copy\n", "", RECORD_TESTS),
+    _mutant(
+        "V10: the record has one copy",
+        RECORD,
+        "        self._memory[second_at : second_at + _COPY_BYTES] = copy\n",
+        "",
+        RECORD_TESTS,
+    ),
     _mutant(
         "V10: a stopping voter keeps accepting",
         "paxos/replica.py",

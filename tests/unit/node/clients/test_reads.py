@@ -54,7 +54,7 @@ class FakeConnections:
 
 class Position:
     applied_through = verified_through = 1
-    applier = SimpleNamespace(refutation=None, is_stateless=False)
+    applier = SimpleNamespace(refutation=None, is_stateless=False, applied_through=0, verified_through=0)
 
 
 def new_reads(connections: Any, quota: MemoryQuota) -> ClientReads:

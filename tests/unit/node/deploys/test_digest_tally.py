@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from replog.node.deploys.digest_tally import Agreement, Point, agreed, best_trusted
+from replog.apply.deploys.revealed_record import Point
+from replog.node.deploys.digest_tally import Agreement, agreed, best_trusted
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import DigestChain
 

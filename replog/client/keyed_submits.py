@@ -21,17 +21,14 @@ from replog.apply.idempotency_table import (
     encode_keyed,
 )
 from replog.apply.limits import IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_KEYS_MAX
-from replog.errors import CommandFailed, IdempotencyConflict, NotAllowed, Overloaded, Refused
+from replog.errors import CommandFailed, IdempotencyConflict, Overloaded, Refused
 
 from .core.shed_exemptions import never_shed
 from .pending_submits import Receipt
 
 KEY_CHARACTERS_MAX: Final = 255
 _SHORTEST_TIMEOUT_S: Final = 0.001
-_UNSUPPORTED: Final = (
-    "the cluster does not support idempotency keys, so the call was not sent. They need a replog.Service and cluster "
-    "version 11: upgrade every node, then run `replog upgrade finalize`."
-)
+_UNSUPPORTED: Final = "the call was not sent, because idempotency keys need a replog.Service as the state machine."
 
 
 class FirstResultUnreadable(IdempotencyConflict):
@@ -90,10 +87,8 @@ def _asking() -> Iterator[None]:
     try:
         with never_shed():
             yield
-    except CommandFailed as error:  # an older release does not know the query
+    except CommandFailed as error:  # a plain state machine may not know the query
         raise Refused(_UNSUPPORTED) from error
-    except NotAllowed as error:
-        raise NotAllowed(f"{error} If the client has the role write, {_UNSUPPORTED}") from error
 
 
 def _note_answer(client: Any, answer: bytes) -> None:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import timedelta
 from typing import Any
 
 import attrs
 
 from replog.service.values.value_codecs import Shape
 
-from .job import Job, JobState
+from .job import Job
 
 _Command = Callable[..., object]
 
@@ -23,24 +22,17 @@ class QueueInterface:
 
     Attributes:
         name: The queue's path in its service.
-        row_version: The version of the jobs' type.
         decode_job: Decodes a stored job. The class of its value can raise any exception.
         result_shape: Returns the codec of the results, which is ``NONE`` if the queue declares none.
-        count_row: Selects the number of jobs in a state, for ``watch``.
         idle_row: Selects the row of an idle taker, for ``watch``.
     """
 
     name: str
-    lease: timedelta
     attempts_max: int
-    row_version: int
     decode_job: Callable[[bytes], Job[Any]]
     result_shape: Callable[[], Shape]
-    count_row: Callable[[JobState], object]
     idle_row: Callable[[str], object]
 
-    take: _Command
-    extend: _Command
     withdraw: _Command
     ack: _Command
     complete: _Command

@@ -4,8 +4,8 @@ Nodes exchange them in the handshake and reject a peer that differs, naming the 
 diverge at the first slot that depends on the parameter, with no way to tell which is right. The parameters' English
 labels are part of the wire format.
 
-Release 0.1 compares all parameters for equality. Later releases negotiate the cluster version and the Python version
-instead (``wire.version_negotiation``).
+The handshake ignores two of them. The profiles settle the cluster version (``wire.version_negotiation``), and a change
+of Python is a deploy. Backups and archives record both.
 """
 
 from __future__ import annotations

@@ -9,9 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from replog.apply.deploys.versions import LOGGED_REPAIRS
 from replog.apply.inspection import PAGE_ROWS_MAX
-from replog.apply.repairs import NO_TABLES, NOT_FINALIZED, Repair, TimerRepair
+from replog.apply.repairs import NO_TABLES, Repair, TimerRepair
 from replog.apply.submission_format import Repairs
 from replog.apply.timers.timer_table import Timer
 from replog.client.client import Client
@@ -57,8 +56,6 @@ class RepairClient:
 
     async def plan_timer(self, which: str, arguments: Mapping[str, str]) -> tuple[PendingTimer, TimerRepair]:
         """Find a timer by its id, by its method and arguments, or for a plain state machine by its name."""
-        if (await self._reader.summary()).cluster_version < LOGGED_REPAIRS:
-            raise Refused(f"{NOT_FINALIZED}.")
         found = await self._find(which, arguments)
         if len(found) > 1:  # 1 is both a number and a string without quotes
             raise Refused(f"these arguments fit several timers; give an id, such as {found[0].id} or {found[1].id}.")

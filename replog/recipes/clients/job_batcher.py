@@ -58,7 +58,7 @@ ROUND_TRIP_SAMPLES: Final = 128
 SERIAL_ASKS_S: Final = 10.0
 """How long after a quarantine the requests for a job go one at a time."""
 UNBATCHED_S: Final = 60.0
-"""How long the workers send their own commands after a batch has failed, as each does below cluster version 13."""
+"""How long the workers send their own commands after a batch has failed."""
 QUARANTINE_S_MAX: Final = 0.1
 QUARANTINE_SHARE_MAX: Final = 0.1
 """The limits of a quarantine, in seconds and as a share of the lease."""

@@ -87,7 +87,6 @@ from replog.service.versions.caller_version_check import compatible_since
 from replog.service.versions.converted_methods import ConvertedMethod, UnconvertedResult
 from replog.service.versions.postponed_timers import POSTPONED_MS
 from replog.service.versions.round_trip_check import lossy_argument
-from replog.state_machine import VERSION_MAX
 
 from .cluster_version_gate import added_in, not_finalized
 from .idle_workers import IdleWorkers
@@ -506,15 +505,10 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def _replog_interface(self) -> QueueInterface:
         return QueueInterface(
             name=self._replog_path.rstrip("."),
-            lease=self._lease,
             attempts_max=self._attempts_max,
-            row_version=self._jobs._row_version_at(VERSION_MAX),
             decode_job=self._jobs._decode_row,
             result_shape=self._replog_result_shape,
-            count_row=self._counts.only,
             idle_row=self._idle.only,
-            take=self.take,
-            extend=self.extend,
             withdraw=self.withdraw,
             ack=self.ack,
             complete=self.complete,

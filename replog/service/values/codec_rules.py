@@ -18,9 +18,10 @@ from replog.service.context import running
 _T = TypeVar("_T")
 
 NEEDS_VERSION_12: Final = "(this call needs `replog upgrade finalize`)"
-"""The name of an extra argument, which a caller adds if an earlier cluster version would misread the others.
+"""The name of an extra argument, which older callers add if cluster version 11 would misread the others.
 
-Below cluster version 12, replicas of every release fail the call, because the method has no such parameter.
+Below cluster version 12, replicas of every release fail the call, because the method has no such parameter. Stored
+logs and timers contain it.
 """
 
 
@@ -37,8 +38,6 @@ class Mode(enum.Enum):
     """Raise the error of a constructor that refuses a stored record. Otherwise the record is built without it."""
     DISPLAY = enum.auto()
     """Encode a value only to show it. It may be a stored record that its constructor now refuses."""
-    VERSION_11 = enum.auto()
-    """Decode as a replica does below cluster version 12. A caller uses it to learn whether that changes its value."""
 
 
 mode: Final[ContextVar[Mode | None]] = ContextVar("replog.service.mode", default=None)
@@ -64,4 +63,4 @@ def has_current_rules() -> bool:
 def has_rules_of_version_12() -> bool:
     """Return whether the codecs follow the rules of cluster version 12: in a client, or once it is active."""
     frame = running.get(None)
-    return mode.get() is not Mode.VERSION_11 if frame is None else frame.state.versions.cluster >= CODECS_OF_RELEASE_0_4
+    return frame is None or frame.state.versions.cluster >= CODECS_OF_RELEASE_0_4

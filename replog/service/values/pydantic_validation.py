@@ -28,13 +28,13 @@ from typing_extensions import TypedDict
 from replog.service.context import raise_if_interrupted
 
 from . import constraints
-from .codec_rules import NEEDS_VERSION_12, Mode, in_mode, mode
+from .codec_rules import Mode, in_mode, mode
 from .ordered_sets import OrderedSet
-from .pydantic_models import DataclassRecord, origin_of
+from .pydantic_models import origin_of
 from .pydantic_schemas import SKIPPABLE, Validate, recording_skips, validator_by_name, validator_of_copies
 from .record_codecs import Keyed, Record
 from .record_kinds import ABSENT, is_field_info, is_model, is_pydantic_dataclass, model_aliases, nested_values
-from .value_codecs import ANY, Choice, Fixed, Invalid, Items, Mismatch, Nullable, Pairs, Shape, Union, pack, unpack
+from .value_codecs import ANY, Choice, Fixed, Invalid, Items, Mismatch, Nullable, Pairs, Shape, Union
 
 _CONFIG: Final = {
     "arbitrary_types_allowed": True,  # for ``tzinfo``
@@ -173,35 +173,11 @@ class Validator:
                     constraints.check_after_pydantic(self._shapes[name], plain[name])
             except Mismatch as error:
                 raise error.within(f".{name}") from None
-        if any(
-            _is_changed_by_constructor(self._shapes[name], plain[name]) for name in self._constructed & plain.keys()
-        ):
-            plain[NEEDS_VERSION_12] = None
         return plain
-
-    @cached_property
-    def _constructed(self) -> set[str]:
-        """The names whose types contain a pydantic dataclass."""
-        shapes = self._shapes.items()
-        return {name for name, shape in shapes if any(isinstance(one, DataclassRecord) for one in shape.walk())}
 
     @cached_property
     def _constrained(self) -> set[str]:
         return {name for name, shape in self._shapes.items() if constraints.needs_check(shape)}
-
-
-def _is_changed_by_constructor(shape: Shape, plain: Any) -> bool:
-    """Return whether a replica would get another value below cluster version 12.
-
-    It then decodes a pydantic dataclass through its constructor, which ignores the name of a field that has an alias,
-    and runs the validators again.
-    """
-    sent = pack(plain)
-    try:
-        return pack(shape.unstructure(in_mode(Mode.VERSION_11, shape.structure, unpack(sent)))) != sent
-    except Exception as error:  # a validator may raise anything
-        raise_if_interrupted(error)
-        return True
 
 
 class RecordValidator:

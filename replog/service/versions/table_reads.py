@@ -16,7 +16,6 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
-from replog.apply.deploys.versions import EXACT_MIGRATIONS
 from replog.apply.execution.state_access import Reader
 from replog.determinism.line_budget import BudgetExceeded, run_with_line_budget
 from replog.errors import StorageError, Unavailable
@@ -48,7 +47,7 @@ class TableReads:
         self._layout = layout.at(new)
         self._preparation = preparation
         self._new = new
-        self._dropped = layout.at(old).tables.keys() - self._layout.tables.keys()
+        dropped = layout.at(old).tables.keys() - self._layout.tables.keys()
         self._converted = {name for name, one in self._layout.tables.items() if layout.is_converted(one, old, new)}
         before, after = (
             {
@@ -61,7 +60,7 @@ class TableReads:
         self._changing_indexes = {
             name
             for name in before | after
-            if (table := name.partition("#")[0]) not in self._dropped
+            if (table := name.partition("#")[0]) not in dropped
             and (table in self._converted or before.get(name) != after.get(name))
         }
         self._endless: set[tuple[str, int]] = set()
@@ -74,11 +73,6 @@ class TableReads:
         """Raise ``FaultyConversion`` unless the migration can store ``shown``, which was computed from ``read``."""
         subject = f"the conversion of {table.name} reads"
         names = " and ".join(sorted({name.partition("#")[0] for name in read}))
-        if read & self._dropped and state.versions.cluster < EXACT_MIGRATIONS:
-            raise FaultyConversion(
-                f"{subject} {min(read & self._dropped)}, which cluster version {state.versions.cluster} would drop "
-                "first; run `replog upgrade finalize`"
-            )
         if changing := read & self._changing_indexes:
             raise FaultyConversion(
                 f"{subject} the index {min(changing).partition('#')[2]}, whose entries this version may change; change "

@@ -60,6 +60,8 @@ class HostOptions:
     """The session options used after the first restart, to simulate an operator changing the configuration."""
     founding_version: int = BASE_CLUSTER_VERSION
     """The cluster version at which the node founds the cluster."""
+    served_version: int = BASE_CLUSTER_VERSION
+    """The version to which a leader raises an older cluster. The default adds no slot to a scripted scenario."""
     rollback_rate: float = 0.0
     """The probability that a restart uses the oldest code. If it is 0, even the first start uses the newest."""
     has_local_reads: bool = True

@@ -8,7 +8,6 @@ from typing import Any
 
 import attrs
 
-from replog.apply.deploys.versions import UNCOUNTED_JOBS_AHEAD
 from replog.apply.execution.state_access import scan_range
 from replog.paxos.ballot import Slot
 from replog.paxos.values import stamp_of
@@ -125,10 +124,9 @@ class LeaseChecker:
             for number in range(1, last_id + 1):
                 if number not in jobs and f"job {number}" not in self._finished:
                     raise violation("no job is lost", f"job {number} is gone, but no worker has finished it")
-        if leader.options.founding_version >= UNCOUNTED_JOBS_AHEAD:
-            for number, unstarted in Counter(self.jobs_ahead.values()).items():
-                if (job := jobs.get(number)) and job.failures > job.attempt - unstarted:
-                    raise violation("no job dies unstarted", f"{job} has lost an attempt by being taken ahead")
+        for number, unstarted in Counter(self.jobs_ahead.values()).items():
+            if (job := jobs.get(number)) and job.failures > job.attempt - unstarted:
+                raise violation("no job dies unstarted", f"{job} has lost an attempt by being taken ahead")
 
     def unfinished_jobs(self) -> list[Job] | None:
         """Return the jobs that are neither done nor dead, or None if no leader has a current state."""

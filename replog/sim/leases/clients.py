@@ -9,7 +9,7 @@ from typing import ClassVar, Final
 
 import attrs
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_10
+from replog.apply.deploys.versions import SERVED_CLUSTER_VERSION
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.sim.checkers.linearizability import History
@@ -28,7 +28,7 @@ from .service import LEASE, Leased, LongLease, OldKinds
 FIRST_NUMBER: Final = 100
 """The number of the first process. The other simulated clients have lower ones."""
 UNFINALIZED_RATE: Final = 0.2
-"""The share of seeds that start at cluster version 10."""
+"""The share of seeds that start at the previous release's cluster version."""
 HEALTHY_CLUSTER_S: Final = 1.5
 """How long the processes go on failing after the cluster is healed. A failing cluster grants few leases."""
 DRAIN_LIMIT_S: Final = 40.0
@@ -74,16 +74,14 @@ class LeaseClients:
         self._fault_in_flight_rate = random.choice((0.0, 0.05, 0.2))
         self._is_healed = self._are_workers_stopped = False
         self.are_callers_idle: Callable[[], bool] = lambda: True
-        # Below cluster version 11 no reply has the lease's length, so a worker must not assume a longer one.
-        self._is_unfinalized = next(iter(hosts.values())).options.founding_version == CLUSTER_VERSION_10
-        self._queues = [Leased._jobs, OldKinds._jobs, *([] if self._is_unfinalized else [LongLease._jobs])]
+        self._queues = [Leased._jobs, OldKinds._jobs, LongLease._jobs]
 
     @classmethod
     def adapt(cls, drawn: SwarmParameters, scheduler: Scheduler) -> SwarmParameters:
         """Leave most of a simulation's events to the leases, and start some clusters before their upgrade."""
         hosts = drawn.hosts
         if cls._may_start_old and scheduler.stream("unfinalized").random() < UNFINALIZED_RATE:
-            upgraded = partial(attrs.evolve, founding_version=CLUSTER_VERSION_10, rollback_rate=0.02)
+            upgraded = partial(attrs.evolve, founding_version=SERVED_CLUSTER_VERSION, rollback_rate=0.02)
             hosts = {node: upgraded(options) for node, options in hosts.items()}
         return drawn._replace(
             hosts=hosts, clients=attrs.evolve(drawn.clients, think_s=0.3, burst_max=1, reader_rate=0.0)
@@ -166,7 +164,6 @@ class LeaseClients:
         for worker in workers:
             worker.cancel_rate = 0.0
             worker.is_stopped = self._are_workers_stopped
-            worker.finishes_every_job = self._is_unfinalized  # below version 11, releases never make a job dead
 
     def _stop_workers_when_drained(self) -> None:
         if self._is_drained():

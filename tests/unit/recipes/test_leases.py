@@ -20,14 +20,10 @@ from replog.recipes import LeaseLost, Locks, Queue
 from replog.recipes.clients.lease_machine import TRUSTED_FOR
 from replog.recipes.clients.lease_requests import WAITING_TTL_MAX
 from replog.recipes.clients.lease_stop import Stop
-from replog.testing import Sandbox
 
 from .sandbox_clients import LEASE, LEASE_S, App, SandboxClient, rows, run
-from .sandboxes import finalize, unfinalized
 
 both_libraries = pytest.mark.parametrize("library", ["trio", "asyncio"])
-both_cluster_versions = pytest.mark.parametrize("new_sandbox", [Sandbox, unfinalized])
-NewSandbox = Callable[[replog.Service], Sandbox]
 
 
 class Outdated(replog.Service):
@@ -346,14 +342,13 @@ def test_a_renewal_counts_from_when_it_was_sent() -> None:
     run("trio", body)
 
 
-@both_cluster_versions
-def test_the_winner_of_a_handover_sends_no_second_command(new_sandbox: NewSandbox) -> None:
+def test_the_winner_of_a_handover_sends_no_second_command() -> None:
     async def body(client: SandboxClient, _: object) -> None:
         client.app.call(App.locks.acquire, "printer", "other", timedelta(seconds=2))
         async with App.locks.hold(client, "printer") as lease:
             assert (client.sent, lease.token) == (["locks.acquire"], 2)
 
-    run("trio", body, new_sandbox)
+    run("trio", body)
 
 
 def test_a_waiter_has_a_short_lease_until_it_gets_the_lock() -> None:
@@ -375,8 +370,7 @@ def test_a_waiter_has_a_short_lease_until_it_gets_the_lock() -> None:
 
 
 @pytest.mark.slow
-@both_cluster_versions
-def test_a_job_that_cannot_be_decoded_fails_and_the_worker_goes_on(new_sandbox: NewSandbox) -> None:
+def test_a_job_that_cannot_be_decoded_fails_and_the_worker_goes_on() -> None:
     async def body(client: SandboxClient, _: object) -> None:
         for value in ("new", "known"):
             client.app.call(App.reports.push, value)
@@ -384,7 +378,7 @@ def test_a_job_that_cannot_be_decoded_fails_and_the_worker_goes_on(new_sandbox: 
         [dead] = client.app.call(App.reports.dead)
         assert (dead.value, "cannot decode" in dead.error) == ("new", True)
 
-    run("trio", body, new_sandbox)
+    run("trio", body)
 
 
 def test_a_job_that_an_outer_timeout_keeps_ending_becomes_dead() -> None:
@@ -471,55 +465,6 @@ def test_a_block_that_returns_because_its_lease_is_lost_is_not_acknowledged() ->
         assert client.job() == ("ready", 0)
 
     run("trio", body)
-
-
-def test_a_worker_on_an_old_cluster_tries_the_new_commands_only_once() -> None:
-    async def body(client: SandboxClient, _: object) -> None:
-        client.app.call(App.mail.push, "second")
-        jobs = App.mail.jobs(client)
-        for _ in range(2):
-            async with await anext(jobs):
-                pass
-        assert client.sent == ["mail._next", *["mail.take", "mail.ack"] * 2]
-
-    run("trio", body, unfinalized)
-
-
-def test_a_worker_stops_trusting_its_own_lease_length_when_the_cluster_is_finalized() -> None:
-    async def body(client: SandboxClient, stall: Callable[[float], None]) -> None:
-        client.app.call(App.mail.push, "second")
-        jobs = Outdated.mail.jobs(client)
-        async with await anext(jobs):
-            finalize(client.app)
-        async with await anext(jobs) as job:
-            stall(LEASE_S)
-            was_lost = job.is_lost
-        assert was_lost
-
-    run("trio", body, unfinalized)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("is_running", [False, True])
-def test_a_worker_learns_the_time_limit_when_the_cluster_is_finalized(is_running: bool) -> None:
-    async def body(client: SandboxClient, _: object) -> None:
-        jobs = App.reports.jobs(client)
-        for value in ("first", "second"):
-            client.app.call(App.reports.push, value)
-        async with await anext(jobs):
-            await anyio.sleep(3 * LEASE_S)
-        if not is_running:
-            finalize(client.app)
-        async with await anext(jobs) as job:
-            if is_running:
-                finalize(client.app)
-            while client.app.call(App.reports.get, job.id).state == "taken":
-                await anyio.sleep(10)
-                client.catch_up()
-            pytest.fail("the cluster has ended the lease first")
-        assert "time limit" in client.app.call(App.reports.get, job.id).error
-
-    run("trio", body, unfinalized)
 
 
 @both_libraries

@@ -49,7 +49,6 @@ def states(app: Sandbox) -> list[tuple[str, int]]:
         (1, 12, "_next _exchange _exchange _exchange ack"),
         (2, 12, "_next _exchange ack _exchange ack"),
         (2, 13, "_next _exchange ack _exchange ack"),
-        (2, 11, "_next _exchange ack _next ack _next ack _next ack"),
     ],
 )
 def test_one_command_acknowledges_and_takes(ahead: int, version: int, sent: str) -> None:

@@ -423,7 +423,7 @@ def test_a_full_disk_counts_a_new_record_and_admits_a_repeat() -> None:
 
 class NodeClient(BlockingCalls):
     def __init__(self, node: Node) -> None:
-        self.node, self.queries, self.may_read = node, 0, True
+        self.node, self.queries = node, 0
 
     def submit(self, payload: bytes, timeout: float | None = None) -> Receipt:
         (replies,) = self.node.submit(payload)
@@ -433,8 +433,6 @@ class NodeClient(BlockingCalls):
 
     def query(self, request: bytes, timeout: float | None = None) -> bytes:
         self.queries += 1
-        if not self.may_read:
-            raise replog.NotAllowed("the client lacks the role read")
         return self.node.applier.query(request)
 
     read = query
@@ -442,7 +440,7 @@ class NodeClient(BlockingCalls):
 
 def test_below_cluster_version_11_a_keyed_call_does_not_enter_the_log() -> None:
     client = NodeClient(node := Node(Shop(), CLUSTER_VERSION_10))
-    with pytest.raises(replog.Refused, match="upgrade finalize"):
+    with pytest.raises(replog.Refused, match="was not sent"):
         keyed(client)(Shop.put, "tea")
     assert node.applier.applied_through == 1
     node.slot(ActivateCluster(CLUSTER_VERSION_11))
@@ -453,15 +451,6 @@ def test_a_cluster_that_is_about_to_be_founded_is_not_taken_for_an_old_one() -> 
     client = NodeClient(Node(Shop()))
     client.query = lambda request, timeout: Applier(Shop(), MemoryStateStore()).query(request)
     assert (keyed(client)(Shop.put, "tea"), client._has_idempotency_keys) == ("tea", False)
-
-
-def test_a_client_whose_question_is_not_allowed_sends_no_keyed_call() -> None:
-    """A node of release 0.2 allows no query to a client that has only the role write."""
-    client = NodeClient(node := Node(Shop(), CLUSTER_VERSION_10))
-    client.may_read = False
-    with pytest.raises(replog.NotAllowed, match="upgrade finalize"):
-        keyed(client)(Shop.put, "tea")
-    assert node.applier.applied_through == 1
 
 
 def test_below_cluster_version_11_a_keyed_call_in_the_log_fails() -> None:

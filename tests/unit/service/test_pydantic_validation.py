@@ -20,6 +20,7 @@ import replog
 from replog.recipes import KV
 from replog.service.calls.method_lookup import method_of
 from replog.service.tools.json import json_form
+from replog.service.values.codec_rules import NEEDS_VERSION_12
 from replog.service.values.value_codecs import pack, unpack
 from replog.testing import Sandbox
 
@@ -337,7 +338,7 @@ def _seats(calls: list[str]) -> Any:
 
 
 @pytest.mark.parametrize("fields", [{"unitCount": 7}, {"note": "a"}], ids=["alias", "validator"])
-def test_a_dataclass_that_version_11_would_change_fails_until_the_upgrade_is_finalized(fields: dict[str, Any]) -> None:
+def test_an_older_callers_call_that_version_11_would_change_runs_from_version_12_on(fields: dict[str, Any]) -> None:
     @pydantic.dataclasses.dataclass(frozen=True, config=ConfigDict(alias_generator=to_camel))
     class Line:
         unit_count: int = 1
@@ -350,10 +351,13 @@ def test_a_dataclass_that_version_11_would_change_fails_until_the_upgrade_is_fin
 
     orders, line = unfinalized(Orders(), 11), Line(**fields)
     assert orders.call(Orders.show, [Line()]) == "1 "
-    with pytest.raises((replog.CommandFailed, TypeError), match="upgrade finalize"):
-        orders.call(Orders.show, [line])
+    method = method_of(Orders.show)
+    name, arguments, *rest = unpack(method.encode_call(([line],), {}))
+    marked = pack((name, arguments | {NEEDS_VERSION_12: None}, *rest))
+    with pytest.raises(replog.CommandFailed, match="upgrade finalize"):
+        orders.submit(marked)
     finalize(orders, 12)
-    assert orders.call(Orders.show, [line]) == f"{line.unit_count} {line.note}"
+    assert method.decode_reply(orders.submit(marked).reply) == f"{line.unit_count} {line.note}"
 
 
 def test_a_pydantic_dataclass_is_decoded_without_validators_from_cluster_version_12_on() -> None:

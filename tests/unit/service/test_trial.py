@@ -229,7 +229,6 @@ def test_an_up_that_reads_a_dropped_table_gets_its_rows_and_a_warning():
     with pytest.warns(UserWarning, match="reads addresses"):
         (sandbox := filled()).upgrade((code := new(merged, drops=["addresses"]))())
     assert (sandbox.rows(code.users), sandbox.rows(b"addresses")) == ({"ann": User("ann", "ann street")}, {})
-    assert "finalize" in refusal(filled(12), code)
 
 
 @pytest.mark.slow
@@ -267,12 +266,9 @@ def test_a_migration_does_not_pass_through_a_later_version():
         users.migrate(to=2, old=str, up=str.upper, down=str.lower)
         users.migrate(to=3, old=str, up=len, down=lambda length: "?" * length)
 
-    for sandbox in (unfinished := filled(12), finalized := filled()):
-        sandbox.restart(Third())
-    assert run(finalized) == ""
-    assert list(finalized.rows(b"users/").values()) == [b"\x92\x02\xa3ANN"]
-    with pytest.raises(replog.CommandFailed, match="finalize"):
-        unfinished._try_version(2)
+    (sandbox := filled()).restart(Third())
+    assert run(sandbox) == ""
+    assert list(sandbox.rows(b"users/").values()) == [b"\x92\x02\xa3ANN"]
 
 
 # --- the results that a queue keeps ---

@@ -85,6 +85,7 @@ def test_fuzzed_peer_messages_do_not_crash_a_driver(message: type[msgspec.Struct
     def run(content: list[Any], number: int) -> None:
         cluster = Drivers()
         cluster.leader()
+        cluster[3].is_partitioned = True
         node = cluster[number]
         try:
             messages = decode_payload(Kind.PEER, encode_frame(Kind.PEER, content)[HEADER_BYTES:], list)

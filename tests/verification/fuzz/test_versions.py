@@ -26,7 +26,7 @@ from replog.paxos.values import Batch, encode_value
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.codec import FrameError, Kind, Welcome, decode_payload
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest
-from replog.wire.version_negotiation import Profile, allows_mixed_python, peer_refusal
+from replog.wire.version_negotiation import Profile, peer_refusal
 from tests.unit.apply.accounts import AccountsV2
 from tests.unit.node.drivers import Drivers
 
@@ -79,7 +79,6 @@ def test_versions_never_decrease_and_survive_a_restart(batches: list[list[bytes]
 @SETTINGS
 def test_both_ends_of_a_handshake_reach_the_same_decision(one: Profile, other: Profile) -> None:
     assert bool(peer_refusal("n1", one, "n2", other)) == bool(peer_refusal("n2", other, "n1", one))
-    assert allows_mixed_python(one, other) == allows_mixed_python(other, one)
 
 
 @given(message_values(Welcome))

@@ -33,12 +33,6 @@ MUTANTS = (
         "self._is_lost",
     ),
     _mutant(
-        "a worker trusts the lease length of its own class",
-        REQUESTS,
-        "return _granted(grant.term)",
-        "return _granted(LeasePeriod(self._queue.lease))",
-    ),
-    _mutant(
         "a cancelled request for a lease is not given back",
         MACHINE,
         "self.is_owed = self._asks.count > 0",
@@ -76,13 +70,6 @@ MUTANTS = (
         "outcome = Outcome.TIMED_OUT",
         "pass",
         THREADS,
-    ),
-    _mutant(
-        "a worker trusts a lease that take has granted after the upgrade",
-        REQUESTS,
-        'self._is_old and unpack(reply)[1].get("started") is not None',
-        "False",
-        TASKS,
     ),
     _mutant(
         "a refused acknowledgement counts as confirmed",

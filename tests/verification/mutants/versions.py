@@ -94,13 +94,6 @@ MUTANTS = (
         PROFILE_TESTS,
     ),
     _mutant(
-        "different Python versions may connect before the upgrade is finalized",
-        PROFILE,
-        "version >= MIXED_PYTHON",
-        "version >= BASE_CLUSTER_VERSION",
-        PROFILE_TESTS,
-    ),
-    _mutant(
         "the cluster version is activated before every member has durably prepared it",
         REQUESTS,
         "one.prepared_version < target",
@@ -124,7 +117,7 @@ MUTANTS = (
     _mutant(
         "commands run before a new cluster has its versions",
         "node/clients/submission_queue.py",
-        "0 if is_founding() else self._round_cost",
+        "0 if is_version_due() else self._round_cost",
         "self._round_cost",
         DRIVER_TESTS,
     ),

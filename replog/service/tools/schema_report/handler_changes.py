@@ -35,7 +35,7 @@ def _report_handler(
     workers = _WORKERS_FIRST if new is not None and "result" in new.text else ""
     if not (difference := _difference(comparison, part, old, now, is_newest=False)):
         if difference := _difference(comparison, part, old, new, is_newest=True):
-            advice = f"It takes effect in version {layout.version}, which needs cluster version 12.{workers}"
+            advice = f"It takes effect in version {layout.version}.{workers}"
             comparison.report("warning" if workers else "safe", subject, difference, advice)
     elif running is not layout:
         comparison.report("missing", subject, difference, previous_differs(running.cls))
@@ -44,9 +44,7 @@ def _report_handler(
         advice = f"The old class must end the jobs until version {target} is active."
         comparison.report("missing", subject, difference, advice)
     else:
-        advice = (
-            f"It changes how a job ends, so it needs a new version of the service, and cluster version 12.{workers}"
-        )
+        advice = f"It changes how a job ends, so it needs a new version of the service.{workers}"
         comparison.report("missing", subject, difference, advice)
         comparison.require_version()
         for one in handlers_at(layout, comparison.active):

@@ -11,7 +11,6 @@ from typing import Any
 
 import attrs
 
-from replog.apply.deploys.versions import COMMAND_LISTS
 from replog.service.calls.parameter_defaults import as_written
 from replog.service.class_members import has_migrated_values
 from replog.service.schema.description import INTERNAL, UNTIL, form_for, key_for, serves
@@ -109,7 +108,6 @@ def _report_added(comparison: Comparison, name: str, *, is_gated: bool) -> None:
 def _why_version_is_needed(comparison: Comparison, name: str) -> str:
     """Return why a new method needs ``since=``, or "" if it does not."""
     method = comparison.layout.methods[name]
-    state = comparison.state
     classes = {fact.code.partition(" = ")[0] for fact in (comparison.new.methods or {})[name].values()}
     if any(one.annotation in classes for one in comparison.introduced):
         return "It uses a type of the new version. since= refuses it until that version is active."
@@ -119,11 +117,6 @@ def _why_version_is_needed(comparison: Comparison, name: str) -> str:
         return f"Its timers change what {' and '.join(setters)} did so far, and a change of behaviour needs a version."
     if _is_already_listed(comparison, name):
         return "The cluster still runs a command of this name, so it would not wait until every member has this one."
-    if state is not None and state.versions.cluster < COMMAND_LISTS:
-        return (
-            "A call during the deploy would run on some nodes and fail on others. since= refuses it until all have it. "
-            "After `replog upgrade finalize`, the cluster does that without a declaration."
-        )
     return ""
 
 

@@ -28,10 +28,10 @@ async def test_an_upgrade_from_the_command_line(tmp_path: Path) -> None:
 
     async with running_cluster(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
         shown = (await run("upgrade", "status")).out
-        assert "in force: cluster version 9, state machine version 1" in shown
+        assert "in force: cluster version 15, state machine version 1" in shown
         assert "run `replog upgrade finalize --endpoints 127." in " ".join(shown.split())
-        refused = await run("upgrade", "activate", 2)
-        assert (refused.code, "replog upgrade finalize" in " ".join(refused.err.split())) == (4, True)
+        assert "run `replog upgrade finalize --endpoints 127." in " ".join((await run("status")).out.split())
+        assert "replog upgrade finalize" in (await run("status", "--json")).fields["next_steps"][-1]
         assert (await run("upgrade", "finalize")).out == f"cluster version {NEWEST_CLUSTER_VERSION} is now in force\n"
         again = await run("upgrade", "finalize", "--json")
         assert (again.code, again.fields["has_changed"], again.fields["cluster_version"]) == (
@@ -45,5 +45,6 @@ async def test_an_upgrade_from_the_command_line(tmp_path: Path) -> None:
         (member,) = fields["members"]
         assert (fields["machine_version"], fields["next_steps"], member["release"]) == (2, [], RELEASE)
         line = "state machine: tests.unit.apply.accounts:AccountsV2 with versions 1 to 2; version 2 in force"
-        assert line in " ".join((await run("status")).out.split())
+        shown = " ".join((await run("status")).out.split())
+        assert (line in shown, "finalize" in shown) == (True, False)
         assert (await run("status", "--json")).fields["members"][0]["versions"] == member["versions"]

@@ -24,7 +24,7 @@ async def test_the_blocking_client_has_the_same_methods(tmp_path: Path) -> None:
             return [before, client.finalize_upgrade().cluster_version, client.activate_version(2).machine_version]
 
     async with running_cluster(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
-        assert await trio.to_thread.run_sync(upgrade, cluster[1].address) == [9, NEWEST_CLUSTER_VERSION, 2]
+        assert await trio.to_thread.run_sync(upgrade, cluster[1].address) == [15, NEWEST_CLUSTER_VERSION, 2]
 
 
 @pytest.mark.slow

@@ -25,7 +25,7 @@ from replog.paxos.values import Batch, decode_value
 from replog.wire.upgrade_messages import UpgradeState
 from tests.unit.node.drivers import DrivenNode, Drivers
 
-from .test_upgrades import ask, exchange_profiles, follower_of
+from .test_upgrades import ask, follower_of
 
 SECRETS = (number.to_bytes(16) for number in count())
 
@@ -327,12 +327,7 @@ def test_a_version_is_not_activated_while_its_commands_are_refused() -> None:
 
 
 @pytest.mark.slow
-def test_the_list_begins_when_the_upgrade_of_replog_is_finalized() -> None:
+def test_the_list_begins_when_the_cluster_version_is_raised() -> None:
     cluster = running(version=CLUSTER_VERSION_11)
-    leader = cluster.wait_for_leader()
-    assert not batches_with_a_list(cluster)
-    while ask(cluster, leader).state is not UpgradeState.DONE:
-        idle(cluster)
-        exchange_profiles(cluster)
     deploy(cluster, New, 1, 2)
     assert not call(cluster, "added")

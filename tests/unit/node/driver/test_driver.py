@@ -414,8 +414,9 @@ def test_a_leader_with_an_apply_backlog_still_proposes_its_session_settings(monk
     monkeypatch.setattr(drivers, "Applier", lambda machine, store, **others: Applier(machine, store, changed, **others))
     cluster = Drivers(count=1, machine=SlowLedger)
     with monkeypatch.context() as patch:
-        patch.setattr(Replica, "established_at", None)
+        patch.setattr(Applier, "settings_to_propose", lambda _applier: b"")
         leader = cluster.leader()
+        patch.setattr(Replica, "established_at", None)  # as after another election
         for _ in range(3):
             leader.submit(b"slow", b"slow", b"slow")
             leader.turn()

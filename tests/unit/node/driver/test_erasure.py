@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.erasure_mark import read_mark
 from replog.apply.outcomes import Replies
 from replog.node.event_log import EventMemory
@@ -21,8 +21,8 @@ from tests.unit.node.drivers import DrivenNode, Drivers
 from tests.unit.node.state_jobs.test_open_snapshots import LossyTransfer
 
 
-def started(version: int = CLUSTER_VERSION_12) -> tuple[Drivers, DrivenNode]:
-    cluster = Drivers(3, lambda _clock: Blobs(), founding_version=version, flush_interval_s=0.05)
+def started() -> tuple[Drivers, DrivenNode]:
+    cluster = Drivers(3, lambda _clock: Blobs(), founding_version=NEWEST_CLUSTER_VERSION, flush_interval_s=0.05)
     return cluster, cluster.leader()
 
 
@@ -41,8 +41,7 @@ def marked(cluster: Drivers, leader: DrivenNode) -> int:
     return mark.slot
 
 
-def test_only_the_leader_of_a_finalized_cluster_logs_a_mark() -> None:
-    assert not is_begun(*started(CLUSTER_VERSION_11), EraseRequest(1, "mark"))
+def test_only_the_leader_logs_a_mark() -> None:
     cluster, leader = started()
     assert not is_begun(cluster, next(node for node in cluster.nodes if node is not leader), EraseRequest(1, "mark"))
     assert marked(cluster, leader) == leader.driver.applied_through

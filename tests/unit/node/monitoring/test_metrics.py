@@ -223,10 +223,8 @@ async def test_a_node_reports_its_recent_activity(tmp_path: Path) -> None:
         await client.submit_many([b"a", b"b"])
         node = cluster[1].node
         await eventually(lambda: node.sampler.activity != Activity())
-        assert (node.sampler.activity.commands, node.sampler.activity.slots) == (
-            2,
-            3,
-        )  # the commands' slot, the leader's barrier and the session's opening
+        assert node.sampler.activity.commands == 2
+        assert 3 <= node.sampler.activity.slots <= node.applied_through  # with the barrier and the session's opening
         assert node.sampler.log_begins_ms > 0
         assert "replog_log_oldest_age_seconds " in metrics(node)
         assert b'"columns":["at_ms"' in encode_status_part(node, "history")

@@ -34,10 +34,6 @@ class Handled(App):
 @pytest.mark.slow
 async def test_the_metrics_and_the_status_show_dead_and_waiting_jobs(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, machine=lambda _: App()) as cluster, cluster.client() as client:
-        with pytest.raises(replog.CommandFailed, match="finalize"):  # each new worker tries this during an upgrade
-            await client.call(App.mail._next, "taker", "worker")
-        assert not any(member.node.log.counts.get("apply_failed") for member in cluster.members)
-        await client.finalize_upgrade()
         for value in "abc":
             await client.call(App.mail.push, value)
         await client.call(App.mail.take)
@@ -55,7 +51,6 @@ async def test_the_metrics_and_the_status_show_dead_and_waiting_jobs(tmp_path: P
 @pytest.mark.slow
 async def test_the_status_suggests_requeue_dead_only_for_a_queue_without_on_dead(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1, machine=lambda _: Handled()) as cluster, cluster.client() as client:
-        await client.finalize_upgrade()
         for queue in (Handled.mail, Handled.charges):
             await client.call(queue.push, "a")
             await client.call(queue.take)

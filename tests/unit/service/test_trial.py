@@ -15,7 +15,6 @@ import pytest
 import replog
 from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.recipes import KV, Job, Queue
-from replog.service.versions import trial
 from replog.testing import Sandbox
 
 from .cluster_versions import finalize, unfinalized
@@ -129,8 +128,7 @@ def test_an_impure_function_is_refused_at_its_line_even_without_a_row(kind, plac
 
 
 @pytest.mark.parametrize("kind", ["clock", "counter"])
-def test_a_call_that_only_a_row_after_the_sample_reaches_is_refused(kind, monkeypatch):
-    monkeypatch.setattr(trial, "SAMPLED_TABLE_ROWS_MAX", 0)
+def test_a_call_that_only_a_stored_row_reaches_is_refused(kind):
     assert "uuid5" in refusal(filled(), new(lambda name: User(name, IMPURE[kind](name) if name == "ann" else "")))
 
 

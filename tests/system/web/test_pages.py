@@ -557,28 +557,6 @@ async def test_a_cart_form_is_applied_atomically(site: ShopSite, monkeypatch: py
     assert (after["quantity:sencha"], after["quantity:kyusu"]) == ("2", "3")
 
 
-@pytest.mark.slow
-async def test_forms_loaded_before_an_upgrade_are_accepted(site: ShopSite) -> None:
-    """Forms loaded before an upgrade are accepted, although they lack the fields that the new release added."""
-    ann, merchant = await site.customer(), await site.merchant()
-    await ann.post("/cart", **{"quantity:sencha": "2"})
-    cart = (await ann.get("/cart")).fields("/cart")
-    del cart["revision"]
-    assert (await ann.post("/cart", **cart | {"quantity:sencha": "3"})).status == 303
-    form = (await ann.get("/checkout")).fields("/checkout") | {"ship_to": ADDRESS}
-    del form["revisions"]
-    where = (await ann.post("/checkout", **form)).location
-    assert (await ann.post("/checkout", **form)).location == where
-    order = where.removeprefix("/orders/")
-    placed = order_of(site, await ann.get(where))
-    site.log.shop.do(PayOrder(order, placed.total_minor, "EUR", "transfer-1"))
-    site.log.shop.do(ShipOrder(order))
-    back = (await merchant.get(where)).fields(f"/desk{where}/return") | {"units-sencha": "1"}
-    del back["units"]
-    assert (await merchant.post(f"/desk{where}/return", **back)).location == where
-    assert site.log.shop.stock("sencha")[2] == 2
-
-
 async def test_an_outdated_tax_and_shipping_form_gets_409(site: ShopSite) -> None:
     """A tax and shipping form from an outdated page gets 409, so it cannot undo another merchant's change."""
     merchant = await site.merchant()

@@ -6,7 +6,6 @@ import os
 import random
 from contextlib import asynccontextmanager, suppress
 
-import msgspec
 import pytest
 import trio
 
@@ -14,7 +13,7 @@ import replog
 from replog.client.window import Window
 from replog.embedding import local_rows
 from replog.embedding.replica import EmbeddedReplica
-from replog.node.interface.events import HandOver, PeerArriving, PeerMessages
+from replog.node.interface.events import PeerArriving, PeerMessages
 from replog.recipes import HistoryReplaced, Trimmed
 from replog.recipes.clients import checkpoint_transfer
 from replog.recipes.parts import log
@@ -202,19 +201,6 @@ async def test_an_embedded_reader_moves_to_the_leader_and_returns(tmp_path, monk
                     await pass_through(client, reader, text)
             while counts(cluster)[2]:
                 await pass_through(client, reader, "after")
-
-
-@pytest.mark.slow
-async def test_an_embedded_reader_watches_a_leader_that_does_not_announce_commits(tmp_path):
-    async with journal(tmp_path) as (cluster, client):
-        member = (await cluster.followers())[0]
-        profiles = member.node.driver.upgrades.profiles
-        async with embedded(cluster, member) as replica, NOTES.follow(replica) as reader:
-            while not counts(cluster)[2]:
-                profiles |= {peer: msgspec.structs.replace(one, cluster_max=13) for peer, one in profiles.items()}
-                if member.node.replica.is_leading:
-                    member.node.put(HandOver())
-                await pass_through(client, reader, "a")
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from .commands import THE_REST
-from .order_status import Capture, CardRefund, Status
+from .order_status import HOLDING, Capture, CardRefund, Holding, Status
 
 
 class NotFound(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
@@ -217,6 +217,11 @@ class DayTotals(msgspec.Struct, array_like=True, frozen=True, gc=False):
     revenue_minor: int
     reserved_units: int
     refund_due_minor: int
+
+    @property
+    def paid_orders(self) -> int:
+        """The number of orders that ``units`` and ``revenue_minor`` count."""
+        return sum(self.by_status[status] for status in Status if HOLDING[status] is Holding.SOLD)
 
 
 class DaysPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=9):

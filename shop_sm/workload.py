@@ -11,6 +11,8 @@ from __future__ import annotations
 import random as random_module
 
 from .commands import (
+    PARTLY_SHIPPED,
+    THE_REST,
     AdjustStock,
     Batch,
     CancelLines,
@@ -18,19 +20,27 @@ from .commands import (
     ChangeLogin,
     CheckOut,
     Command,
+    CountStock,
     DeliverOrder,
+    EndSession,
     ExpireOrders,
     FillCart,
+    ForgetAddress,
     ForgetCustomer,
+    IfUnchanged,
+    ImportDetailedOrder,
     ImportedLine,
     ImportOrder,
     ImportProduct,
     MarkRead,
     Once,
     OpenFeed,
+    PayByCard,
+    PaymentStep,
     PayOrder,
     PlaceOrder,
     PutProduct,
+    RecordPayment,
     RefundLines,
     RefundOrder,
     RefundShipping,
@@ -47,6 +57,7 @@ from .commands import (
     WithdrawProduct,
     encode_command,
 )
+from .model.keys import EVENT
 from .order_status import Status
 from .queries import (
     AdjustmentsQuery,
@@ -100,7 +111,7 @@ class ShopWorkload:
             return Batch([*opening(client, number)])
         if number % 2:
             return order_of(client, number)
-        kind = random.choices(range(1, 9), weights=[34, 10, 6, 8, 2, 20, 14, 6])[0]
+        kind = random.choices(range(1, 10), weights=[34, 10, 6, 8, 2, 20, 14, 6, 14])[0]
         older = max(OPENING, number - 2 * random.randrange(1, 7)) + 1
         payer = client if random.random() < 0.8 else random.randrange(client + 1)
         order = order_of(payer, older)
@@ -121,6 +132,8 @@ class ShopWorkload:
             return Batch(of_version_2(random, client, number, order))
         if kind == 8:
             return of_version_4(random, client, number)
+        if kind == 9:
+            return Batch(random.choice([by_card, by_card, counted_goods, sessions])(random, client, number))
         return Batch([*steps, *goods(random.choice(SKUS), client, number)])
 
 
@@ -220,7 +233,67 @@ def of_version_4(random: random_module.Random, client: int, number: int) -> Comm
     ]
     if random.random() < 0.6:
         steps.insert(random.randint(1, len(steps)), ForgetCustomer(customer))
+    if random.random() < 0.5:
+        steps += [CancelOrder(order), ForgetCustomer(customer, EVENT)]
     return Batch(steps)
+
+
+def by_card(random: random_module.Random, client: int, number: int) -> list[SingleCommand]:
+    """Return a card payment, and then steps of its provider and of the merchant in a random order."""
+    order = f"card-{client}-{number}"
+    total_minor = 3 * PRICES["tea"]
+    steps: list[SingleCommand] = [
+        *(RecordPayment(order, step, part) for step in PaymentStep for part in ("one", THE_REST)),
+        CancelLines(order, "one", [Wanted("tea", 1)]),
+        IfUnchanged(CancelOrder(order), Status.PAID, total_minor),
+        IfUnchanged(ShipOrder(order), ship_to=""),
+        CancelOrder(order),
+        RefundLines(order, "one"),
+        RefundOrder(order),
+    ]
+    return [
+        AdjustStock("tea", 3, order),
+        PlaceOrder(order, customer_of(client), [Wanted("tea", 3)], 0, PAY_WITHIN_MS),
+        PayByCard(order, total_minor, "USD", order),
+        *random.choices(steps, k=8),
+    ]
+
+
+def counted_goods(random: random_module.Random, client: int, number: int) -> list[SingleCommand]:
+    """Return a count that may find a shortage, and a partly shipped import whose goods may return to stock."""
+    order = f"#part-{client}-{number}"
+    lines = [ImportedLine("tea", 2, 119), ImportedLine("cup", 2, 238)]
+    shipped = [random.choice([PARTLY_SHIPPED, 0, 1, 2]) for _ in lines]
+    steps: list[SingleCommand] = [
+        CancelLines(order, "one", [Wanted("cup", 1)]),
+        CancelOrder(order),
+        ShipOrder(order),
+        ReturnLines(order, "back", [Wanted("tea", 1)]),
+        ForgetAddress(order),
+    ]
+    return [
+        CountStock("cup", random.randint(-6, 3), f"count-{client}-{number}"),
+        ImportDetailedOrder(
+            order,
+            "",
+            lines,
+            "USD",
+            10**12,
+            status=Status.PAID,
+            ship_to="3 Street",
+            shipped_units=shipped,
+            included_tax_minor=114,
+        ),
+        *random.sample(steps, 3),
+    ]
+
+
+def sessions(random: random_module.Random, client: int, number: int) -> list[SingleCommand]:
+    """Return the logout of one session of a login that all clients share."""
+    return [
+        SignUp("shared", "Shared", "$argon2id$"),
+        EndSession("shared", f"s-{client}-{number}", random.randint(1, 5_000)),
+    ]
 
 
 def goods(sku: str, client: int, number: int, units: int = 4) -> list[SingleCommand]:

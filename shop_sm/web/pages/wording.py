@@ -11,7 +11,7 @@ from shop_sm.answers import NotFound, OrderAnswer, ProductAnswer
 from shop_sm.limits import ADJUSTMENT_MAX
 from shop_sm.model.money import format_money
 from shop_sm.model.validation import normalize_name
-from shop_sm.order_status import Status
+from shop_sm.order_status import Action, Status
 
 STATUS_WORDS = {
     Status.PLACED: "Awaiting payment",
@@ -88,6 +88,10 @@ def explain(refusal: results.Refusal | NotFound) -> str:
     match refusal:
         case results.InvalidField(field=field) if field in INVALID_FIELDS:
             return INVALID_FIELDS[field]
+        case results.TransitionRefused(order=order, action=Action.SHIP_UNCHARGED):
+            return f"The card for order {order} has not been charged yet: do not ship it."
+        case results.OrderChanged():
+            return "This order has changed since the page was shown, so nothing was saved. Review it and try again."
         case results.TransitionRefused(order=order, status=status):
             return f"The status of order {order} is “{STATUS_WORDS[status]}”, so this is not possible."
         case results.UnitsDiffer(order=order, expected=expected):

@@ -22,7 +22,13 @@ from shop_sm.results import BatchDone, Result, SingleResult, decode_result, expl
 PAUSE_S = 0.05
 WITHIN_S = 10.0
 """The default timeout of a web request."""
-_FOLLOW_UPS = (commands.PayOrder, commands.RefundOrder, commands.RefundLines, commands.ExpireOrders)
+_FOLLOW_UPS = (
+    commands.PayOrder,
+    commands.RecordPayment,
+    commands.RefundOrder,
+    commands.RefundLines,
+    commands.ExpireOrders,
+)
 """These record money that has moved, or free reserved stock, so they wait for their turn during an overload."""
 SEARCHES_AT_ONCE = 2
 """A node runs four long queries for one connection. The other two places stay free for the reads of payments."""

@@ -272,7 +272,7 @@ async def test_the_packer_learns_of_a_new_address(
     for _ in range(2):
         page = await merchant.post(action, ship="yes", **form)
         assert ("Check the label" in page.words, "9 New Street" in page.words) == (True, True)
-        assert (await merchant.get(url)).json["status"] == ("shipped" if is_during_the_click else "paid")
+        assert (await merchant.get(url)).json["status"] == "paid"
     assert (await merchant.post(action, ship="yes", **page.fields(action))).status == 303
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import resource
+from contextlib import nullcontext
 from pathlib import Path
 
 import anyio
@@ -13,7 +14,7 @@ from shop_sm.limits import DAY_MINOR_MAX, IDENTIFIER_CHARS_MAX
 from shop_sm.model.validation import is_identifier
 from shop_sm.web.services import payments
 from shop_sm.web.services.json_lines import append_line, open_lines
-from shop_sm.web.services.payments import ATTEMPT_CHARS_MAX, TestProvider, reference_of
+from shop_sm.web.services.payments import ATTEMPT_CHARS_MAX, PaymentRefused, TestProvider, reference_of
 
 CARD = "4242 4242 4242 4242"
 
@@ -24,7 +25,8 @@ async def test_another_process_cannot_authorise_or_capture_a_released_payment(tm
     assert not await one.authorise("o-1~1", 100, "EUR", CARD)
     await one.release("o-1~1")
     assert "was cancelled" in await other.authorise("o-1~1", 100, "EUR", CARD)
-    await other.capture("o-1~1")
+    with pytest.raises(PaymentRefused):
+        await other.capture("o-1~1")
     await other.release("o-1~1")
     steps = [json.loads(line)["what"] for line in (tmp_path / "ledger").read_text().splitlines()]
     assert steps == ["authorised", "released"]
@@ -36,8 +38,13 @@ async def test_two_processes_settle_a_payment_only_once(tmp_path: Path, step: st
     """When two processes settle one payment at once, the second waits for the ledger lock and then adds nothing."""
     ledger = tmp_path / "ledger"
     other = TestProvider(ledger)
+
+    async def capture() -> None:
+        with pytest.raises(PaymentRefused) if step == "released" else nullcontext():
+            await other.capture("o-1~1")
+
     async with anyio.create_task_group() as tasks, open_lines(ledger) as file:
-        tasks.start_soon(other.capture, "o-1~1")
+        tasks.start_soon(capture)
         await anyio.sleep(0.1)
         append_line(file, {"what": step, "reference": "o-1~1"})
     assert [json.loads(line)["what"] for line in ledger.read_text().splitlines()] == [step]

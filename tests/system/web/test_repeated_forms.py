@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from shop_sm import commands as c
+from shop_sm.queries import OrderQuery
 from shop_sm.web.app import PAGES
 from tests.unit.shop_sm.test_version_4 import rows
 
@@ -60,6 +61,9 @@ async def test_a_repeated_form_changes_neither_the_shop_nor_the_payments(tmp_pat
 
     for page, route, typed in FORMS:
         action = route.format_map(names)
+        if route.endswith("/refund"):  # the merchant refunds a card payment only after the provider has failed to
+            payment = site.log.shop.ask(OrderQuery(names["order"])).payment
+            site.log.shop.do(c.RecordPayment(payment, c.PaymentStep.REFUND_FAILED))
         form = ((await merchant.get(page.format_map(names))).fields(action) if page else {}) | typed
         before, unanswered = effects(), FakeBrowser(site.app, dict(merchant.cookies))
         first = await merchant.post(action, **form)

@@ -41,6 +41,7 @@ def test_the_workload_covers_every_status_and_most_refusals() -> None:
     for name in ("OutOfStock", "OrderImported", "OrderDiffers", "AddressSet", "NameTaken", "LinesCancelled"):
         assert results[name], name
     assert results["CustomerForgotten"]
+    assert results["PaymentRecorded"]
     assert results["WrongAmount"] == 0
     assert not results[Malformed.__name__]
     assert shop.violations() == []

@@ -28,13 +28,14 @@ def write_file(path: Path, lines: int, lines_per_order: int) -> int:
     revenue = 0
     with path.open("w") as file:
         if path.suffix == ".csv":
-            file.write("order,date,customer,sku,quantity,price,description\n")
+            file.write("order,date,customer,sku,quantity,price,description,currency\n")
         for line in range(lines):
             order, quantity, cents = line // lines_per_order, 1 + line % 4, 100 + line * 37 % 3_000
             at, customer = datetime.datetime(2020, 1, 1) + datetime.timedelta(minutes=order), order * 7 % CUSTOMERS
             revenue += quantity * cents
             if path.suffix == ".csv":
-                file.write(f"{order},{at},{customer},S{line % 5_000},{quantity},{cents / 100},Product {line % 5_000}\n")
+                product = line % 5_000
+                file.write(f"{order},{at},{customer},S{product},{quantity},{cents / 100},Product {product},USD\n")
             else:
                 file.write(f"{customer:05} {at:%Y%m%d} {quantity} {quantity * cents / 100:.2f}\n")
     return revenue

@@ -180,7 +180,7 @@ def test_the_shop_sells_during_a_count(
     monkeypatch.setattr(StockCount, "write", sell_and_write)
     done = run_import("product", TEA.format(6), "--counted-as", "count")
     assert (done.code, log.shop.stock("tea")[0]) == (0, left)
-    assert (f"need {ordered - 6} more" in done.err) == (ordered > 6)
+    assert log.shop.product("tea").shortage == max(ordered - 6, 0)
 
 
 @pytest.mark.parametrize(

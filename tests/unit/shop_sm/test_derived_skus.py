@@ -70,20 +70,17 @@ def test_listings_keep_their_skus_in_any_order(log: MemoryLog, run_import: Impor
         (SHOES, SHOPIFY + "shoe,Shoe,41,OWN,3,5", {"S": 1, "shoe-41": 3}),
         (SHOES, SHOPIFY + "shoe,Shoe,EU 40,S,3,5", {"S": 3, "shoe-41": 2}),
         (SHOES, SHOPIFY + "shoe,Shoe,EU 41,S,2,5\nshoe,,EU 40,S,1,5", None),
-        (SHOPIFY + "mug,Mug,,M,1,5", SHOPIFY + "mug,Mug,Red,M,2,5\nmug,,Blue,M,3,5", {"M": 2, "mug-blue": 3}),
-        (PLAIN + "Cup,3,1,C", SHOPIFY + "mug,Beaker,,C,4,5", {"mug": 1, "jug": 2, "C": 4}),
+        (SHOPIFY + "mug,Mug,,M,1,5", SHOPIFY + "mug,Mug,Red,M,2,5\nmug,,Blue,M,3,5", None),
+        (SHOPIFY + "mug,Mug,,M,1,5", SHOPIFY + "mug,Mug,Red,M,2,5\nmug,,Blue,B,3,5", {"M": 2, "B": 3}),
+        (PLAIN + "Cup,3,1,C", SHOPIFY + "mug,Beaker,,C,4,5", None),
         (SHOES, SHOPIFY + "shoe,Shoe,41.0,S,3,5\nshoe,,40.0,S,4,5", {"S": 4, "shoe-41": 3}),
         (SHOPIFY + "shoe,Shoe,41.0,,1,5.0", SHOPIFY + "shoe,Shoe,41,,2,5", {"shoe-41": 2}),
         (SHOPIFY + "usb,USB,2.0,,1,5", SHOPIFY + "usb,USB,2.0,,2,5.0", {"usb-2-0": 2}),
         (PLAIN, SHOPIFY + "mug,Beaker,,B,3,5", {"mug": 1, "jug": 2, "B": 3}),
         (WOO.format("Mug"), WOO.format("Cup"), {"mug-7": 1}),
         (WOO.format("Mug"), "ID,Name,Regular price\n7,Big mug,2", {"mug-7": 2}),
-        (WOO.format("Mug"), "ID,Name,Regular price\n7,Lamp,2", {"mug-7": 1, "lamp-7": 2}),
-        (
-            WOO.format("Mug") + "8,Jug,2",
-            WOO.format("Lamp") + "8,Rug,3",
-            {"mug-7": 1, "jug-8": 2, "lamp-7": 1, "rug-8": 3},
-        ),
+        (WOO.format("Mug"), "ID,Name,Regular price\n7,Lamp,2", None),
+        (WOO.format("Mug") + "8,Jug,2", WOO.format("Lamp") + "8,Rug,3", None),
         (SHOPIFY + "t,Tee,S,A,1,5\nt,,M,B,2,5", SHOPIFY + "t,Tee,M,A,3,5", {"A": 3, "B": 2}),
         (SHOPIFY + "t,T,S,t-s,1,5\nt,,M,t-m,2,5", SHOPIFY + "t,T,M,t-s,3,5\nt,,L,t-m,4,5", {"t-s": 3, "t-m": 4}),
         (SHOPIFY + "mug,Mug,,mug,1,5", SHOPIFY + "old,Old,,mug,1,5\nmug,Mug,,M2,2,5", {"mug": 1, "M2": 2}),
@@ -109,7 +106,7 @@ def test_a_changed_file_is_matched_or_refused(
 
 
 @pytest.mark.parametrize(
-    ("first", "second", "is_noted"),
+    ("first", "second", "is_refused"),
     [
         (SHOES, SHOES.replace("40,S", "40,"), True),
         (SHOES, SHOES.replace("40,S", "40,A"), True),
@@ -118,21 +115,23 @@ def test_a_changed_file_is_matched_or_refused(
         (PLAIN, ETSY + "Mug,1,USD,2,NEW\nMug,1,USD,2,mug", False),
     ],
 )
-def test_a_known_name_under_a_new_sku_gets_a_note(run_import: Import, first: str, second: str, is_noted: bool) -> None:
+def test_a_known_name_under_a_new_sku_is_refused(run_import: Import, first: str, second: str, is_refused: bool) -> None:
     run_import("product", first)
-    assert ("under another SKU" in run_import("product", second, "--dry-run").err) == is_noted
+    done = run_import("product", second)
+    assert (done.code, "sells this name" in done.err) == (4 if is_refused else 0, is_refused)
+    assert run_import("product", second, "--keep-ids").code == 0
 
 
 @pytest.mark.parametrize("repair", [c.WithdrawProduct("shoe-41"), c.AdjustStock("shoe-41", -5, "twin")])
-def test_a_variant_that_is_on_sale_twice_gets_a_note_until_it_is_repaired(
+def test_a_variant_that_is_on_sale_twice_is_refused_until_it_is_repaired(
     log: MemoryLog, run_import: Import, repair: c.Command
 ) -> None:
     run_import("product", SHOES)
     log.shop.do(c.PutProduct("S", "Shoe - 41", 200, "USD"))
-    for is_repaired in (False, True):
-        done = run_import("product", SHOPIFY + "shoe,Shoe,41,S,3,5", "--update")
-        assert (done.code, prices(log), "S or shoe-41" in done.err) == (0, {"S": 3, "shoe-41": 2}, not is_repaired)
-        log.shop.do(repair)
+    content = SHOPIFY + "shoe,Shoe,41,S,3,5"
+    assert "S or shoe-41" in run_import("product", content, "--update").err
+    log.shop.do(repair)
+    assert (run_import("product", content, "--update").code, prices(log)) == (0, {"S": 3, "shoe-41": 2})
 
 
 def test_a_withdrawn_variant_takes_its_new_sku(log: MemoryLog, run_import: Import) -> None:

@@ -171,7 +171,7 @@ def test_the_commands_name_the_other_record_of_a_person(
 ) -> None:
     log.shop, file = ShopUnderTest(version=4), tmp_path / "orders.csv"
     file.write_text(f"order,date,customer,sku,quantity,price,ship_to\nA,2024-01-15,{spelling},mug,1,9,{ADDRESS}\n")
-    shop("order", "import", file)
+    shop("order", "import", file, "--currency=USD")
     imported = log.shop.ask(q.OrderQuery("A")).customer
     assert imported in shop("customer", "show", "--name", spelling).err
     log.shop.do(c.SignUp("c-7", spelling, HASH))

@@ -11,7 +11,7 @@ from shop_sm.commands import ImportOrder
 from shop_sm.order_status import Status
 from shop_sm.tools.csv_files.import_diagnostics import FileError
 from shop_sm.tools.csv_files.order_spool import open_spool
-from shop_sm.tools.csv_files.orders import EXPORTED, date_text, read_orders
+from shop_sm.tools.csv_files.orders import IN_EVERY_EXPORT, date_text, read_orders
 from shop_sm.tools.csv_files.products import FileProduct, read_products
 from shop_sm.tools.csv_files.reader import Options
 
@@ -128,11 +128,16 @@ def test_amounts_in_cents_are_refused(files: Files, header: str) -> None:
 
 @pytest.mark.parametrize(
     ("header", "field"),
-    [("Discount", "order_discount"), ("Refund Amount", "order_refunded"), ("Order Total", "order_total")],
+    [
+        *((one, "order_discount") for one in ("Discount", "Discount %", "Line Discount Amount", "Coupon value")),
+        *((one, "order_tax") for one in ("Order Total Tax Amount", "SalesTax", "line_tax", "VAT 19%", "Shipping Tax")),
+        ("Refund Amount", "order_refunded"),
+        ("Order Total", "order_total"),
+    ],
 )
-def test_a_note_names_the_option_for_an_ignored_amount(files: Files, header: str, field: str) -> None:
-    files.orders(f"order,date,sku,qty,price,{header}\n1,2026-01-05,A,1,30,5\n")
-    assert f"{field}={header}" in files.notes
+def test_a_refusal_names_the_option_for_an_ignored_amount(files: Files, header: str, field: str) -> None:
+    with pytest.raises(FileError, match=f"{field}={header}"):
+        files.orders(f"order,date,sku,qty,price,{header}\n1,2026-01-05,A,1,30,5\n")
 
 
 def test_an_amount_of_an_order_may_have_two_spellings_and_a_dash_is_none(files: Files) -> None:
@@ -162,14 +167,14 @@ def test_the_goods_are_worth_the_total_of_the_order_plus_its_discount(files: Fil
 
 def test_a_negative_discount_keeps_its_sign_in_a_credit_note_and_in_an_export(files: Files) -> None:
     assert files.orders("order,date,sku,qty,price,order_discount\n1,2026-01-05,A,-1,30,-5\n")[0].total_minor == -2_500
-    export = ",".join(EXPORTED) + "\n1,2026-01-05,,A,1,30.00,EUR,paid,,0.00,0.00,-5.00,0.00,\n"
-    assert (files.orders(export)[0].total_minor, "line 2: the discount" in files.notes) == (3_500, True)
+    export = ",".join(IN_EVERY_EXPORT) + "\n1,2026-01-05,,A,1,30.00,EUR,paid,,0.00,0.00,-5.00,0.00,\n"
+    assert files.orders(export)[0].total_minor == 3_500
 
 
 @pytest.mark.parametrize("ids", [["20.00", "100.000", "100.001"], ["7", "7.0", "7.00"], ["1.0", "2.0"]])
 def test_ids_stay_as_they_are_written(files: Files, ids: list[str]) -> None:
     rows = "".join(f"{one},2026-01-05,{one},{one},1,5\n" for one in ids)
-    orders = files.orders("order,date,customer,sku,qty,price\n" + rows)
+    orders = files.orders("order,date,customer,sku,qty,price\n" + rows, keeps_ids=True)
     assert [(one.order, one.customer, one.lines[0].sku) for one in orders] == [(one, one, one) for one in ids]
 
 
@@ -185,38 +190,27 @@ def test_a_customer_whose_lookup_failed_is_a_guest(files: Files) -> None:
 
 
 @pytest.mark.parametrize(
-    ("row", "note"),
-    [
-        ("NULL,c,A,1,paid,", "the order is a placeholder"),
-        ("1,c,03-Mar,1,paid,", "the sku looks like a date"),
-        ("1,c,Mrz 12,1,paid,", "the sku looks like a date"),
-        ("1,0,A,1,paid,", "customer 0"),
-        ("1,c,A,1,,", "the status is empty"),
-        ("1,c,A,-1,paid,5", "a credit note"),
-    ],
-)
-def test_a_cell_with_a_second_reading_gets_a_note(files: Files, row: str, note: str) -> None:
-    files.orders(f"date,price,order,customer,sku,qty,status,order_discount\n2026-01-05,30,{row}\n")
-    assert f"line 2: {note}" in files.notes
-
-
-@pytest.mark.parametrize(
-    ("ids", "is_noted"),
+    ("ids", "is_refused"),
     [
         (["576461413038785000", "4000123412341230", "17"], True),
+        (["03-Mar"], True),
+        (["Mrz 12"], True),
         (["576461413038785000", "576461413038785100"], False),
         (["576461413038780"], False),
     ],
 )
-def test_long_ids_that_all_end_in_zeros_get_a_note(files: Files, ids: list[str], is_noted: bool) -> None:
-    orders = files.orders("order,date,sku,qty,price\n" + "".join(f"{one},2026-01-05,A,1,5\n" for one in ids))
-    assert {one.order for one in orders} == set(ids)
-    assert ("15 digits" in files.notes) == ("lines 2, 3: the order" in files.notes) == is_noted
+def test_ids_that_a_spreadsheet_may_have_changed_are_refused(files: Files, ids: list[str], is_refused: bool) -> None:
+    text = "order,date,sku,qty,price\n" + "".join(f"{one},2026-01-05,A,1,5\n" for one in ids)
+    if is_refused:
+        with pytest.raises(FileError, match="--keep-ids"):
+            files.orders(text)
+    assert {one.order for one in files.orders(text, keeps_ids=is_refused)} == set(ids)
 
 
 def test_a_gap_in_a_column_does_not_merge_its_ids(files: Files) -> None:
     rows = "1,2026-01-05,7,A,1,5\n2,2026-01-05,7.0,A,1,5\n3,2026-01-05,,A,1,5\n"
-    assert [one.customer for one in files.orders("order,date,customer,sku,qty,price\n" + rows)] == ["7", "7.0", ""]
+    with pytest.raises(FileError, match=r"customers 7 and 7\.0 both occur"):
+        files.orders("order,date,customer,sku,qty,price\n" + rows)
 
 
 def test_ids_that_were_saved_as_floats_are_restored(files: Files) -> None:
@@ -267,7 +261,7 @@ def test_a_translated_woocommerce_catalogue(files: Files) -> None:
     ],
 )
 def test_a_sale_price_counts_only_between_its_dates(files: Files, header: str) -> None:
-    rows = "simple,A,10,8,,2020-01-01\nsimple,B,10,8,2020-01-01,2999-01-01\nsimple,C,10,8,2999-01-01,\n"
+    rows = "simple,A,10,8,,2020-01-01\nsimple,B,10,8,2020-01-01,\nsimple,C,10,8,2999-01-01,\n"
     assert [one.product.price_minor for one in files.products(f"{header}\n{rows}")] == [1000, 800, 1000]
 
 
@@ -282,31 +276,21 @@ def test_a_sale_price_counts_only_below_the_regular_price(files: Files) -> None:
     assert "line 2: the sale price is not below" in files.notes
 
 
-@pytest.mark.parametrize(
-    ("headers", "cells", "is_noted"),
-    [
-        ("Date sale price starts,Valid until", "8,,2020-01-01", True),
-        ("Date sale price starts,Valid until", ",,", False),
-        ("Date sale price starts", "8,", False),
-        ("Date sale price ends,Date sale price starts,Tags", "8,,,tools", False),
-    ],
-)
-def test_a_sale_date_that_may_be_in_an_unknown_column_gets_a_note(
-    files: Files, headers: str, cells: str, is_noted: bool
-) -> None:
-    files.products(f"Type,Name,Regular price,Sale price,{headers}\nsimple,A,10,{cells}\n")
-    assert ("rename it to 'Date sale price ends'" in files.notes) == is_noted
+def test_a_sale_date_that_may_be_in_an_unknown_column_is_refused(files: Files) -> None:
+    text = "Type,Name,Regular price,Sale price,Date sale price starts,Valid until\nsimple,A,10,8,,2020-01-01\n"
+    with pytest.raises(FileError, match="--column 'sale_ends=Valid until', or --column sale_ends= "):
+        files.products(text)
+    read = [files.products(text, columns={"sale_ends": header}) for header in ("Valid until", "")]
+    read += [files.products(text.replace("2020-01-01", "sold out")), files.products(text.replace(",8,", ",,"))]
+    assert [one.product.price_minor for (one,) in read] == [1_000, 800, 800, 1_000]
 
 
 @pytest.mark.parametrize("date", ["26/01/15", "26.01.15", "26-01-15", "26/1/15 0:00", "26-Jan-15"])
 def test_a_year_of_two_digits_may_come_first(files: Files, date: str) -> None:
     text = f"order,date,sku,qty,price\n1,{date},A,1,5\n"
     assert date_text(files.orders(text, date_order="ymd")[0]) == "2026-01-15"
-    try:
+    with pytest.raises(FileError, match="--date-order ymd"):
         files.orders(text)
-    except FileError as error:
-        files.notes = str(error)
-    assert "--date-order ymd" in files.notes
 
 
 def test_a_date_of_three_short_numbers_with_hyphens_needs_an_option(files: Files) -> None:
@@ -344,17 +328,11 @@ def test_a_customer_id_wins_over_a_name(files: Files, header: str) -> None:
     rows = "1,2026-01-05,Cafe,17,A,1,5\n2,2026-01-05,Cafe,18,A,1,5\n"
     orders = files.orders(f"Order,Date,Customer,{header},SKU,Qty,Price\n" + rows)
     assert [one.customer for one in orders] == ["17", "18"]
-    files.orders("Order,Date,Customer,Email,SKU,Qty,Price\n" + rows)
-    assert "line 3: the customer has another e-mail address" in files.notes
 
 
 @pytest.mark.parametrize("header", ["User ID", "Account No", "Member number"])
-def test_a_note_names_a_column_that_may_identify_the_customer(files: Files, header: str) -> None:
+def test_a_column_that_may_identify_the_customer_is_refused(files: Files, header: str) -> None:
     text = f"Order,Date,Customer,{header},SKU,Qty,Price\n1,2026-01-05,Cafe,17,A,1,5\n"
-    assert files.orders(text)[0].customer == "Cafe"
-    assert f"--column 'customer={header}'" in files.notes
-    assert files.orders(text, columns={"customer": header})[0].customer == "17"
-    files.orders(text, columns={"customer": "Customer"})
-    assert "--column" not in files.notes
-    files.orders(text.replace("Customer", "Customer ID"))
-    assert "--column" not in files.notes
+    with pytest.raises(FileError, match=f"--column 'customer={header}'"):
+        files.orders(text)
+    assert files.orders(text.replace("Customer", "Customer ID"))[0].customer == "Cafe"

@@ -1,4 +1,4 @@
-"""What imported orders mean for the tax report and for a count, and what the import says that it cannot store."""
+"""What imported orders mean for the tax report and for a count."""
 
 from __future__ import annotations
 
@@ -41,12 +41,6 @@ def on_sale_after_count(log: MemoryLog, run_import: Import, reference: str) -> i
     return log.shop.stock("tea")[0]
 
 
-def test_included_tax_is_reported_as_missing(shop: Shop, run_import: Import) -> None:
-    included = ["paid,fulfilled,EUR,1,123,23,123,0", "pending,,EUR,1,12,2,12,0", "paid,,JPY,1,110,10,110,0"]
-    others = ["paid,,EUR,1,100,19,119,0", "refunded,,EUR,1,123,23,123,123"]
-    assert "23.00 EUR and 10 JPY of tax" in run_import("order", export(*included, *others)).err
-
-
 @pytest.mark.parametrize(
     ("order", "tax"),
     [
@@ -58,38 +52,16 @@ def test_included_tax_is_reported_as_missing(shop: Shop, run_import: Import) -> 
         ("paid,fulfilled,EUR,-1,120,-20,-120,0", "-19.00"),
     ],
 )
-def test_included_tax_is_that_of_the_sales(run_import: Import, order: str, tax: str) -> None:
-    assert f" {tax} EUR of tax" in run_import("order", export("paid,,EUR,1,6,1,6,0", order)).err
+def test_included_tax_is_that_of_the_sales(shop: Shop, run_import: Import, order: str, tax: str) -> None:
+    run_import("order", export("paid,,EUR,1,6,1,6,0", order))
+    assert shop("sales", "--json").fields["days"][0]["tax_minor"] == Decimal(tax) * 100
 
 
-@pytest.mark.parametrize(
-    ("statuses", "is_noted"),
-    [
-        ("paid,unfulfilled", True),
-        ("pending,", True),
-        ("paid,fulfilled", False),
-        ("pending,fulfilled", False),
-        ("voided,", False),
-    ],
-)
-def test_a_line_of_an_open_order_without_a_sku_gets_a_note(run_import: Import, statuses: str, is_noted: bool) -> None:
-    header = HEADER.replace("Lineitem sku", "Lineitem name,Lineitem sku")
-    rows = f"#1,2023-03-02,Tea,tea,{statuses},EUR,1,10,0,20,0\n#1,2023-03-02,Ring,,,,,1,10,,,\n"
-    done = run_import("order", header + rows)
-    assert (done.code, done.err.count("no SKU"), "line 3: this line" in done.err) == (0, is_noted, is_noted)
-
-
-def test_a_count_subtracts_an_order_once_its_sku_is_filled_in(log: MemoryLog, run_import: Import) -> None:
-    orders = "order,date,description,sku,quantity,price,status\n1,2023-03-02,Green tea,{},2,10,paid\n"
-    assert "no SKU" in run_import("order", orders.format("")).err
-    assert on_sale_after_count(log, run_import, "first") == 20
-    assert "no SKU" not in run_import("order", orders.format("tea"), "--update").err
-    assert on_sale_after_count(log, run_import, "second") == 18
-
-
-def test_a_plain_table_reports_included_tax_too(run_import: Import) -> None:
+def test_a_plain_table_has_included_tax_too(shop: Shop, run_import: Import) -> None:
     table = "order,date,sku,quantity,price,VAT,Paid\n1,2023-03-02,tea,1,123,23,123\n"
-    assert "23.00 USD of tax" in run_import("order", table, "--column=order_tax=VAT", "--column=order_total=Paid").err
+    run_import("order", table, "--column=order_tax=VAT", "--column=order_total=Paid")
+    [day] = shop("sales", "--json").fields["days"]
+    assert (day["net_minor"], day["tax_minor"]) == (12_300, 2_300)
 
 
 def test_stored_tax_needs_no_note_until_a_refund_makes_it_an_estimate(shop: Shop, run_import: Import) -> None:
@@ -116,52 +88,13 @@ def test_the_tax_in_net_is_the_rate_of_what_the_customer_keeps(log: MemoryLog) -
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("header", "effect"),
-    [
-        *((one, "no tax") for one in ("Tax", "Order Total Tax Amount", "SalesTax", "line_tax", "MwSt.", "VAT (EUR)")),
-        *((one, "a count") for one in ("Date Shipped", "Fulfillment Status", "shipping_status")),
-        *((one, "") for one in ("VAT number", "Taxonomy", "Shipping City", "Custom")),
-    ],
-)
-def test_an_ignored_column_that_the_books_need_is_named(run_import: Import, header: str, effect: str) -> None:
-    done = run_import("order", f"order,date,sku,quantity,price,{header}\n1,2023-03-02,tea,1,10,2\n", "--json")
-    said = [one for one in done.fields["notes"] if "does not store" in one]
-    assert [header in one and effect in one for one in said] == [True] * bool(effect)
-
-
-@pytest.mark.parametrize(
-    "cells", ["paid,partial,EUR,2,10,0,20,0", "pending,partial,EUR,2,10,0,20,0", "partially_refunded,,EUR,2,10,0,20,10"]
-)
-def test_the_import_says_that_a_count_subtracts_all_of_a_partial_order(run_import: Import, cells: str) -> None:
-    assert "a count subtracts" in run_import("order", export(cells)).err
-
-
-@pytest.mark.slow
 def test_a_count_never_subtracts_goods_that_were_shipped_unpaid(shop: Shop, log: MemoryLog, run_import: Import) -> None:
-    assert "lines 2, 3: already shipped" in run_import("order", export(SENT, SENT, WAITING)).err
+    run_import("order", export(SENT, SENT, WAITING))
     assert on_sale_after_count(log, run_import, "unpaid") == 18
     for step in ("pay", "deliver"):
         assert shop("order", step, "#1001").code == 0
         assert on_sale_after_count(log, run_import, step) == 18
     assert shop("order", "ship", "#1001").code == 4
-
-
-@pytest.mark.slow
-def test_an_order_first_imported_as_unshipped_is_subtracted_until_it_is_paid_and_shipped(
-    shop: Shop, log: MemoryLog, run_import: Import
-) -> None:
-    run_import("order", export(*[SENT.replace("fulfilled", "")] * 2))
-    submitted = log.submitted
-    done = run_import("order", export(SENT, SENT), "--update")
-    assert (done.code, "2 shipped, unpaid orders" in done.err, log.submitted) == (0, True, submitted)
-    assert shop("order", "ship", "#1001").code == 4
-    for step, on_sale in (("pay", 14), ("ship", 17)):
-        assert shop("order", step, "#1001").code == 0
-        assert on_sale_after_count(log, run_import, step) == on_sale
-    assert "1 shipped, unpaid order;" in run_import("order", export(SENT, SENT)).err
-    assert run_import("product", "sku,stock\ntea,23\n", "--counted-as", "with-its-3-units").code == 0
-    assert log.shop.stock("tea")[0] == 20
 
 
 def test_any_imported_id_can_be_paid_once(shop: Shop, log: MemoryLog) -> None:

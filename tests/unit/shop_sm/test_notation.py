@@ -87,7 +87,7 @@ def test_another_cell_or_an_option_decides_an_ambiguous_number(other: str, count
     ("cell", "iso"),
     [
         *dict.fromkeys(
-            ("20260131", "2026/1/31", "31.01.26", "31/01/2026", "31 Jan 2026", "31-JAN-26", "January 31, 2026"),
+            ("20260131", "2026/1/31", "31.01.2026", "31/01/2026", "31 Jan 2026", "1-31-26", "January 31, 2026"),
             "2026-01-31T00:00Z",
         ).items(),
         *dict.fromkeys(("2026. 01. 31.", "2026年1月31日"), "2026-01-31T00:00Z").items(),
@@ -106,7 +106,7 @@ def test_dates(cell: str, iso: str) -> None:
     assert (moment.at_ms, moment.day) == (expected.timestamp() * 1000, 20_484)
 
 
-@pytest.mark.parametrize("cell", ["", "46053", "2026-02-30", "26-01-31", "31 Foo 2026", "2026-01-31 10:00 EST"])
+@pytest.mark.parametrize("cell", ["", "46053", "2026-02-30", "31 Foo 2026", "2026-01-31 10:00 EST"])
 def test_an_invalid_date_is_refused(cell: str) -> None:
     with pytest.raises(ValueError, match="date"):
         Notation().moment(cell)

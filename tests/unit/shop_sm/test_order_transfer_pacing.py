@@ -23,7 +23,7 @@ def log() -> MemoryLog:
 def import_orders(shop, tmp_path, count):
     rows = "".join(f"o{number},,S,2026-02-20,1,2.00\n" for number in range(count))
     (path := tmp_path / "orders.csv").write_text("order,customer,sku,date,quantity,price\n" + rows)
-    assert shop("order", "import", path).code == 0
+    assert shop("order", "import", path, "--currency=USD").code == 0
 
 
 def test_an_import_writes_small_batches(shop, tmp_path, monkeypatch):

@@ -1,7 +1,8 @@
-"""An import with ``--update`` changes no currency silently, and says when it replaces stock."""
+"""An import with ``--update`` changes no currency silently, and replaces no stock that has moved."""
 
 from __future__ import annotations
 
+from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
@@ -12,7 +13,6 @@ from shop_sm import commands as c
 
 from .conftest import Shop
 from .memory_log import MemoryLog
-from .shop_under_test import ShopUnderTest
 from .test_import_commands import SHOPIFY_PRODUCTS, WOOCOMMERCE, Import, exported, log, run_import
 
 __all__ = ["log", "run_import"]
@@ -30,7 +30,7 @@ PRICES = "sku,name,price\n"
         ("EUR", PRICES + "a,A,9.50\nb,B,2", (), ["9.50 EUR", "2.00 EUR"]),
         ("JPY", PRICES + "b,B,900\na,A,1200", (), ["1200 JPY", "900 JPY"]),
         ("JPY", PRICES + "b,B,¥900\na,A,¥1200", (), ["1200 JPY", "900 JPY"]),
-        ("JPY", PRICES + "a,A,1200\nb,B,$2", (), ["1200 JPY", "2.00 USD"]),
+        ("JPY", PRICES + "a,A,1200\nb,B,US$2", (), ["1200 JPY", "2.00 USD"]),
         ("CAD", PRICES + "a,A,$9.50\nb,B,$2", (), ["9.50 CAD", "2.00 CAD"]),
         ("JMD", "sku,name,price ($)\na,A,9.50", (), ["9.50 JMD"]),
         ("NOK", PRICES + "a,A,95 kr", (), ["95.00 NOK"]),
@@ -40,7 +40,6 @@ PRICES = "sku,name,price\n"
         ("JPY", "Handle,Title,Variant Price\na,A,1200.00", (), ["1200 JPY"]),
         ("JPY", PRICES + "a,A,12", ("--currency", "USD"), ["12.00 USD"]),
         ("JPY", PRICES + "a,A,€12", (), ["12.00 EUR"]),
-        ("EUR", PRICES + "a,A,$12", (), ["12.00 USD"]),
         ("CAD", PRICES + "a,A,US$12", (), ["12.00 USD"]),
         ("JPY", "sku,name,price (GBP)\na,A,12", (), ["12.00 GBP"]),
     ],
@@ -51,10 +50,9 @@ def test_a_product_keeps_its_currency_unless_one_is_named(
     log.shop.do(c.PutProduct("a", "A", 1, stored))
     done = run_import("product", content, "--update", *options)
     assert (done.code, exported(shop, "product", "price", "currency")) == (0, expected), done.err
-    assert "replaces the stock" not in done.err
 
 
-@pytest.mark.parametrize("content", ["sku,name,price (pounds)\na,A,12", PRICES + "a,A,12 kr"])
+@pytest.mark.parametrize("content", ["sku,name,price (pounds)\na,A,12", PRICES + "a,A,12 kr", PRICES + "a,A,$12"])
 def test_a_price_in_an_unclear_other_currency_is_refused(run_import: Import, log: MemoryLog, content: str) -> None:
     log.shop.do(c.PutProduct("a", "A", 1, "EUR"))
     assert (run_import("product", content, "--update").code, log.submitted) == (ExitCode.USAGE, 0)
@@ -72,24 +70,20 @@ def test_the_advice_for_an_edited_export_keeps_sold_goods_sold(run_import: Impor
         log.shop.do(command)
     edited = shop("product", "export").out.replace("5.00", "6.00")
     log.shop.do(c.PlaceOrder("o-1", "ann", [c.Wanted("a", 8)]))
-    assert "--column stock=" in run_import("product", edited).err.partition("refused:")[2]
+    for options in ((), ("--update",)):
+        assert "--column stock=" in run_import("product", edited, *options).err.partition("refused:")[2]
+    assert exported(shop, "product", "price", "stock") == ["5.00 2"]
     run_import("product", edited, "--update", "--column", "stock=")
     assert exported(shop, "product", "price", "stock") == ["6.00 2"]
-    assert run_import("product", edited, "--update").code == ExitCode.REFUSED
-    assert exported(shop, "product", "stock") == ["2"]
 
 
 @pytest.mark.parametrize(("stored", "price"), [("JPY", "1200"), ("CAD", "$12")])
-def test_an_order_that_changes_to_usd_gets_a_warning_whose_advice_works(
-    run_import: Import, shop: Shop, log: MemoryLog, stored: str, price: str
+def test_an_order_without_a_currency_gets_the_shops_only_one(
+    run_import: Import, shop: Shop, stored: str, price: str
 ) -> None:
-    log.shop = ShopUnderTest(version=3)
     content = f"order,date,sku,quantity,price\n1,2024-01-01,a,1,{price}\n"
     run_import("order", content, "--currency", stored)
-    content += f"2,2024-01-01,a,1,{price}\n"
-    warned = run_import("order", content, "--update")
-    assert (warned.code, "changes the currency of 1 order" in warned.err) == (0, True)
-    assert "changes the currency" not in run_import("order", content, "--update", "--currency", stored).err
+    assert run_import("order", content + f"2,2024-01-01,a,1,{price}\n").code == 0
     assert exported(shop, "order", "currency") == [stored] * 2
 
 
@@ -110,19 +104,23 @@ def test_an_invalid_line_is_reported_without_a_cluster(run_import, log, monkeypa
     assert run_import("product", f"{PRICES}a,A,{price}", "--dry-run").code == code
 
 
-@pytest.mark.parametrize("existing", ["", "a,A,1\nb,B,0.01\n"])
-def test_a_new_product_that_defaults_to_usd_gets_a_warning(
-    run_import: Import, log: MemoryLog, shop: Shop, existing: str
+@pytest.mark.parametrize(
+    ("in_shop", "codes", "added"), [("", [2, 0], ["USD"]), ("JPY", [0, 0], ["JPY"] * 2), ("JPY EUR", [2, 2], [])]
+)
+def test_a_new_product_gets_the_shops_only_currency(
+    log: MemoryLog, shop: Shop, tmp_path: Path, in_shop: str, codes: list[int], added: list[str]
 ) -> None:
-    log.shop.do(c.Batch([c.PutProduct("a", "A", 1, "JPY"), c.PutProduct("b", "B", 1, "EUR")]))
-    assert "products in EUR, JPY" in run_import("product", f"{PRICES}{existing}c,C,9").err
-    assert "products in EUR, JPY" in shop("product", "put", "d", "--name", "D", "--price", "9").err
-    assert shop("product", "put", "e", "--name", "E", "--price", "9", "--currency", "USD").err == ""
-    assert exported(shop, "product", "currency") == ["JPY", "EUR", "USD", "USD", "USD"]
+    for currency in in_shop.split():
+        log.shop.do(c.PutProduct(currency, currency, 1, currency))
+    (tmp_path / "new.csv").write_text(f"{PRICES}c,C,9")
+    done = [shop("product", "import", tmp_path / "new.csv"), shop("product", "put", "d", "--name=D", "--price=9")]
+    assert [one.code for one in done] == codes
+    assert all("--currency" in one.err for one in done if one.code)
+    assert exported(shop, "product", "currency") == sorted(in_shop.split()) + added
 
 
 def test_a_note_on_a_sku_names_its_line_once(run_import: Import) -> None:
-    assert "line 2: the sku looks like a date" in run_import("product", f"{PRICES}03-Mar,A,9").err
+    assert "line 2: the sku looks like a number" in run_import("product", f"{PRICES}1.0,A,9").err
 
 
 def test_a_new_product_with_an_empty_currency_cell_is_refused(run_import: Import, log: MemoryLog) -> None:

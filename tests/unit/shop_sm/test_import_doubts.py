@@ -1,0 +1,345 @@
+"""An import reads a file rightly or refuses it, and each option that a refusal advises works as it is printed."""
+
+from __future__ import annotations
+
+import random
+import re
+import shlex
+from collections import Counter
+
+import pytest
+
+from replog.cli_kit import ExitCode
+from shop_sm import commands as c
+from shop_sm.order_status import Status
+from shop_sm.queries import OrderQuery
+
+from .conftest import CommandResult, Shop
+from .memory_log import MemoryLog
+from .shop_under_test import MONDAY_MS, ShopUnderTest
+from .test_import_commands import Import, exported, run_import
+
+__all__ = ["run_import"]
+
+pytestmark = pytest.mark.slow
+
+SHOPIFY = (
+    "Name,Created at,Financial Status,Fulfillment Status,Taxes,Total,Refunded Amount,Outstanding Balance,"
+    "Lineitem sku,Lineitem name,Lineitem quantity,Lineitem price,Lineitem fulfillment status\n"
+)
+WOO = "ID,Type,SKU,Name,Regular price,Stock,Parent\n"
+COUNT = ("--counted-as", "count")
+
+
+def euro_shop(cluster: int = 16) -> ShopUnderTest:
+    shop = ShopUnderTest(version=4, cluster=cluster)
+    for sku in ("mug", "cup"):
+        shop.do(c.ImportProduct(c.PutProduct(sku, sku.title(), 1_000, "EUR"), stock=9))
+    return shop
+
+
+@pytest.fixture
+def log() -> MemoryLog:
+    return MemoryLog(euro_shop())
+
+
+def orders(headers: str, *cells: str) -> str:
+    """Return a file with one order of a mug for 100.00 for each of ``cells``."""
+    rows = (f"{number},2023-03-02,mug,1,100,{one}\n" for number, one in enumerate(cells, 1))
+    return f"order,date,sku,quantity,price,{headers}\n" + "".join(rows)
+
+
+def shopify(*rows: str) -> str:
+    return SHOPIFY + "".join(f"#1,2023-03-02,{row}\n" for row in rows)
+
+
+def advised(done: CommandResult) -> list[list[str]]:
+    """Return each run of options in a refusal, as a shell would split it."""
+    runs = re.findall(r"(?:(?:--column (?:'[^']*'|[^\s,;.]+)|--date-order \w+|--keep-ids) ?)+", done.err)
+    return [shlex.split(run) for run in dict.fromkeys(runs)]
+
+
+def sales(shop: Shop, field: str = "net_minor") -> int:
+    return sum(day[field] for day in shop("sales", "--json").fields["days"])
+
+
+def on_sale(shop: Shop) -> str:
+    return ", ".join(exported(shop, "product", "sku", "stock"))
+
+
+@pytest.mark.parametrize(
+    ("content", "field", "outcomes"),
+    [
+        (orders("Discount,Refund Amount", "20,0", "0,30"), "net_minor", [15_000, 20_000]),
+        (orders("Order Total", "105"), "net_minor", [10_500, 10_000]),
+        (orders("Shipping Cost (EUR)", "5"), "net_minor", [10_500, 10_000]),
+        (orders("MwSt.", "19"), "tax_minor", [1_900, 0, 1_900]),
+        (orders("Order State", "completed", "cancelled"), "net_minor", [10_000, 20_000]),
+        (orders("Stand", "Abgeschlossen", "Storniert"), "net_minor", [10_000, 20_000]),
+        (orders("status,Tracking", "paid,Z1", "paid,"), "status", ["paid shipped", "paid paid"]),
+        (orders("customer,User ID", "Ann,7"), "customer", ["7", "Ann"]),
+        (orders("customer,email", "Ann,a@x.org", "Ann,b@x.org"), "customer", ["b@x.org a@x.org", "Ann Ann"]),
+        (orders("customer", "007", "7"), "customer", ["7 007"]),
+        (orders("customer", "123456789012345000"), "customer", ["'123456789012345000"]),
+        (orders("customer", "03-Mar"), "customer", ["'03-Mar"]),
+        (orders("x", "").replace("2023-03-02", "11/12/13"), "date", ["2013-12-11", "2013-11-12", "2011-12-13"]),
+    ],
+)
+def test_each_way_out_of_a_doubtful_order_file_works(
+    log: MemoryLog, shop: Shop, run_import: Import, content: str, field: str, outcomes: list[object]
+) -> None:
+    refused = run_import("order", content)
+    assert (refused.code, log.submitted) == (ExitCode.USAGE, 0)
+    found: list[object] = []
+    for options in advised(refused):
+        log.shop = euro_shop()
+        assert run_import("order", content, *options).code == 0
+        found.append(sales(shop, field) if field.endswith("minor") else " ".join(exported(shop, "order", field)))
+        assert run_import("order", shop("order", "export").out).code == 0
+    assert found == outcomes
+
+
+@pytest.mark.parametrize(
+    ("content", "options", "outcomes"),
+    [
+        ("sku,Stock,Recount\nmug,10,7\n", COUNT, ["7", "10"]),
+        ("sku,Counted,Count 2\nmug,10,7\n", COUNT, ["10", "7"]),
+        ("sku,Stock,Qty\nmug,10,7\n", COUNT, ["10", "7"]),
+        ("sku,Stock,Counted\nmug,10,\n", COUNT, ["10"]),
+        ("sku,Stock,Reserved\nmug,10,some\n", COUNT, ["10"]),
+        (WOO + "1,variable,t,Tee,,8,\n2,variation,mug,S,5,parent,t\n3,variation,m,M,5,,t\n", ("--update",), ["9"]),
+    ],
+)
+def test_each_way_out_of_a_doubtful_stock_works(
+    log: MemoryLog, run_import: Import, content: str, options: tuple[str, ...], outcomes: list[str]
+) -> None:
+    refused = run_import("product", content, *options)
+    assert (refused.code, log.submitted) == (ExitCode.USAGE, 0)
+    found = []
+    for advice in advised(refused):
+        log.shop = euro_shop()
+        assert run_import("product", content, *options, *advice).code == 0
+        found.append(str(log.shop.stock("mug")[0]))
+    assert found == outcomes
+
+
+def test_a_sale_that_ends_is_refused_until_the_regular_price_is_chosen(log: MemoryLog, run_import: Import) -> None:
+    content = "Type,SKU,Name,Sale price,Regular price,Date sale price ends\nsimple,jug,Jug,6,10,2999-01-01\n"
+    [options] = advised(run_import("product", content))
+    assert (run_import("product", content, *options).code, log.shop.product("jug").price_minor) == (0, 1_000)
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        (orders("status", "paid", ""), "line 3: the status is empty"),
+        (orders("status,Payment Status", "completed,paid", "completed,refunded"), "line 3: the order would be revenue"),
+        (orders("Cancelled at", "", "2023-03-03"), "line 3: the order would be revenue"),
+        (orders("status,Shipped", "paid,soon"), "'soon' is not a date"),
+        (orders("order_discount", "5", "-5"), "some may be surcharges"),
+        (orders("order_discount", "5").replace(",1,100", ",-1,100"), "credit note"),
+        (orders("x", "").replace("\n1,", "\nNULL,"), "order is empty"),
+        (orders("x", "").replace("2023", "2123"), "in the future"),
+        (orders("x", "", "").replace("\n2,", "\n1,"), "in the file twice"),
+        (orders("x,y", ""), "no row has more than 6 cells"),
+        (shopify("partially_refunded,fulfilled,0,10,,,mug,Mug,1,10,"), "no Refunded Amount"),
+    ],
+)
+def test_an_ambiguous_order_is_refused(log: MemoryLog, run_import: Import, content: str, cause: str) -> None:
+    done = run_import("order", content)
+    assert (done.code, cause in done.err, log.submitted) == (ExitCode.USAGE, True, 0)
+
+
+@pytest.mark.parametrize(
+    ("content", "statuses"),
+    [
+        (orders("Discount,Tax,Discount Code", "0.00,-,10"), "delivered"),
+        (orders("VAT number,Taxonomy,Shipping Zip,State", "1,2,3,CA"), "delivered"),
+        (orders("Order State", "completed"), "delivered"),
+        (orders("status,Tracking,Cancelled", "completed,Z1,no", "paid,,"), "paid delivered"),
+        (orders("status,Fulfillment Status,Payment Status", "paid,pending,paid"), "paid"),
+        (orders("status,Shipped Date", "paid,2023-03-03", "paid,", "cancelled,?"), "cancelled paid shipped"),
+        (orders("Date Shipped", "03/04/23", ""), "paid delivered"),
+        (orders("status,Shipped Date", "paid,2023-03-03") + "1,,cup,1,5,,\n", "shipped shipped"),
+        (orders("Line ID", "a", "b").replace("\n2,", "\n1,"), "delivered"),
+        (orders("x", "", "").replace("2023-03-02", "12-26-21", 1).replace("2023-03-02", "01-02-21"), "delivered " * 2),
+    ],
+)
+def test_a_harmless_column_needs_no_option(shop: Shop, run_import: Import, content: str, statuses: str) -> None:
+    assert run_import("order", content).code == 0
+    assert exported(shop, "order", "status") == statuses.split()
+
+
+def test_customer_0_is_a_guest_unless_the_ids_are_kept(shop: Shop, run_import: Import) -> None:
+    for options, customer in (((), ""), (("--keep-ids", "--update"), "0")):
+        assert run_import("order", orders("Customer ID", "0"), *options).code == 0
+        assert exported(shop, "order", "customer") == [customer]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_sales_and_a_count_agree_with_a_model_and_survive_an_export(
+    log: MemoryLog, shop: Shop, run_import: Import, seed: int
+) -> None:
+    rng = random.Random(seed)
+    content = SHOPIFY
+    net = 0
+    tax = 0
+    waiting: Counter[str] = Counter()
+    for number in range(30):
+        lines = [(rng.choice(["mug", "cup"]), rng.randint(1, 3), rng.random() < 0.5) for _ in range(rng.randint(1, 3))]
+        has_left = {left for _, _, left in lines}
+        fulfilment = "partial" if len(has_left) == 2 else "fulfilled" if True in has_left else "unfulfilled"
+        payment = rng.choice(["paid", "pending", "refunded"] if fulfilment == "fulfilled" else ["paid", "pending"])
+        total = 12 * sum(units for _, units, _ in lines)
+        unpaid = rng.choice([0, 6]) if fulfilment == "fulfilled" else 0
+        refunded = rng.choice([6, total - unpaid]) if payment == "refunded" else 0
+        head = f"{payment},{fulfilment},{total // 6},{total},{refunded},{unpaid}"
+        for sku, units, left in lines:
+            stated = rng.choice([sku, ""])
+            content += f"#{number},2023-03-02,{head},{stated},{sku.title()},{units},12,{'fulfilled' * left}\n"
+            head = ",,,,,"
+            waiting[sku] += 0 if left else units
+        kept = 0 if payment == "pending" else total - unpaid - refunded
+        net += 100 * kept
+        tax += 100 * kept // 6
+    for _ in range(2):
+        log.shop = euro_shop()
+        assert run_import("order", content).code == 0
+        assert run_import("product", "sku,counted\nmug,100\ncup,2\n", *COUNT).code == 0
+        mug, cup = (log.shop.product(sku) for sku in ("mug", "cup"))
+        assert (mug.on_hand, cup.on_hand - cup.shortage) == (100 - waiting["mug"], 2 - waiting["cup"])
+        assert (sales(shop), sales(shop, "tax_minor"), log.shop.violations()) == (net, tax, [])
+        export = shop("order", "export").out
+        assert [run_import("order", one, "--json").fields["unchanged"] for one in (content, export)] == [30, 30]
+        content = export
+
+
+def test_an_order_that_another_system_has_charged_keeps_its_total(shop: Shop, run_import: Import) -> None:
+    assert (run_import("order", shopify("paid,fulfilled,0,10,0,10,mug,Mug,1,10,")).code, sales(shop)) == (0, 1_000)
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        ["paid,partial,0,20,0,0,mug,Mug,2,10,partial"],
+        ["paid,partial,0,20,0,0,mug,Mug,2,10,"],
+        ["partially_refunded,unfulfilled,0,20,10,0,mug,Mug,2,10,pending"],
+        ["paid,unfulfilled,0,20,0,10,mug,Mug,2,10,pending"],
+        ["paid,unfulfilled,0,20,0,0,cup-blue,Mug,2,10,pending"],
+    ],
+)
+def test_an_unclear_line_refuses_only_its_products_count_until_it_is_shipped(
+    shop: Shop, run_import: Import, rows: list[str]
+) -> None:
+    assert run_import("order", shopify(*rows)).code == 0
+    refused = run_import("product", "sku,counted\ncup,5\nmug,5\n", *COUNT)
+    assert (refused.code, "#1" in refused.err, on_sale(shop)) == (ExitCode.REFUSED, True, "cup 9, mug 9")
+    assert run_import("product", "sku,counted\ncup,5\n", *COUNT).code == 0
+    shop("order", "ship", "#1")
+    assert (run_import("product", "sku,counted\nmug,5\n", *COUNT).code, on_sale(shop)) == (0, "cup 5, mug 5")
+
+
+@pytest.mark.parametrize("name", ["Mug", "Beaker"])
+def test_a_line_without_a_product_refuses_a_count_until_it_has_a_sku(
+    log: MemoryLog, shop: Shop, run_import: Import, name: str
+) -> None:
+    log.shop.do(c.PutProduct("mug-2", "Mug", 1_000, "EUR"))
+    content = shopify(f"paid,,0,20,0,0,{{}},{name},2,10,")
+    sheet = "sku,counted\nmug,5\nmug-2,5\n"
+    assert run_import("order", content.format("")).code == 0
+    assert run_import("product", sheet, *COUNT).code == ExitCode.REFUSED
+    assert run_import("order", content.format("mug-2"), "--update").code == 0
+    assert (run_import("product", sheet, *COUNT).code, on_sale(shop)) == (0, "cup 9, mug 5, mug-2 3")
+
+
+def test_a_shipped_line_keeps_its_sku_when_the_catalogue_changes(log: MemoryLog, run_import: Import) -> None:
+    content = shopify("paid,fulfilled,0,10,0,0,,Mug,1,10,")
+    run_import("order", content)
+    log.shop.do(c.PutProduct("mug", "Beaker", 1_000, "EUR"))
+    assert run_import("order", content, "--json").fields["unchanged"] == 1
+
+
+def test_an_exports_stock_is_no_count_while_orders_are_open(log: MemoryLog, run_import: Import) -> None:
+    run_import("order", orders("status", "paid"))
+    sheet = "Handle,Variant SKU,Variant Inventory Qty\nmug,mug,5\n"
+    [options] = advised(run_import("product", sheet, *COUNT))
+    assert (run_import("product", sheet, *COUNT, *options).code, log.shop.stock("mug")[0]) == (0, 4)
+
+
+def test_unavailable_units_are_not_for_sale(log: MemoryLog, run_import: Import) -> None:
+    run_import("product", "SKU,Unavailable,Committed,Available,On hand\nmug,1,2,3,6\n", *COUNT)
+    assert log.shop.stock("mug")[0] == 3
+
+
+def test_an_oversold_product_keeps_its_shortage_in_an_export(log: MemoryLog, shop: Shop, run_import: Import) -> None:
+    content = "sku,name,price,stock\nmug,Mug,10,-1\n"
+    for _ in range(2):
+        log.shop = euro_shop()
+        assert run_import("product", content, "--update").code == 0
+        content = shop("product", "export").out
+        assert run_import("product", content, "--json").fields["unchanged"] == 2
+        run_import("order", orders("status", "paid"))
+        assert (shop("order", "cancel", "1").code, on_sale(shop)) == (0, "cup 9, mug 0")
+
+
+@pytest.mark.parametrize(
+    ("noun", "content", "options"),
+    [
+        ("order", shopify("paid,fulfilled,2,12,0,0,mug,Mug,1,12,"), ()),
+        ("order", shopify("paid,partial,0,20,0,0,mug,Mug,1,10,fulfilled", ",,,,,,cup,Cup,1,10,pending"), ()),
+        ("product", "sku,name,price,stock\njug,Jug,10,-1\n", ()),
+        ("product", "sku,counted,committed\ncup,5,0\nmug,1,2\n", COUNT),
+    ],
+)
+def test_an_import_that_needs_new_fields_waits_for_finalizing(
+    log: MemoryLog, shop: Shop, run_import: Import, noun: str, content: str, options: tuple[str, ...]
+) -> None:
+    log.shop = euro_shop(15)
+    done = run_import(noun, content, *options)
+    assert (done.code, "replog upgrade finalize" in done.err) == (ExitCode.REFUSED, True)
+    assert (on_sale(shop), exported(shop, "order", "order")) == ("cup 9, mug 9", [])
+    assert run_import("order", shopify("paid,unfulfilled,2,12,0,0,mug,Mug,1,10,pending")).code == 0
+    assert (run_import("product", "sku,counted\ncup,9\nmug,5\n", *COUNT).code, on_sale(shop)) == (0, "cup 9, mug 4")
+
+
+def test_update_adds_what_an_earlier_import_could_not_store(log: MemoryLog, shop: Shop, run_import: Import) -> None:
+    log.shop.do(c.ImportOrder("#1", "", [c.ImportedLine("mug", 1, 1_200, "Mug")], "EUR", MONDAY_MS, 0, Status.PLACED))
+    content = shopify("pending,fulfilled,2,12,0,12,mug,Mug,1,12,").replace("2023-03-02", "2024-01-01")
+    assert [run_import("order", content, *options).code for options in ((), ("--update",), ())] == [4, 0, 0]
+    shop("order", "pay", "#1")
+    assert (exported(shop, "order", "status"), sales(shop, "tax_minor")) == (["shipped"], 200)
+
+
+@pytest.mark.parametrize("stored", ["1 Old Road", ""])
+def test_another_address_is_refused_until_the_merchant_sets_it(
+    log: MemoryLog, shop: Shop, run_import: Import, stored: str
+) -> None:
+    run_import("order", orders("status,ship_to", f"paid,{stored}"))
+    content = orders("status,ship_to", 'paid,"Ann O\'Neil\n2 New Road"')
+    refused = run_import("order", content, "--update")
+    assert refused.code == ExitCode.REFUSED
+    shop(*shlex.split(refused.err.partition("run `shop")[2].partition("`")[0]))
+    assert (run_import("order", content).code, log.shop.ask(OrderQuery("1")).ship_to) == (0, "Ann O'Neil\n2 New Road")
+
+
+@pytest.mark.parametrize(
+    ("rows", "stock"),
+    [
+        ("1,variable,tee,Tee,5,8,\n", "tee 8"),
+        ("1,variable,tee,Tee,5,8,\n2,variation,s,S,5,parent,tee\n3,variation,m,M,5,1,tee\n", "m 1, s 8"),
+        ("1,variable,tee,Tee,,0,\n2,variation,s,S,5,parent,tee\n3,variation,m,M,5,parent,id:1\n", "m 0, s 0"),
+    ],
+)
+def test_a_variable_products_stock_is_stored_once(shop: Shop, run_import: Import, rows: str, stock: str) -> None:
+    assert run_import("product", WOO + rows).code == 0
+    assert set(on_sale(shop).split(", ")) == {"cup 9", "mug 9", *stock.split(", ")}
+
+
+@pytest.mark.parametrize("name", ["Oak bowl", "Large dish"])
+def test_a_product_that_got_a_sku_is_not_doubled(shop: Shop, run_import: Import, name: str) -> None:
+    run_import("product", WOO + "7,simple,,Oak bowl,20,5,\n")
+    content = WOO + f"7,simple,B-7,{name},20,5,\n"
+    assert "withdraw oak-bowl-7" in run_import("product", content).err
+    assert run_import("product", content, "--keep-ids", "--dry-run").code == 0
+    shop("product", "withdraw", "oak-bowl-7")
+    assert run_import("product", content).code == 0

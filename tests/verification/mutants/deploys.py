@@ -56,7 +56,7 @@ MUTANTS = (
     _mutant(
         "V3: a reply in a guarded slot is sent without a certificate",
         VERIFIER,
-        "        if slot <= verified_through:\n",
+        "        if slot <= applier.verified_through:\n",
         "        if True:\n",
     ),
     _mutant(
@@ -87,14 +87,14 @@ MUTANTS = (
     _mutant(
         "V3: a voter with other code does not turn the guard on",
         CERTIFIER,
-        "census.is_permanent or codes.keys() != {state.in_force}",
-        "census.is_permanent",
+        "census.wants_guard or codes.keys() != {state.in_force}",
+        "census.wants_guard",
     ),
     _mutant(
         "V3: the guard ends while a voter runs other code",
         CERTIFIER,
-        "stays_guarded = census.is_permanent or len(codes) > 1",
-        "stays_guarded = census.is_permanent",
+        "stays_guarded = census.wants_guard or len(codes) > 1",
+        "stays_guarded = census.wants_guard",
     ),
     _mutant(
         "V3: a candidate with other code does not guard its first batch",
@@ -165,8 +165,8 @@ MUTANTS = (
     _mutant(
         "V7: a tie is broken under a permanent guard",
         CERTIFIER,
-        "(is_tie or has_waited_long) and not _needs_quorum(census)",
-        "(is_tie or has_waited_long)",
+        "if not (are_all_trusted and self._needs_quorum(census)):",
+        "if True:",
     ),
     _mutant(
         "V8: the leader does not wait for a trusted node",
@@ -203,7 +203,7 @@ MUTANTS = (
     _mutant(
         "V8: the leader does not wait for an absent member",
         REVIEW,
-        "if awaited := absent.difference(waived):",
+        "if awaited := unsure.difference(waived):",
         "if awaited := set():",
     ),
     _mutant(
@@ -222,13 +222,13 @@ MUTANTS = (
     _mutant(
         "V8: a lost record raises no alert",
         REVIEW,
-        "absent or any(one.unknown_through >= first for one in known.values())",
-        "absent",
+        " or known[node].unknown_through >= first",
+        "",
     ),
     _mutant(
         "V8: every certificate without a trusted node raises the alert",
         REVIEW,
-        "Basis.UNVERIFIED if may_have_revealed else Basis.UNREVEALED",
+        "Basis.UNVERIFIED if unsure else Basis.UNREVEALED",
         "Basis.UNVERIFIED",
     ),
     _mutant(

@@ -20,7 +20,7 @@ from .execution.state_access import scan_range
 from .machine_hooks import MachineHooks
 from .repairs import timer_etag
 from .timers import failed_timers
-from .timers.timer_table import TimerTable
+from .timers.timer_table import PARKED_START, TimerTable
 
 REQUEST_PREFIX: Final = b"\xc1replog?"
 PREFIX_BYTES: Final = len(REQUEST_PREFIX)
@@ -50,7 +50,10 @@ class AskRows(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 
 class AskTimers(msgspec.Struct, array_like=True, frozen=True, tag=2):
-    """Asks for ``StoredTimers`` from the position ``start`` on, and with ``method`` only for those that call it."""
+    """Asks for ``StoredTimers`` from the position ``start`` on, and with ``method`` only for those that call it.
+
+    The parked timers follow the pending ones from ``PARKED_START`` on. No answer has both kinds.
+    """
 
     start: Annotated[bytes, msgspec.Meta(max_length=TIMER_CURSOR_BYTES_MAX)]
     method: str
@@ -58,11 +61,12 @@ class AskTimers(msgspec.Struct, array_like=True, frozen=True, tag=2):
 
 
 class Summary(msgspec.Struct, array_like=True, frozen=True):
-    """What a cluster runs, and how many timers are pending."""
+    """What a cluster runs, and how many timers are pending and parked."""
 
     is_service: bool
     cluster_version: int
     timers_pending: int
+    timers_parked: int = 0
 
 
 class StoredRows(msgspec.Struct, array_like=True, frozen=True):
@@ -73,13 +77,14 @@ class StoredRows(msgspec.Struct, array_like=True, frozen=True):
 
 
 class StoredTimer(msgspec.Struct, array_like=True, frozen=True):
-    """A pending timer, with the first ``failed_timers.PAYLOAD_BYTES_KEPT`` bytes of its payload."""
+    """A timer with the first ``failed_timers.PAYLOAD_BYTES_KEPT`` bytes of its payload, and its error if parked."""
 
     etag: str
     at_ms: int
     name: bytes
     method: str
     payload: bytes
+    error: str = ""
 
 
 class StoredTimers(msgspec.Struct, array_like=True, frozen=True):
@@ -118,7 +123,9 @@ def answer(request: bytes, node: Inspected) -> bytes:
     found: msgspec.Struct
     match question:
         case AskSummary():
-            found = Summary(node.hooks.is_service, read_versions(node.store).cluster, node.timers.count)
+            parked = node.timers.parked_count
+            pending = node.timers.count - parked
+            found = Summary(node.hooks.is_service, read_versions(node.store).cluster, pending, parked)
         case AskRows():
             found = _rows(question, node)
         case AskTimers():
@@ -154,11 +161,14 @@ def _timers(question: AskTimers, node: Inspected) -> StoredTimers:
     found: list[StoredTimer] = []
     size = 0
     for count, timer in enumerate(node.timers.scan(question.start, PAGE_ROWS_MAX + 1)):
+        if question.start < PARKED_START <= timer.position:
+            break
         if len(found) == question.limit or node.ends_page(count, size):
             return StoredTimers(found, timer.position)
         size += len(timer.payload)
         method = node.hooks.method_name(timer.payload)
         if question.method in ("", method):
             payload = timer.payload[: failed_timers.PAYLOAD_BYTES_KEPT]
-            found.append(StoredTimer(timer_etag(timer), timer.at_ms, timer.name, method, payload))
+            error = node.timers.error_of(timer.name)
+            found.append(StoredTimer(timer_etag(timer), timer.due_ms, timer.name, method, payload, error))
     return StoredTimers(found, None)

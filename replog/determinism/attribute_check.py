@@ -70,12 +70,18 @@ class AttributeCheck:
 
     def _take_outlines(self) -> dict[str, list[object]]:
         classes = [cls for cls in reversed(type(self._machine).__mro__) if not _is_opaque(cls)]
-        shared = {name: one for cls in classes for name, one in vars(cls).items() if issubclass(type(one), _MUTABLE)}
+        members = ((name, _unwrapped(one)) for cls in classes for name, one in vars(cls).items())
+        shared = {name: one for name, one in members if issubclass(type(one), _MUTABLE)}
         return {
             name: _outline(value, self._machine)
             for name, value in (shared | _attributes(self._machine)).items()
             if not (name.startswith(("__", "_replog")) or "cache" in name.lower() or name in self.changed)
         }
+
+
+def _unwrapped(member: Any) -> Any:
+    """Return the container that a service's ``ClassData`` stands for, or any other member of a class unchanged."""
+    return member._replog_value if hasattr(type(member), "_replog_value") else member
 
 
 def _is_opaque(cls: type) -> bool:

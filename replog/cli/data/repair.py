@@ -1,7 +1,9 @@
-"""``replog table set``, ``replog table delete`` and ``replog timer cancel``: repair a row or a timer."""
+"""``replog table set`` and ``delete``, ``replog timer cancel`` and ``retry``: repair a row or a timer."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import attrs
@@ -17,7 +19,8 @@ from .table import TableName
 from .timer import timer_fields, timer_line
 
 if TYPE_CHECKING:
-    from replog.apply.repairs import Repair
+    from replog.apply.repairs import Repair, TimerRepair
+    from replog.client.data.data_reader import PendingTimer
     from replog.client.data.repair import RepairClient
 
 _Key = Annotated[str, Parameter(metavar="KEY")]
@@ -27,6 +30,9 @@ _DryRun = Annotated[
 _Reason = Annotated[
     str, Parameter(metavar="TEXT", show_default=False, help="A note that stays in the log with the repair.")
 ]
+_Timer = Annotated[str, Parameter(metavar="TIMER", show_default=False)]
+_Argument = Annotated[str, Parameter(metavar="NAME=VALUE")]
+_Flag = Annotated[bool, Parameter(negative=(), show_default=False)]
 _IfMatch = Annotated[
     str | None,
     Parameter(
@@ -115,30 +121,84 @@ def delete_row(
 
 
 def cancel_timer(
-    timer: Annotated[str, Parameter(metavar="TIMER")],
+    timer: _Timer = "",
     /,
-    *arguments: Annotated[str, Parameter(metavar="NAME=VALUE")],
+    *arguments: _Argument,
+    all_parked: _Flag = False,
     dry_run: _DryRun = False,
     reason: _Reason = "",
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> None:
-    """Cancel a pending timer. It needs the admin role. Nothing is done if the timer has fired or moved meanwhile.
+    """Cancel a pending or parked timer. It needs the admin role. Nothing is done if it has fired or moved meanwhile.
 
     Example: `replog timer cancel remind invoice=1042`
 
     Args:
         timer: An id from `replog timer list`, a service's method, or the name of a plain state machine's timer.
         arguments: After a method, all the arguments that `replog timer list` shows.
+        all_parked: Cancel every parked timer, or those of the method TIMER.
     """
     import trio
 
+    from replog.apply.repairs import TimerRepair
+    from replog.client.data.repair import check_cancellation
+
+    given = _timer_arguments(timer, arguments, all_parked, "--all-parked")
+    options = _Options(dry_run, reason, endpoints, timeout, json)
+    if given is None:
+        trio.run(_repair_parked, TimerRepair, check_cancellation, timer, given, options, "Cancelled")
+    else:
+        trio.run(_cancel_timer, timer, given, options)
+
+
+def retry_timer(
+    timer: _Timer = "",
+    /,
+    *arguments: _Argument,
+    all: _Flag = False,
+    force: _Flag = False,
+    dry_run: _DryRun = False,
+    reason: _Reason = "",
+    endpoints: Endpoints = DEV_ENDPOINTS,
+    timeout: Timeout = 10.0,
+    json: AsJson = False,
+) -> None:
+    """Run a parked timer again, once you have fixed the cause of its failure. It needs the admin role.
+
+    The timer fires at once. Several fire in their original order. One that fails again is parked again, which
+    `replog timer list` shows. Repeating this command runs no timer twice.
+
+    Example: `replog timer retry --all`
+
+    Args:
+        timer: An id from `replog timer list`, a service's method, or the name of a plain state machine's timer.
+        arguments: After a method, all the arguments that `replog timer list` shows.
+        all: Retry every parked timer, or those of the method TIMER.
+        force: Also retry a timer that an earlier version has set, whose form of the method the code no longer has.
+    """
+    import trio
+
+    from replog.apply.repairs import TimerRetry
+    from replog.client.data.repair import check_retry
+
+    given = _timer_arguments(timer, arguments, all, "--all")
+    options = _Options(dry_run, reason, endpoints, timeout, json)
+    trio.run(_repair_parked, TimerRetry, partial(check_retry, is_forced=force), timer, given, options, "Retried")
+
+
+def _timer_arguments(timer: str, arguments: tuple[str, ...], is_all: bool, option: str) -> dict[str, str] | None:
+    """Parse the arguments that select one timer. Return None if ``option`` selects all parked ones."""
+    if is_all and not arguments:
+        return None
+    if is_all or not timer:
+        raise ConfigError(f"name one timer, or pass {option} with at most a method.")
     given = dict(argument.partition("=")[::2] for argument in arguments)
     has_duplicates = len(given) < len(arguments)
     if has_duplicates or not all("=" in argument for argument in arguments):
         raise ConfigError("each argument must have the form NAME=VALUE, and be given once.")
-    trio.run(_cancel_timer, timer, given, _Options(dry_run, reason, endpoints, timeout, json))
+    return given
 
 
 async def _repair_row(table: str, key: str, row: str | None, etag: str | None, options: _Options) -> None:
@@ -172,6 +232,36 @@ async def _cancel_timer(which: str, arguments: dict[str, str], options: _Options
         slot = await _submit(repairs, repair, options, "replog timer list")
     lines = [f"before: {timer_line(timer)}", "after:  (no timer)"]
     _print_result({"before": timer_fields(timer), "after": None}, lines, slot, options)
+
+
+async def _repair_parked(
+    kind: type[TimerRepair],
+    check: Callable[[PendingTimer], None],
+    which: str,
+    arguments: dict[str, str] | None,
+    options: _Options,
+    verb: str,
+) -> None:
+    """Cancel or retry one timer, or without ``arguments`` all parked ones. Change none unless all pass ``check``."""
+    from replog.client.data.repair import open_repairs
+
+    async with open_repairs(options.endpoints, options.timeout_s) as repairs:
+        if arguments is None:
+            timers = await repairs.parked_timers(which)
+        else:
+            timers = [await repairs.find_timer(which, arguments)]
+        for timer in timers:
+            check(timer)
+        result = f"Dry run: nothing was changed. Selected timers: {len(timers):,}."
+        if not options.is_dry_run:
+            timers = await repairs.submit_for_each(kind, timers, options.reason)
+            result = f"{verb} timers: {len(timers):,}."
+    with reporting_result(result.lower().rstrip(".")):
+        if options.is_json:
+            print_json({"timers": list(map(timer_fields, timers)), "is_dry_run": options.is_dry_run})
+            return
+        for line in (*map(timer_line, timers), result):
+            print_line(line)
 
 
 async def _submit(repairs: RepairClient, repair: Repair, options: _Options, reading: str) -> int | None:

@@ -1,4 +1,4 @@
-"""``replog timer list``: show the timers that have failed recently, and the pending ones."""
+"""``replog timer list``: show the timers that have failed recently, and the parked and pending ones."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 
 if TYPE_CHECKING:
+    from replog.apply.inspection import Summary
     from replog.apply.timers.failed_timers import FailedTimer
     from replog.client.data.data_reader import PendingTimer, TimerPage
 
@@ -23,77 +24,96 @@ def list_timers(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Show the last 100 timers that failed, oldest first, and then the pending timers, the next one first.
+    """Show the last 100 failures of timers, then the parked timers, and then the pending ones, each earliest first.
 
-    A failed timer is shown with its arguments and error, and is not retried unless the error says so. A pending timer
-    is shown with the id that `replog timer cancel` takes. Both lists are part of the replicated state, so they survive
-    restarts and failovers. They show user data, and need the same role as a query. Long arguments are shortened, except
-    with --json.
+    A timer whose command has raised anything but `Rejected` is parked until you retry or cancel it. Parked and pending
+    timers are shown with the id that `replog timer retry` and `replog timer cancel` take. The lists are part of the
+    replicated state, so they survive restarts and failovers. They show user data, and need the same role as a query.
+    Long arguments are shortened, except with --json.
 
     Example: `replog timer list --method remind`
 
     Args:
         method: Show only the timers that call this method of a service.
-        limit: The most pending timers to show.
+        limit: The most parked timers to show, and the most pending ones.
         after: Go on after the cursor that an earlier list printed.
     """
     import trio
 
-    from replog.cli_kit.printing import print_json, print_line, print_note
+    from replog.cli_kit.printing import print_json, print_line
 
-    failed_count, rows, pending_count, pending = trio.run(_fetch, endpoints, method, limit, after, timeout)
+    failed_count, rows, summary, parked, pending = trio.run(_fetch, endpoints, method, limit, after, timeout)
     if json:
-        waiting = {"pending_count": pending_count, "pending": list(map(timer_fields, pending.timers))}
-        print_json({"failed_count": failed_count, "failed": rows, **waiting, "next": pending.next})
+        print_json(
+            {
+                "failed_count": failed_count,
+                "failed": rows,
+                "parked_count": summary.timers_parked,
+                "parked": list(map(timer_fields, parked.timers)),
+                "parked_next": parked.next,
+                "pending_count": summary.timers_pending,
+                "pending": list(map(timer_fields, pending.timers)),
+                "next": pending.next,
+            }
+        )
         return ExitCode.OK
     print_line(
         f"Failed timers: {failed_count:,}" + (f"; the last {len(rows)} follow" if len(rows) < failed_count else "")
     )
     for row in rows:
         print_line(f"{row['time']}  slot {row['slot']:,}  {row['call']}  {row['error']}")
-    shown = len(pending.timers)
-    print_line(f"Pending timers: {pending_count:,}" + (f"; {shown:,} follow" if shown < pending_count else ""))
-    for timer in pending.timers:
-        print_line(timer_line(timer))
-    if pending.next is not None:
-        print_note(f"there may be more; raise --limit, or go on with --after {pending.next}")
+    if summary.timers_parked:
+        _print_page("Parked", summary.timers_parked, parked)
+    _print_page("Pending", summary.timers_pending, pending)
     return ExitCode.OK
+
+
+def _print_page(kind: str, count: int, page: TimerPage) -> None:
+    from replog.cli_kit.printing import print_line, print_note
+
+    shown = len(page.timers)
+    print_line(f"{kind} timers: {count:,}" + (f"; {shown:,} follow" if shown < count else ""))
+    for timer in page.timers:
+        print_line(timer_line(timer))
+    if page.next is not None:
+        print_note(f"there may be more; raise --limit, or go on with --after {page.next}")
 
 
 async def _fetch(
     endpoints: tuple[str, ...], method: str, limit: int, after: str | None, timeout_s: float
-) -> tuple[int, list[dict[str, Any]], int, TimerPage]:
-    """Return the number of failed timers with the recent ones, and the number of pending timers with a page."""
+) -> tuple[int, list[dict[str, Any]], Summary, TimerPage, TimerPage]:
+    """Return the number of failures, the recent ones, the numbers of timers, and the parked and the pending page."""
     from replog.client import connect
-    from replog.client.data.data_reader import DataReader, TimerPage
+    from replog.client.data.data_reader import PARKED_CURSOR, DataReader, TimerPage
 
     async with connect(endpoints, name="replog timer list") as client:
         reader = DataReader(client, timeout_s=timeout_s)
-        pending_count = (await reader.summary()).timers_pending
+        summary = await reader.summary()
         failed = await reader.failed_timers()
-        timers: list[PendingTimer] = []
-        while True:
-            page = await reader.timers(method=method, after=after, limit=limit - len(timers))
-            timers, after = timers + page.timers, page.next
-            if after is None or len(timers) >= limit:
-                break
+        page = await reader.first_timers(method, after, limit)
+        none = TimerPage([], None)
+        if after is None:
+            parked, pending = await reader.first_timers(method, PARKED_CURSOR, limit), page
+        else:  # a cursor continues only its own list
+            parked, pending = (page, none) if after >= PARKED_CURSOR else (none, page)
         recent = [timer for timer in failed.recent if method in ("", timer.method)]
-        if method and not timers and not recent:
+        if method and not (pending.timers or parked.timers or recent):
             await reader.check_method(method)
         calls = await reader.calls([timer.payload for timer in recent])
     rows = [_describe(timer, call.arguments) for timer, call in zip(recent, calls, strict=True)]
-    return failed.count, rows, pending_count, TimerPage(timers, after)
+    return failed.count, rows, summary, parked, pending
 
 
 def timer_fields(timer: PendingTimer) -> dict[str, Any]:
-    """Return a pending timer's fields for ``--json``."""
+    """Return a timer's fields for ``--json``. Only a parked one has ``error``."""
     call = {"method": timer.method, "arguments": timer.arguments}
-    return {"id": timer.id, "time": timer.time, **call, "is_internal": bool(timer.internal)}
+    error = {"error": timer.error} if timer.error else {}
+    return {"id": timer.id, "time": timer.time, **call, "is_internal": bool(timer.internal), **error}
 
 
 def timer_line(timer: PendingTimer) -> str:
-    """Format a pending timer: its time, its id, and its call."""
-    return "  ".join([timer.time, timer.id, _call_text(timer.method, timer.arguments)])
+    """Format a timer: its time, its id, its call, and the error of a parked one."""
+    return "  ".join([timer.time, timer.id, _call_text(timer.method, timer.arguments), timer.error]).rstrip()
 
 
 def _call_text(method: str, arguments: dict[str, Any] | None) -> str:

@@ -122,8 +122,9 @@ def _left(erasure: ErasureResult, jobs: Mapping[str, int] | None, logs: Mapping[
         )
     if mark.timers:
         yield (
-            f"pending timers: {mark.timers:,}; see `replog timer list`. Remove your own with `replog timer cancel`; "
-            "a queue or another recipe removes its timers with the job, schedule, lock or key"
+            f"pending timers: {mark.timers:,}, including any parked ones; see `replog timer list`. Remove your own "
+            "with `replog timer cancel`; a queue or another recipe removes its timers with the job, schedule, lock or "
+            "key"
         )
     if jobs is None:
         yield "checkpoints of logs and jobs in queues, which could not be counted; see `replog table list`"

@@ -33,7 +33,7 @@ ARGUMENT_CHARACTERS: Final = 100
 ASKED_BYTES_MAX: Final = 64 * 1024
 """The size of the requests that a node converts in one query. A larger request is shown as plain data."""
 RETRY_AFTER_S: Final = 30.0
-REPAIRS: Final = ("table set", "table delete", "table import", "timer cancel")
+REPAIRS: Final = ("table set", "table delete", "table import", "timer cancel", "timer retry")
 
 
 @attrs.define

@@ -18,8 +18,9 @@ from replog.client.factory import connect
 from replog.errors import ConfigError, Refused
 from replog.service.tools.json import json_form
 from replog.service.tools.queries.data_queries import AskPlan, RowPlan
+from replog.state_machine import TIMERS_MAX
 
-from .data_reader import DataReader, PendingTimer, bytes_text
+from .data_reader import PARKED_CURSOR, DataReader, PendingTimer, bytes_text
 from .table_import import ImportOptions, TableImport, importable_table
 
 if TYPE_CHECKING:  # the other repairs must work in a Python that was built without sqlite3
@@ -55,18 +56,40 @@ class RepairClient:
         return plan
 
     async def plan_timer(self, which: str, arguments: Mapping[str, str]) -> tuple[PendingTimer, TimerRepair]:
+        """Plan the cancellation of the timer that ``find_timer`` returns."""
+        timer = await self.find_timer(which, arguments)
+        check_cancellation(timer)
+        return timer, TimerRepair(timer.name, timer.id)
+
+    async def find_timer(self, which: str, arguments: Mapping[str, str]) -> PendingTimer:
         """Find a timer by its id, by its method and arguments, or for a plain state machine by its name."""
         found = await self._find(which, arguments)
         if len(found) > 1:  # 1 is both a number and a string without quotes
             raise Refused(f"these arguments fit several timers; give an id, such as {found[0].id} or {found[1].id}.")
         if not found:
             raise Refused(
-                f"no such timer of {which!r:.100} is pending; it may have fired or moved. `replog timer list` shows "
-                "the timers with their ids."
+                f"no such timer of {which!r:.100} is pending or parked; it may have fired or moved. `replog timer "
+                "list` shows the timers with their ids."
             )
-        if (timer := found[0]).internal:
-            raise Refused(f"{timer.internal}.")
-        return timer, TimerRepair(timer.name, timer.id)
+        return found[0]
+
+    async def parked_timers(self, method: str) -> list[PendingTimer]:
+        """Return all parked timers, or those that call ``method``, in the order in which they were due."""
+        if method:
+            await self._reader.check_method(method)
+        return (await self._reader.first_timers(method, PARKED_CURSOR, TIMERS_MAX)).timers
+
+    async def submit_for_each(
+        self, kind: type[TimerRepair], timers: list[PendingTimer], reason: str
+    ) -> list[PendingTimer]:
+        """Cancel or retry timers in order. Return them without those that have moved or are gone by now."""
+        repaired = []
+        for at in range(0, len(timers), PAGE_ROWS_MAX):
+            some = timers[at : at + PAGE_ROWS_MAX]
+            payloads = [msgspec.msgpack.encode(kind(timer.name, timer.id, checked_reason(reason))) for timer in some]
+            receipts = await self._client.submit_many(payloads, timeout=self._timeout_s)
+            repaired += [timer for timer, receipt in zip(some, receipts, strict=True) if not receipt.reply]
+        return repaired
 
     async def _find(self, which: str, arguments: Mapping[str, str]) -> list[PendingTimer]:
         is_service = await self._reader.is_service()
@@ -83,7 +106,8 @@ class RepairClient:
                 name = timer.id if as_id else bytes_text(timer.name)
                 if _has_arguments(timer, arguments) if method else name == which:
                     found.append(timer)
-            after = end if found and not method else page.next or end
+            next_kind = PARKED_CURSOR if after < PARKED_CURSOR else end
+            after = end if found and not method else page.next or next_kind
         if method and not found:
             await self._reader.check_method(method)
         return found
@@ -107,6 +131,24 @@ class RepairClient:
         if receipt.reply:
             raise Refused(f"nothing was changed: {receipt.reply.decode(errors='replace')}.")
         return receipt.slot
+
+
+def check_cancellation(timer: PendingTimer) -> None:
+    """Raise ``Refused`` for a recipe's own timer."""
+    if timer.internal:
+        raise Refused(f"{timer.internal}.")
+
+
+def check_retry(timer: PendingTimer, *, is_forced: bool) -> None:
+    """Raise ``Refused`` unless a timer is parked, and its arguments still mean what they did or ``is_forced``."""
+    if not timer.error:
+        raise Refused(f"the timer {timer.id} is not parked; it is due at {timer.time}.")
+    if timer.is_outdated and not is_forced:
+        raise Refused(
+            f"nothing was changed: the timer {timer.id} calls {timer.method} as earlier code has defined it. That "
+            "method is gone, or may read the arguments otherwise. Check them with `replog timer list`. Then retry "
+            "with --force, or cancel the timer."
+        )
 
 
 def checked_reason(reason: str) -> str:

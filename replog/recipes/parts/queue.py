@@ -25,7 +25,6 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
-from itertools import islice
 from typing import Any, ClassVar, Final, Generic, Literal, TypeVar, cast, overload
 
 import attrs
@@ -91,7 +90,7 @@ from replog.service.versions.round_trip_check import lossy_argument
 from .cluster_version_gate import added_in, not_finalized
 from .idle_workers import IdleWorkers
 from .isolation import retried, run_isolated
-from .kv import SCAN_ROWS_MAX
+from .scan_limit import SCAN_ROWS_MAX, DefaultLimit, first_rows
 from .schedules import Schedules
 from .value_part import ValuePart
 from .value_table import Undecodable, ValueTable
@@ -114,6 +113,7 @@ BATCH_BYTES_MAX: Final = 2**20
 """A step also ends after this many writes or bytes, so that each handler has nearly all of a command's limits."""
 BATCH_PAUSE: Final = timedelta(milliseconds=1)
 """The pause between two steps. Without it, one slot would run up to 1,000 steps before any other command."""
+_SCAN_LIMIT: Final = DefaultLimit(100)
 _MOVED_BACK: Final = "moved back"
 """The index by state lists a ready job under this value if the job was put behind the others, as by ``release``."""
 _EARLIER_RESULT: Final = 1
@@ -472,22 +472,29 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return {"delayed": 0, "ready": 0, "taken": 0, "dead": 0, **self._counts}
 
     @query
-    def dead(self, limit: int = 100) -> list[Job[T]]:
-        """Return the oldest ``limit`` jobs of the dead-letter list."""
+    def dead(self, limit: int = _SCAN_LIMIT) -> list[Job[T]]:
+        """Return the oldest ``limit`` jobs of the dead-letter list.
+
+        Raises:
+            Rejected: More than 100 jobs are dead, and the call has no ``limit``.
+        """
         # A command may call this query, so below version 11 a huge limit must still fail, as it does on older nodes.
         if has_cluster_version(JOB_ADMINISTRATION):
             limit = min(limit, sys.maxsize)
-        return [self._for_reply(job) for _, job in islice(self._by_state.find("dead"), max(0, limit))]
+        return [self._for_reply(job) for _, job in first_rows(self._by_state.find("dead"), max(limit, 0))]
 
     @query
     @added_in(JOB_ADMINISTRATION)
-    def scan(self, state: JobState | None = None, after: int | None = None, limit: int = 100) -> list[Job[T]]:
+    def scan(self, state: JobState | None = None, after: int | None = None, limit: int = _SCAN_LIMIT) -> list[Job[T]]:
         """Return jobs in the order of their ids.
 
         Args:
             state: Only jobs in this state.
             after: Only ids above this one. Pass the last id of a page to get the next page.
             limit: The most jobs to return, up to 10,000.
+
+        Raises:
+            Rejected: More than 100 jobs match, and the call has no ``limit``.
         """
         if not 0 <= limit <= SCAN_ROWS_MAX:
             raise Rejected(f"limit must be from 0 to {SCAN_ROWS_MAX:,}, not {limit}")
@@ -498,7 +505,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             rows = iter(heapq.merge(self._in_state(state, start), self._in_state(_MOVED_BACK, start)))
         else:
             rows = self._in_state(state, start)
-        return [self._for_reply(job) for _, job in islice(rows, limit)]
+        return [self._for_reply(job) for _, job in first_rows(rows, limit)]
 
     # --- the protocol of ``jobs`` ---
 
@@ -665,7 +672,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     def _grant_ordinary_jobs(self, takers: list[tuple[str, str]], idle_count: int) -> list[Grant]:
         """Lease the first ready jobs with one scan and one update of the counts. Stop at one that needs more care."""
-        rows = self._by_state._rows(*self._by_state._range(_MOVED_BACK, "taken", None), False)
+        rows = self._by_state._rows(*self._by_state._between(_MOVED_BACK, "taken"), False)
         until = self._lease_end(started := self.now)
         size = 0
         begun = partial(attrs.evolve, state="taken", until=until, started=started)
@@ -1100,7 +1107,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             return None
         if has_cluster_version(FEWER_JOB_DECODINGS):
             # The index lists the moved jobs just before the other ready ones, so one lookup shows that there are none.
-            first = self._by_state._first(*self._by_state._range(_MOVED_BACK, "taken", None))
+            first = self._by_state._first(*self._by_state._between(_MOVED_BACK, "taken"))
             if first is None or first._place is None:
                 return first
         oldest = self._by_state._first(self._by_state._position("ready"))

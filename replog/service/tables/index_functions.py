@@ -40,7 +40,7 @@ def tuple_length(function: Callable[..., Any]) -> int:
     lengths = {
         result.argval if result.opname == "BUILD_TUPLE" else 0
         for result in _results(list(dis.get_instructions(function)))
-        if not (result.opname.endswith("_CONST") and result.argval is None)
+        if not ("_CONST" in result.opname and result.argval is None)
     }
     return lengths.pop() if len(lengths) == 1 else 0
 

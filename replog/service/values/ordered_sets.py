@@ -63,7 +63,8 @@ class OrderedFrozenSet(frozenset[Any]):
 
 
 ORDERED: Final[Mapping[type, type]] = {set: OrderedSet, frozenset: OrderedFrozenSet}
-BUILT_IN: Final[Mapping[type, type]] = {ordered: built_in for built_in, ordered in ORDERED.items()}
+BUILT_IN: Final[dict[type, type]] = {ordered: built_in for built_in, ordered in ORDERED.items()}
+"""The built-in class that each of replog's own subclasses is encoded as. ``class_data`` adds its read-only ones."""
 
 
 def _keeping_order(operation: Callable[..., Any], ordered: type) -> Callable[..., Any]:

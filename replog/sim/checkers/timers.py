@@ -2,24 +2,29 @@
 
 Each timer fires once, in order of time and name, in the first batch whose log time has reached it. A cancelled or
 replaced timer never fires, and neither does one that a failed command scheduled. The replicas' digests cover their
-timers, so the replicas agree with the replay.
+timers, so the replicas agree with the replay. A timer that fails is parked, unless it was rejected.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from replog.apply.deploys.versions import PARKED_TIMERS
 from replog.apply.limits import TIMERS_PER_SLOT_MAX
-from replog.apply.timers.timer_table import Timer, TimerWrites
+from replog.apply.timers.timer_table import PARKED_MS, Timer, TimerWrites
 from replog.state_machine import Command
 
 from .violations import Violation
 
 
 class TimerModel:
-    """The timers that should be pending."""
+    """The timers that should be pending or parked."""
 
     def __init__(self) -> None:
         self.violations: list[Violation] = []
         self._pending: dict[bytes, Timer] = {}
+        self._firing: Timer | None = None
+        """The timer whose command is running, or None during any other command."""
         self._time_ms = 0
         self._may_fire = 0
         """How many more timers may fire in this slot. It is 0 once a client's command has run."""
@@ -37,6 +42,7 @@ class TimerModel:
         place, self._last_place = self._last_place, (command.slot, command.offset)
         if place == self._last_place:
             return  # the applier retries a command that ran out of memory or stack
+        self._firing = None
         if command.session:
             self.end_firing(command.slot)
             return
@@ -46,11 +52,24 @@ class TimerModel:
                 f"{command.payload!r} fires in slot {command.slot} at {command.time_ms}; {due or 'none'} is due"
             )
         else:
-            del self._pending[due.name]
+            self._firing = self._pending.pop(due.name)
             self._may_fire -= 1
 
+    def on_started(self, cluster_version: int) -> None:
+        """Park the timer whose command begins. Only a success or a rejection takes that back."""
+        if self._firing is not None and cluster_version >= PARKED_TIMERS:
+            self._pending[self._firing.name] = self._firing._replace(at_ms=PARKED_MS + self._firing.at_ms)
+
+    def compare(self, stored: Iterable[Timer]) -> None:
+        """Check that a state has exactly the model's timers."""
+        if differing := set(stored) ^ set(self._pending.values()):
+            self._report(f"only one of the state and the model has {min(differing)}")
+
     def on_succeeded(self, writes: TimerWrites) -> None:
-        """Record the timers that a successful command has scheduled or cancelled."""
+        """Record the timers that a successful command has scheduled or cancelled. A rejected one has none."""
+        if self._firing is not None:
+            self._pending.pop(self._firing.name, None)
+            self._firing = None
         for name, timer in writes.items():
             self._pending.pop(name, None)
             if timer is not None:

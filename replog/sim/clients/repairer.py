@@ -1,4 +1,4 @@
-"""A simulated operator who sets and deletes rows and cancels timers, with the production client protocol.
+"""A simulated operator who sets and deletes rows and cancels and retries timers, through the client protocol.
 
 Arbitrary repairs break most invariants between rows. So only a service that sets the class attribute
 ``_replog_survives_repairs`` gets this client.
@@ -12,7 +12,7 @@ import msgspec
 
 from replog.apply.deploys.versions import LOGGED_REPAIRS, read_versions
 from replog.apply.execution.state_access import scan_range
-from replog.apply.repairs import Repair, RowRepair, TimerRepair, etag_of, timer_etag
+from replog.apply.repairs import Repair, RowRepair, TimerRepair, TimerRetry, etag_of, timer_etag
 from replog.apply.submission_format import Repairs
 from replog.apply.timers.timer_table import TimerTable
 from replog.service.service import Service
@@ -45,12 +45,13 @@ class Repairer(SimulatedClient):
         return msgspec.msgpack.encode(repair)
 
     def _possible_repairs(self, store: StateStore) -> list[Repair]:
-        """Return repairs that cancel a timer, delete a row, or give a row the value of one in the same table."""
+        """Return repairs that cancel or retry a timer, delete a row, or give a row the value of one in its table."""
         machine = self._workload.machine()
         version = read_versions(store).machine
         assert isinstance(machine, Service), machine
-        timers = TimerTable(store).scan(b"", _TIMERS_SEEN)
-        repairs: list[Repair] = [TimerRepair(timer.name, timer_etag(timer)) for timer in timers]
+        timers = TimerTable(store)
+        repairs: list[Repair] = [TimerRepair(timer.name, timer_etag(timer)) for timer in timers.scan(b"", _TIMERS_SEEN)]
+        repairs += [TimerRetry(timer.name, timer_etag(timer)) for timer in timers.parked()]
         for name, table in machine._replog_layout.at(version).tables.items():
             rows = list(store.scan(*scan_range(table.watch_prefix, None, None)))
             for key, old in rows:

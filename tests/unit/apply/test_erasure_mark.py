@@ -11,6 +11,7 @@ from replog.apply.limits import IDEMPOTENCY_EXPIRIES_PER_SLOT_MAX
 from replog.apply.row_errors import write_row_error
 from replog.apply.submission_format import Erase, Reindex
 from replog.apply.timers.failed_timers import answer_query
+from replog.errors import Rejected
 from replog.paxos.values import NO_OP, Batch, encode_value
 from replog.testing import Sandbox
 from tests.system.storage.people import People
@@ -20,7 +21,11 @@ from .test_timers import Timed
 
 def test_failed_timers_lose_their_data_and_pending_ones_are_counted() -> None:
     run = Timed()
-    run.on_timer[b"secret"] = lambda _state: int("secret")
+
+    def reject(_state: object) -> None:
+        raise Rejected("secret")  # any other failure parks the timer, which keeps its name and payload
+
+    run.on_timer[b"secret"] = reject
     run.schedule(secret=10, pending=10**6)
     run.at(10)
     assert answer_query(run.store).count(b"secret") == 3

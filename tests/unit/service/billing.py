@@ -111,6 +111,9 @@ class SandboxClient:
         (replies,) = (one for to, one, _ in outcomes if to == key and isinstance(one, Replies))
         return replog.Receipt(replies.replies[0], replies.slot, replies.first_offset)
 
+    async def submit_many(self, payloads: list[bytes], **_options: object) -> list[replog.Receipt]:
+        return [await self.submit(payload) for payload in payloads]
+
 
 def operator(sandbox: testing.Sandbox) -> tuple[DataReader, RepairClient]:
     client: Any = SandboxClient(sandbox)

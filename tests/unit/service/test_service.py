@@ -140,10 +140,6 @@ class Mistakes(Flags):
     def writing(self) -> None:
         self.flags["new"] = Flag("on", 1)
 
-    @replog.query
-    def clock(self) -> datetime:
-        return self.now
-
     @replog.command
     def timer_on_a_query(self) -> None:
         self.after(HOUR, self.get, "a")
@@ -192,7 +188,6 @@ def test_a_rejection_decodes_to_the_methods_class_or_the_base_class() -> None:
         ((Mistakes.assign,), AttributeError, "not replicated"),
         ((Mistakes.wrong_result,), TypeError, "the result must be int"),
         ((Mistakes.writing,), TypeError, "a query cannot write"),
-        ((Mistakes.clock,), RuntimeError, "not available in a query.*pass the time"),
         ((Mistakes.timer_on_a_query,), TypeError, "a timer must run a @replog.command"),
         ((Mistakes.naive_time,), TypeError, "time zone"),
     ],

@@ -1,0 +1,27 @@
+"""The limit of a recipe's scan. A scan never stops silently at a limit that its caller has not chosen."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final, TypeVar
+
+from replog.apply.deploys.versions import UNCUT_SCANS
+from replog.errors import Rejected
+from replog.service.context import follows_rule
+
+_T = TypeVar("_T")
+
+SCAN_ROWS_MAX: Final = 10_000
+
+
+class DefaultLimit(int):
+    """The default of a parameter ``limit``. Its class tells it from the same number that a caller has passed."""
+
+
+def first_rows(rows: Iterator[_T], limit: int) -> list[_T]:
+    """Return the first ``limit`` rows. Raise ``Rejected`` if more follow a ``DefaultLimit``."""
+    first = list(islice(rows, limit))
+    if isinstance(limit, DefaultLimit) and follows_rule(UNCUT_SCANS) and next(rows, None) is not None:
+        raise Rejected(f"the result has more than {limit:,} items; pass a limit, and read the rest in further calls")
+    return first

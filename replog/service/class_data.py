@@ -1,0 +1,112 @@
+"""Makes the lists, dicts and sets in the body of a service's class read-only for commands.
+
+Such a value is not replicated, so a restart would lose what a command has put there. A descriptor takes its place in
+the class, and gives commands a copy whose changing methods raise. They raise even if they would change nothing, because
+that could differ between replicas. All other code gets the value itself.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable
+from typing import Any, Final
+
+from replog.apply.deploys.versions import READ_ONLY_CLASS_DATA
+
+from .context import running
+from .values.ordered_sets import BUILT_IN
+
+_CHANGING_METHODS: Final = """
+    __delitem__ __iadd__ __iand__ __imul__ __ior__ __isub__ __ixor__ __setitem__ add append appendleft clear
+    difference_update discard extend extendleft insert intersection_update move_to_end pop popitem popleft remove
+    reverse rotate setdefault sort subtract symmetric_difference_update update
+""".split()  # noqa: SIM905
+
+
+def _protected_name(value: Any) -> str:
+    """Return the attribute that a read-only value belongs to, or "" for a copy of one, which a command may change."""
+    identity, name = vars(value).get("_replog_origin", (0, ""))
+    return str(name) if identity == id(value) else ""
+
+
+def _guarded(method: Callable[..., Any]) -> Callable[..., Any]:
+    def guarded(value: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if name := _protected_name(value):
+            raise TypeError(
+                f"a command cannot change {name}: a class attribute is not replicated, and is lost on restart. Keep "
+                "state in a replog.Table. If the attribute is only a cache, put `cache` in its name"
+            )
+        return method(value, *args, **kwargs)
+
+    return guarded
+
+
+def _default_item(value: Any, key: object) -> Any:
+    """Return the default of a ``defaultdict``. A read-only one does not store it."""
+    if (name := _protected_name(value)) and value.default_factory is not None:
+        return _read_only(value.default_factory(), name, {})
+    return defaultdict.__missing__(value, key)
+
+
+def _read_only_class(base: type) -> type:
+    methods = {name: _guarded(getattr(base, name)) for name in _CHANGING_METHODS if hasattr(base, name)}
+    return type(base.__name__, (base,), methods | _OTHER_METHODS.get(base, {}))
+
+
+_OTHER_METHODS: Final[dict[type, dict[str, Callable[..., Any]]]] = {
+    defaultdict: {"__missing__": _default_item},
+    set: {"__repr__": lambda value: repr(set(value))},
+}
+_READ_ONLY: Final = {cls: _read_only_class(cls) for cls in (list, dict, set, Counter, OrderedDict, defaultdict, deque)}
+BUILT_IN.update({_READ_ONLY[cls]: cls for cls in (list, dict, set)})
+
+
+def _read_only(value: Any, name: str, copies: dict[int, Any]) -> Any:
+    """Return a value with a read-only copy of each container in it. ``copies`` has those made so far, by ``id``."""
+    cls = type(value)
+    if cls is tuple:
+        return tuple(_read_only(item, name, copies) for item in value)
+    if cls not in _READ_ONLY or id(value) in copies:
+        return copies.get(id(value), value)
+    copy = copies[id(value)] = _READ_ONLY[cls](*value.__reduce__()[1] if cls in (defaultdict, deque) else ())
+    if isinstance(value, dict):
+        for key, item in value.items():
+            copy[key] = _read_only(item, name, copies)
+    elif cls is set:
+        copy.update(value)
+    else:
+        copy.extend(_read_only(item, name, copies) for item in value)
+    copy._replog_origin = (id(copy), name)
+    return copy
+
+
+class ClassData:
+    """Stands for a container in a class body. ``_replog_value`` is that container."""
+
+    _replog_value: Any = None
+
+    def __init__(self, name: str, value: Any) -> None:
+        self._name = name
+        self._replog_value = value
+        self._copy: Any = None
+        """What commands get, or None if the program may have changed the value since the last command."""
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        frame = running.get(None)
+        if frame is None:
+            self._copy = None
+        if frame is None or frame.state.is_local or frame.state.versions.cluster < READ_ONLY_CLASS_DATA:
+            return self._replog_value
+        if self._copy is None:
+            self._copy = _read_only(self._replog_value, self._name, {})
+        return self._copy
+
+
+def protect_class_data(cls: type) -> None:
+    """Replace the containers of a service's or part's class and of its bases, except those that are called a cache."""
+    for owner in cls.__mro__:
+        for name, member in vars(owner).copy().items():
+            value = member._replog_value if type(member) is ClassData else member
+            is_exempt = name.startswith(("__", "_replog")) or "cache" in name.lower()
+            if type(value) in _READ_ONLY and not is_exempt:
+                setattr(owner, name, ClassData(f"{owner.__name__}.{name}", value))

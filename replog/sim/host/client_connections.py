@@ -163,15 +163,10 @@ class SimLink:
         for kind, payload in payloads:
             messages = decode_payload(kind, payload, list)
             check_client_messages(messages)
-            host.put(ClientMessages(self.number, list(map(self._as_understood, messages))))
-
-    def _as_understood(self, message: ClientMessage) -> ClientMessage:
-        """Return ``message`` without the fields that this node's release ignores, and note a read's ``min_slot``."""
-        if isinstance(message, Query):
-            if not self._host.options.has_local_reads:
-                return Query(message.first_id, message.is_stale, message.requests)
-            self._min_slots.on_query(message)
-        return message
+            for message in messages:
+                if isinstance(message, Query):
+                    self._min_slots.on_query(message)
+            host.put(ClientMessages(self.number, messages))
 
     def _some_pings(self) -> list[Ping]:
         pings_max = self._host.options.pings_max

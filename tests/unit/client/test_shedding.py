@@ -107,7 +107,7 @@ def test_reads_are_shed_behind_a_queue_but_not_behind_long_queries(is_overtaken:
             reads.add(read := Read(b"", now_s + 1, is_stale=False))
             at_node.append((reads.take(now_s, is_accepting=True)[0].first_id, read))
         number, read = at_node.pop() if is_overtaken else at_node.popleft()
-        reads.on_answers(QueryAnswers(number, 1, [b""]), now_s)
+        reads.on_answers(QueryAnswers(number, 1, [b""]))
         in_time.append(read.answer is not None)
         reads.end_overdue(now_s, str)
     assert all(in_time[200:])
@@ -122,13 +122,13 @@ def test_behind_reads_with_a_longer_timeout_shedding_begins_only_after_a_timeout
     reads.take(0.0, is_accepting=True)
     for tick in range(200):
         now_s = tick / 20
-        reads.on_answers(QueryAnswers(1 + tick, 1, [b""]), now_s)
+        reads.on_answers(QueryAnswers(1 + tick, 1, [b""]))
         if tick >= 100 and not reads.shed(now_s + 1, now_s):
             quick.append(Read(b"get", now_s + 1, is_stale=False))
             reads.add(quick[-1])
             number = reads.take(now_s, is_accepting=True)[0].first_id
             if is_overtaking:
-                reads.on_answers(QueryAnswers(number, 1, [b""]), now_s)
+                reads.on_answers(QueryAnswers(number, 1, [b""]))
         reads.end_overdue(now_s, str)
     assert len(quick) == (100 if is_overtaking else pytest.approx(21, abs=1))
 
@@ -144,7 +144,7 @@ def test_reads_are_admitted_again_after_an_overloaded_node_has_gone_silent() -> 
                 reads.add(Read(b"", now_s + 1, is_stale=False))
                 reads.take(now_s, is_accepting=True)
         if now_s < 10:
-            reads.on_answers(QueryAnswers(1 + tick, 1, [b""]), now_s)
+            reads.on_answers(QueryAnswers(1 + tick, 1, [b""]))
         if reads.has_work:
             reads.end_overdue(now_s, str)
     assert any(shed)

@@ -125,12 +125,6 @@ MUTANTS = (
         (Change(NODE_READS, "if read.message.min_slot > self._position.applied_through:", "if False:"),),
     ),
     Mutant(
-        "a client accepts an answer below its min_slot",
-        0,
-        (Change("client/core/reads.py", "if message.applied_through < read.min_slot:", "if False:"),),
-        tests=("tests/unit/client/core/test_reads.py",),
-    ),
-    Mutant(
         "a long query's lookups see later writes",
         0,
         (Change(SNAPSHOTS, "old[key] if key in old else self._store.get(key)", "self._store.get(key)"),),

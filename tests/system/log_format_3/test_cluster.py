@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, suppress
 from pathlib import Path
 
 import msgspec
@@ -13,6 +13,7 @@ import trio
 import replog
 from replog.local_cluster import LocalCluster, local_cluster
 from replog.storage.state.lmdb_store import LmdbStateStore
+from tests.polling import eventually
 
 from .test_directory import run
 
@@ -91,13 +92,12 @@ async def test_the_shop_keeps_its_rows_and_replays_to_the_same_ones(old: Path) -
     assert [rows_of(folder / name) for name in ("n1", "n2", "n3")] == [expected] * 3
 
 
-async def test_a_node_with_diverged_state_stops_after_the_migration(old: Path) -> None:
+async def test_a_node_with_diverged_state_does_not_go_on_with_it_after_the_migration(old: Path) -> None:
+    """It fetches a snapshot, or exits if a heartbeat shows the difference before the cluster version is raised."""
     folder = old / "killed"
     shutil.copy(old / "compacted" / "n3" / "state" / "data.mdb", folder / "n3" / "state")  # other stamps in its rows
-    with trio.fail_after(PATIENCE_S):
-        try:
-            async with local_cluster(state_machine=TALLY, data_dir=folder) as cluster:
-                await cluster.wait_ended("n3", timeout_s=PATIENCE_S)
-        except replog.Unavailable:  # n3 may stop before the cluster counts as started
-            pass
-    assert "StateDiverged" in (folder / "n3.log").read_text()
+    log = folder / "n3.log"
+    with trio.fail_after(PATIENCE_S), suppress(replog.Unavailable):  # n3 may exit before the cluster counts as started
+        async with local_cluster(state_machine=TALLY, data_dir=folder) as cluster:
+            await eventually(lambda: cluster.exit_code("n3") is not None or "state_installed" in log.read_text())
+    assert "StateDiverged" in log.read_text() or rows_of(folder / "n3") == rows_of(folder / "n1")

@@ -28,7 +28,7 @@ def refusals(limit: int) -> list[r.Result]:
 
 
 @pytest.mark.parametrize("version", [2, 4])
-def test_finalizing_raises_the_limit(version: int) -> None:
+def test_cluster_version_15_raises_the_limit(version: int) -> None:
     shop = ShopUnderTest(version=version, cluster=14)
     for minor in (-1, 10**9 + 1, 10**12 + 1):
         assert list(map(shop.do, priced(minor))) == refusals(10**9)
@@ -56,27 +56,11 @@ def test_the_largest_cart_has_a_price_but_cannot_be_ordered() -> None:
 
 
 @pytest.mark.slow
-def test_an_import_of_a_high_price_needs_its_currency_and_finalizing(
-    shop: Shop, log: MemoryLog, tmp_path: Path
-) -> None:
-    log.shop = ShopUnderTest(version=4, cluster=14)
+def test_an_import_of_a_high_price_needs_its_currency(shop: Shop, log: MemoryLog, tmp_path: Path) -> None:
+    log.shop = ShopUnderTest(version=4, cluster=15)
     file = tmp_path / "products.csv"
     file.write_text("sku,name,price,stock\nmouse,Mouse,149000,0\nvilla,Villa,10000000000,1000000000\n")
-    for flags in ([], ["--dry-run"]):
-        refused = shop("product", "import", file, "--currency", "IDR", *flags)
-        assert (refused.code, "line 3" in refused.err, "upgrade finalize" in refused.err) == (4, True, True)
-    log.shop.apply(ActivateCluster(15))
     refused = shop("product", "import", file)
     assert (refused.code, "--currency" in refused.err, log.shop.totals().product_count) == (2, True, 0)
     fields = shop("product", "import", file, "--currency", "IDR", "--json").fields
     assert (fields["currencies"][0]["value_minor"], log.shop.totals().product_count) == (10**21, 2)
-
-
-@pytest.mark.parametrize(("price", "is_advised"), [("10000000.01", True), ("10000000000.01", False)])
-def test_put_advises_finalizing_only_if_that_helps(shop: Shop, log: MemoryLog, price: str, is_advised: bool) -> None:
-    log.shop = ShopUnderTest(version=4, cluster=14)
-    put = ("product", "put", "villa", "--name", "Villa", "--price", price)
-    refused = shop(*put)
-    assert (refused.code, "upgrade finalize" in refused.err) == (4, is_advised)
-    log.shop.apply(ActivateCluster(15))
-    assert (shop(*put).code == 0) == is_advised

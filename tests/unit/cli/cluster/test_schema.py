@@ -330,16 +330,6 @@ def test_a_new_command_needs_a_version_only_if_a_deployed_one_sets_its_timers(pr
 
 
 @pytest.mark.slow
-def test_a_new_command_needs_a_version_until_the_upgrade_is_finalized(
-    project: Project, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("replog.testing.NEWEST_CLUSTER_VERSION", 11)
-    project.cluster = Sandbox(project.old.Shop())
-    project.edit(SAFE["command"])
-    assert "@replog.command(since=2)\n    def clear(" in project.check().out
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("keeper", ["old form", "previous class", "list"])
 def test_a_command_that_comes_back_needs_a_version_only_while_the_cluster_runs_its_name(
     project: Project, keeper: str

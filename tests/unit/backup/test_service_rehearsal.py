@@ -11,7 +11,7 @@ import pytest
 
 import replog as library
 from replog.apply.deploys.versions import FULL_PREPARATIONS
-from replog.apply.submission_format import ActivateMachine
+from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.backup.upgrade_rehearsal import Difference
 from replog.cli.data.rehearse import _decoded, _print_call
 from replog.paxos.ballot import Slot
@@ -103,13 +103,29 @@ def test_a_broken_migration_fails_the_rehearsal(replog: Replog, log: Log, machin
 
 
 @pytest.mark.slow
-def test_a_duplicate_fails_the_rehearsal_where_the_cluster_would_accept_it(
+def test_a_backup_of_an_older_cluster_is_raised_before_its_activation(
     replog: Replog, new_log: Callable[..., Log]
 ) -> None:
-    """A cluster version without trials activates a unique index over duplicates, so only the rehearsal finds them."""
+    """The preparation of cluster version 11 would accept the duplicates."""
     log = new_log(BillingV2(), cluster_version=FULL_PREPARATIONS - 1)
     log.save()
     log.submit(call(Billing.create, 1, "ann", Decimal(1)), call(Billing.create, 2, "Ann", Decimal(2)))
+    log.close_segment()
+    done = rehearse(replog, log, Unique, "--activate", "--json")
+    (problem,) = done.fields["activation"]["problems"]
+    assert (done.code, "by_customer has the same value for invoices[2]" in problem) == (1, True)
+
+
+def test_a_duplicate_fails_the_rehearsal_where_the_cluster_would_accept_it(
+    replog: Replog, new_log: Callable[..., Log]
+) -> None:
+    """Cluster version 11 has prepared a unique index over duplicates, so only the rehearsal finds them."""
+    log = new_log(Unique(), cluster_version=FULL_PREPARATIONS - 1)
+    log.save()
+    log.submit(call(Billing.create, 1, "ann", Decimal(1)), call(Billing.create, 2, "Ann", Decimal(2)))
+    log.life.slot(ActivateMachine(2, 1))
+    while (versions := log.life.applier.versions).is_preparing:
+        log.life.slot(MigrateStep(2, versions.migration.steps))
     log.close_segment()
     done = rehearse(replog, log, Unique, "--activate", "--json")
     (problem,) = done.fields["activation"]["problems"]

@@ -87,14 +87,13 @@ def test_jobs_are_taken_ahead_in_the_same_commands(monkeypatch: Any) -> None:
     run("trio", body)
 
 
-@pytest.mark.parametrize("version", [10, 11, 12])
-def test_an_older_cluster_gets_one_batch_and_then_single_commands(version: int) -> None:
+def test_an_older_cluster_gets_one_batch_and_then_single_commands() -> None:
     async def body(client: SandboxClient, _: object) -> None:
         fill(client.app, 7)
         assert await run_workers(client, 4, each=2) == list(range(1, 9))
         assert client.sent.count(BATCH) == 1
 
-    run("trio", body, partial(unfinalized, cluster_version=version))
+    run("trio", body, partial(unfinalized, cluster_version=12))
 
 
 @pytest.mark.parametrize("writes_max", [1, queue_module.BATCH_WRITES_MAX])

@@ -21,6 +21,7 @@ from typing import Any
 import lmdb
 from crc32c import crc32c
 
+from bench.child_process import written_bytes
 from bench.load.latencies import Latencies
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
@@ -37,20 +38,18 @@ BALLOT = Ballot(1, NodeId(1))
 _MAP_BYTES = 8 * 2**30
 _VALUE = b"v" * RECORD_BYTES
 _STOP_S = 30.0
-_SECTORS_WRITTEN = 6
-"""The index of the sectors-written field in a block device's ``stat`` file."""
 
 Commit = Callable[[int], Callable[[], None]]
 """Prepares a number of records and returns a function that commits them. Only the returned function is timed."""
 
 
 @contextmanager
-def opened_log(folder: Path) -> Iterator[JournaledLogStore]:
-    """Open a new log store with its write-ahead journal disabled, so that it is comparable to plain LMDB."""
+def opened_log(folder: Path, *, has_journal: bool = False) -> Iterator[JournaledLogStore]:
+    """Open a new log store. A node has the write-ahead journal. Without it, the store is comparable to plain LMDB."""
     node = NodeId(1)
     format_directory(folder, node=node, cluster=bytes(16), membership=Membership(version=1, voters=(node,)))
     directory = open_directory(folder)
-    log = directory.open_log(LogLimits(journal=False))
+    log = directory.open_log(LogLimits(journal=has_journal))
     try:
         log.recover()
         yield log
@@ -73,9 +72,9 @@ class Writes:
 
 
 @contextmanager
-def log_commits(folder: Path) -> Iterator[Commit]:
+def log_commits(folder: Path, *, has_journal: bool = False) -> Iterator[Commit]:
     """Yield a ``Commit`` function that writes to replog's log store."""
-    with opened_log(folder) as log:
+    with opened_log(folder, has_journal=has_journal) as log:
         writes = Writes()
 
         def commit(records: int) -> Callable[[], None]:
@@ -117,6 +116,7 @@ def plain_commits(folder: Path, *, is_joined: bool) -> Iterator[Commit]:
 
 STORES: dict[str, Callable[[Path], AbstractContextManager[Commit]]] = {
     "replog log": log_commits,
+    "replog log with journal": functools.partial(log_commits, has_journal=True),
     "plain LMDB, put": functools.partial(plain_commits, is_joined=False),
     "plain LMDB, putmulti": functools.partial(plain_commits, is_joined=True),
 }
@@ -127,7 +127,7 @@ def measure_commits(store: str, folder: Path, records: int, seconds: float) -> d
     with STORES[store](folder) as commit:
         for _ in range(20):
             commit(records)()
-        written = _written_bytes(folder)
+        written = written_bytes(os.getpid())
         durations = []
         cpu_s = 0.0
         spent_s = 0.0
@@ -144,7 +144,7 @@ def measure_commits(store: str, folder: Path, records: int, seconds: float) -> d
             "records_a_commit": records,
             **_commit_figures(durations, sum(durations)),
             "cpu_us_a_record": cpu_s * 1e6 / (len(durations) * records),
-            "bytes_a_record": (_written_bytes(folder) - written) / (len(durations) * records),
+            "bytes_a_record": (written_bytes(os.getpid()) - written) / (len(durations) * records),
         }
 
 
@@ -156,19 +156,6 @@ def _commit_figures(durations: list[float], seconds: float) -> dict[str, Any]:
         "p99_ms": latencies.percentile_ms(99),
         "max_ms": latencies.max_ms,
     }
-
-
-def _written_bytes(folder: Path) -> int:
-    """Return the total bytes that all processes wrote to the device that holds ``folder``, or 0 for an in-memory one.
-
-    The kernel's per-process counter is unsuitable, because it charges a whole large folio for one modified page.
-    """
-    device = folder.stat().st_dev
-    counters = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
-    if not counters.exists():
-        return 0
-    sectors = int(counters.read_text().split()[_SECTORS_WRITTEN])
-    return sectors * 512
 
 
 # --- the writer's thread beside a busy event loop ---
@@ -267,7 +254,7 @@ def _flush_once(store: LmdbStateStore, folder: Path, changed: int, number: int) 
     for key in range(changed):
         store.write({b"key-%08d" % key: b"%08d" % number + _VALUE})
     put_s = time.perf_counter() - began
-    written = _written_bytes(folder)
+    written = written_bytes(os.getpid())
     cpu = time.process_time()
     began = time.perf_counter()
     assert store.begin_flush(Slot(number))
@@ -279,5 +266,5 @@ def _flush_once(store: LmdbStateStore, folder: Path, changed: int, number: int) 
         "put_us_a_key": put_s * 1e6 / changed,
         "flush_ms": (time.perf_counter() - began) * 1e3,
         "flush_cpu_us_a_key": (time.process_time() - cpu) * 1e6 / changed,
-        "bytes_a_key": (_written_bytes(folder) - written) / changed,
+        "bytes_a_key": (written_bytes(os.getpid()) - written) / changed,
     }

@@ -81,6 +81,15 @@ def format_founder(directory: bootstrap_marker.CandidateDirectory) -> None:
     directory.format(node=1, cluster=bytes(16), membership=Membership(1, (1,)), genesis=b"g", peers=())
 
 
+def test_a_blank_directory_inside_a_data_directory_is_refused(tmp_path: Path) -> None:
+    """An operator has restored into the volume's root, and the node's directory is one level below."""
+    with open_candidate(tmp_path, "web-0") as restored:
+        format_founder(restored)
+    with pytest.raises(Refused, match=f"{tmp_path} is a data directory"), open_candidate(tmp_path / "data", "web-0"):
+        pass
+    assert not (tmp_path / "data").exists()
+
+
 def test_a_restart_keeps_the_directory_id_and_what_the_node_has_seen(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     with open_candidate(tmp_path, "web-0") as first:

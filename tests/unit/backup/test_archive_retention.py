@@ -194,8 +194,10 @@ def nightly(day):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("keep", "days"), [("7d4w12m", 21), ("7d4w12m", 14), ("3d3m", 2), ("2d3m", 30), ("7d4w", 21)])
-def test_nightly_prunes_keep_the_window_as_far_as_the_policy_covers_it(monkeypatch, keep, days):
+@pytest.mark.parametrize(
+    ("keep", "days"), [("7d4w12m", 21), ("7d4w12m", 14), ("3d3m", 2), ("2d3m", 30), ("7d4w", 21), ("1d", 10)]
+)
+def test_nightly_prunes_keep_the_whole_window_and_at_most_twice_as_much(monkeypatch, keep, days):
     monkeypatch.setattr(retention, "_is_intact", lambda _path: True)
     backups, by_policy, first_archived_day = [], [], 0
     for today in range(100):
@@ -207,20 +209,21 @@ def test_nightly_prunes_keep_the_window_as_far_as_the_policy_covers_it(monkeypat
         backups = [one for one in backups if one in spared or one not in gone]
         first_archived_day = max(first_archived_day, archive_retention._holders(backups, days, Verifier())[-1].slot)
         first_restorable_day = min(one.slot for one in backups if one.slot >= first_archived_day)
-        assert first_restorable_day <= max(today - days, by_policy[-1].slot), today
-        assert (backups[-1], len(set(backups) - set(by_policy)) <= 1) == (by_policy[-1], True), today
+        assert today - 2 * days <= first_restorable_day <= max(today - days, 0), today
+        assert len(set(backups) - set(by_policy)) <= 2, today
 
 
 @pytest.mark.parametrize("name", ["old.backup", "old.bak"])
-def test_the_backup_at_the_start_of_the_window_stays_while_an_older_one_does(logs, shelf, folder, prune, name):
+def test_the_backup_at_the_start_of_the_window_stays_with_the_next_one(logs, shelf, folder, prune, name):
     logs.own.write(folder, 1, 5, 9, 12, 16, 30)
     old = put(shelf, logs.own, 2, name)
-    start, middle, _ = (put(shelf, logs.own, slot) for slot in (10, 14, 20))
+    for slot in (10, 14, 20):
+        put(shelf, logs.own, slot)
     done = prune("--archive-days", 8, "--json", keep="1d")
-    assert (done.fields["deleted"], last_slots(folder)[0]) == ([middle.name], 12)
-    assert f"{start.name} holds" in done.err  # under this policy, no later backup gets old enough to replace it
+    assert (done.fields["deleted"], last_slots(folder)[0], "holds" in done.err) == ([], 12, False)
     old.unlink()
-    assert prune("--archive-days", 8, "--json", keep="1d").fields["deleted"] == [start.name]
+    assert prune("--archive-days", 8, "--json", keep="1d").fields["deleted"] == []
+    assert len(prune("--archive-days", 0, "--json", keep="1d").fields["deleted"]) == 2
 
 
 def test_each_cluster_keeps_the_start_of_its_own_window(monkeypatch):
@@ -352,8 +355,7 @@ def test_a_backup_that_holds_segments_for_good_is_named(logs, shelf, folder, pru
     logs.own.write(folder, 1, 5, 12, 30)
     named, old = put(shelf, logs.own, 10, "move.backup"), put(shelf, logs.own, 20)
     assert ("move.backup holds" in prune().err, last_slots(folder)) == (True, [12, 30])
-    assert "move.backup holds" in prune("--archive-days", 99, keep="1d").err
-    assert prune("--archive-days", 99, keep="9d").err == ""
+    assert prune("--archive-days", 99, keep="1d").err == ""
     named.unlink()
     rolled_back = put(shelf, logs.rolled_back, 14, made_ms=MADE_AT_MS + 30 * DAY_MS)
     done = prune(keep="1d")

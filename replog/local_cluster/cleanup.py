@@ -4,23 +4,13 @@ from __future__ import annotations
 
 import os
 import shutil
-import stat
 import tempfile
-import time
 import weakref
 from contextlib import AsyncExitStack
-from itertools import islice
 from pathlib import Path
 from types import TracebackType
-from typing import Final
 
-from replog.storage.datadir.layout import holder_of
-
-_PREFIX: Final = "replog-temporary-"
-_YOUNG_S: Final = 60.0
-"""An unlocked temporary directory younger than this may belong to a cluster that is still starting."""
-_DELETED_MAX: Final = 10
-"""How many abandoned directories a new cluster deletes, which bounds the delay of its start."""
+from replog.storage.datadir.scratch import PREFIX, delete_abandoned
 
 
 class CleanupStack(AsyncExitStack):
@@ -42,9 +32,8 @@ class CleanupStack(AsyncExitStack):
         it.
         """
         place = _disk_folder()
-        for left in islice(filter(_is_abandoned, Path(place).glob(f"{_PREFIX}*")), _DELETED_MAX):
-            shutil.rmtree(left, ignore_errors=True)
-        folder = tempfile.mkdtemp(prefix=_PREFIX, dir=place)
+        delete_abandoned(Path(place))
+        folder = tempfile.mkdtemp(prefix=PREFIX, dir=place)
         self.callback(weakref.finalize(self, _delete, folder, self._process))
         return folder
 
@@ -52,16 +41,6 @@ class CleanupStack(AsyncExitStack):
 def _delete(folder: str, process: int) -> None:
     if os.getpid() == process:
         shutil.rmtree(folder, ignore_errors=True)
-
-
-def _is_abandoned(folder: Path) -> bool:
-    """Return whether a killed process of this user abandoned this temporary directory."""
-    try:
-        there = folder.lstat()
-        is_own = stat.S_ISDIR(there.st_mode) and there.st_uid == os.geteuid()
-        return is_own and time.time() - there.st_mtime > _YOUNG_S and not holder_of(folder)
-    except OSError:  # another process is deleting it
-        return False
 
 
 def _disk_folder() -> str:

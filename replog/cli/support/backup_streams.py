@@ -11,7 +11,6 @@ import os
 import shutil
 import stat
 import sys
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
@@ -101,8 +100,10 @@ def copy_to_stream(backup: Path, stream: BinaryIO, name: Path) -> None:
 @contextmanager
 def spool_directory() -> Iterator[Path]:
     """Yield a private temporary directory for a piped backup."""
-    with tempfile.TemporaryDirectory(prefix="replog-pipe-") as folder:
-        yield Path(folder)
+    from replog.storage.datadir.scratch import scratch_folder
+
+    with scratch_folder() as folder:
+        yield folder
 
 
 @contextmanager

@@ -50,16 +50,17 @@ def opened_source(backup: Path | None, archive: Path | None, endpoints: tuple[st
 
     from replog.backup.cluster_log import with_cluster_log
     from replog.backup.replay_source import stored_source
+    from replog.storage.datadir.scratch import scratch_folder
 
     with (
         nullcontext() if backup is None else readable_backup(backup) as file,
-        tempfile.TemporaryDirectory(prefix="replog-log-") as folder,
+        scratch_folder() as folder,
         needing_space(tempfile.gettempdir(), "Set TMPDIR to a directory with more space."),
     ):
         source = stored_source(file, archive)
         if archive is None or endpoints:
             try:
-                source = trio.run(with_cluster_log, source, endpoints or DEV_ENDPOINTS, Path(folder))
+                source = trio.run(with_cluster_log, source, endpoints or DEV_ENDPOINTS, folder)
             except (Refused, Unavailable) as error:
                 if archive is None:
                     raise

@@ -60,6 +60,13 @@ def advised_slot(error):
     return found and int(found[1])
 
 
+def refusal(restore, **target):
+    """Return the text of a restore's refusal, and the result of the same restore with the advised slot."""
+    with pytest.raises(Refused) as raised:
+        restore(**target)
+    return str(raised.value), restore(**{**target, "slot": advised_slot(raised.value)})
+
+
 def check_seed(seed, logs, folder, restore):
     draw, own = random.Random(seed), logs.own
     shutil.rmtree(folder, ignore_errors=True)
@@ -80,29 +87,25 @@ def check_seed(seed, logs, folder, restore):
     try:
         restored = restore(start, **target)
     except (Damaged, Refused) as error:
-        assert reachable < wanted + ("slot" not in target), "every needed file is intact"
-        is_lost = any(file.fate != "intact" and file.slots[-1] >= reachable for file in files)
-        assert is_lost or target or reachable == start or has_lookalike
+        is_doubted = "new chain" in str(error)
+        if not is_doubted:
+            assert reachable < wanted + ("slot" not in target), "every needed file is intact"
+            is_lost = any(file.fate != "intact" and file.slots[-1] >= reachable for file in files)
+            assert is_lost or held > reachable or target or reachable == start or has_lookalike
         if (slot := advised_slot(error)) is None:
             assert reachable == start
             return "refused"
         assert slot >= reachable or has_lookalike or not all(file.segment.facts.digest for file in intact)
-        again = restore(start, slot=slot)
+        again = restore(start, **{**target, "slot": slot})
         assert again.stood.applied_through == slot
         assert again.stood.digest.hex() == own.digests[slot] or "a new chain" in str(again.warnings)
-        return "advised"
+        return "doubted" if is_doubted else "advised"
     slot = restored.stood.applied_through
     if restored.stood.digest.hex() != own.digests[slot]:
         assert "a new chain" in str(restored.warnings), "foreign slots were restored without a warning"
         return "foreign"
-    assert slot <= wanted
-    if slot < min(wanted, reachable):
-        assert "a new chain" in restored.gap
-        assert not all(file.segment.facts.digest for file in intact), "a digest confirms every join"
-    elif slot < min(wanted, held):
-        later = [file for file in files if file.slots[-1] > slot and file.fate in ("torn", "renamed")]
-        assert restored.gap or any(file.segment.path.name in str(restored.warnings) for file in later)
-    return "early" if restored.gap else "complete"
+    assert min(wanted, held) <= slot <= wanted, "a restore has left out archived slots"
+    return "complete"
 
 
 @pytest.mark.slow
@@ -119,14 +122,14 @@ def test_restores_of_generated_archives_match_the_true_log(logs, folder, restore
         except Exception as error:
             error.add_note(f"seed {seed}")
             raise
-    assert outcomes >= {"complete", "early", "advised", "refused"}
+    assert outcomes >= {"complete", "doubted", "advised", "refused"}
 
 
 def test_an_overlap_joins_two_chains_without_a_digest(logs, folder, restore):
     logs.own.write(folder, 1, 12, 20, has_digests=False)
     logs.own.write(folder, 18, 25, 30, has_digests=False)
     restored = restore()
-    assert (restored.stood.digest.hex(), restored.gap, restored.warnings) == (logs.own.digests[30], "", ())
+    assert (restored.stood.digest.hex(), restored.warnings) == (logs.own.digests[30], ())
     assert check_archive(list_archive(folder)) == ([], [])
 
 
@@ -135,9 +138,9 @@ def test_a_restore_to_a_time_says_that_another_clusters_chain_may_hide_a_hole(lo
     segments = logs.own.write(folder, 1, 14, 17, 21, has_digests=False)
     segments[1].path.unlink()
     logs.later.write(folder, 15, 16, has_digests=False)
-    restored = restore(time_ms=logs.own.times_ms[30])
+    text, restored = refusal(restore, time_ms=logs.own.times_ms[30])
     assert restored.stood.applied_through == 14
-    assert segments[2].path.name in restored.gap
+    assert segments[2].path.name in text
 
 
 def test_a_restore_to_a_time_just_before_a_new_chain_is_complete(logs, folder, restore):
@@ -145,7 +148,7 @@ def test_a_restore_to_a_time_just_before_a_new_chain_is_complete(logs, folder, r
     logs.own.write(folder, 15, 17, 21, has_digests=False)
     logs.earlier.write(folder, 18, 25, has_digests=False)
     restored = restore(time_ms=logs.own.times_ms[14])
-    assert (restored.stood.applied_through, restored.gap) == (14, "")
+    assert restored.stood.applied_through == 14
 
 
 def test_the_header_of_a_torn_segment_joins_two_chains_by_their_log_time(logs, folder, restore):
@@ -161,12 +164,13 @@ def test_the_header_of_a_torn_segment_joins_two_chains_by_their_log_time(logs, f
 def test_only_a_digest_confirms_a_chain_that_merely_follows(logs, folder, restore, name, has_digests, first):
     logs.own.write(folder, 1, 21)
     getattr(logs, name).write(folder, first, 30, has_digests=has_digests)
-    restored = restore()
     if name == "own" and has_digests:
-        assert (restored.stood.applied_through, restored.gap, restored.warnings) == (30, "", ())
+        restored = restore()
+        assert (restored.stood.applied_through, restored.warnings) == (30, ())
         return
+    text, restored = refusal(restore)
     assert restored.stood.digest.hex() == logs.own.digests[21]
-    assert re.search("other code.*another cluster.*--slot 30", restored.gap)
+    assert re.search("other code.*another cluster.*--slot 30", text)
     if has_digests:
         with pytest.raises(Refused) as raised:
             restore(slot=30)
@@ -181,7 +185,7 @@ def test_the_first_chain_after_the_backup_needs_no_digest(logs, folder, restore)
     logs.own.write(folder, 11, 20, has_digests=False)
     assert restore().stood.applied_through == 20
     logs.later.write(folder, 11, 20)
-    assert restore().stood.digest.hex() == logs.own.digests[10]
+    assert refusal(restore)[1].stood.digest.hex() == logs.own.digests[10]
 
 
 def test_damage_in_a_chain_of_another_cluster_refuses_nothing(logs, folder, restore):
@@ -191,7 +195,7 @@ def test_damage_in_a_chain_of_another_cluster_refuses_nothing(logs, folder, rest
     for segment in empty:
         segment.path.write_bytes(b"")
     restored = restore()
-    assert (restored.stood.digest.hex(), restored.gap) == (logs.own.digests[20], "")
+    assert restored.stood.digest.hex() == logs.own.digests[20]
     assert "another cluster" in restored.warnings[0]
 
 
@@ -220,7 +224,9 @@ def test_a_misplaced_segment_is_named_and_never_advised_to_replace_a_good_one(lo
     path = logs.own.write(folder, 1, 20, 30)[1].path
     (moved := folder / name.format(path.name)).parent.mkdir(parents=True, exist_ok=True)
     path.rename(moved)
-    assert "to use" in restore().warnings[0]
+    text, restored = refusal(restore)
+    assert (str(moved) in text, restored.stood.applied_through, "to use" in restored.warnings[0]) == (True, 20, True)
+    assert restore(time_ms=logs.own.times_ms[15]).stood.digest.hex() == logs.own.digests[15]
     shutil.copy(moved, path)
     assert "rename" not in restore().warnings[0]
 
@@ -239,8 +245,11 @@ def test_the_commands_print_the_warnings_and_the_slot_that_works(logs, folder, r
     segments[1].path.unlink()
     words = ["--archive", folder, "--state-machine", "tests.unit.node.machines:Ledger", "--json"]
     done = replog("restore", logs.own.backup(10), folder.with_name("one"), *words)
-    hole, gap = done.fields["warnings"]
-    assert (done.code, hole in done.err, gap in done.err, "21 to 24" in done.fields["gap"]) == (0, True, True, True)
+    assert (done.code, "21 to 24" in done.err, "--slot 20" in done.err) == (4, True, True)
+    assert not folder.with_name("one").exists()
+    done = replog("restore", logs.own.backup(10), folder.with_name("one"), *words, "--slot", 20)
+    (hole,) = done.fields["warnings"]
+    assert (done.code, done.fields["slot"], hole in done.err) == (0, 20, True)
     segments[3].path.unlink()
     segments[3].path.symlink_to("nowhere")
     done = replog("restore", logs.own.backup(10), folder.with_name("two"), *words)
@@ -261,11 +270,36 @@ def test_a_fork_is_refused_only_before_the_target(logs, folder, restore):
     assert stored_source(logs.own.backup(10), folder).last_slot < 25
 
 
-def test_a_gap_is_a_warning_unless_the_target_is_beyond_it(logs, folder, restore):
+@pytest.mark.parametrize("late_ms", [1, 10**7])
+def test_a_time_after_the_archives_end_is_refused_before_the_replay(logs, folder, restore, late_ms, monkeypatch):
+    logs.own.write(folder, 1, 20)
+    end_ms = logs.own.times_ms[20]
+    assert restore(time_ms=end_ms).stood.applied_through == 20
+    text, restored = refusal(restore, time_ms=end_ms + late_ms)
+    assert ("before the requested time" in text, restored.stood.applied_through) == (True, 20)
+    monkeypatch.delattr("replog.backup.restore._replay_archive")
+    with pytest.raises(Refused):
+        restore(time_ms=end_ms + late_ms)
+
+
+def test_a_compressed_last_segment_is_refused_but_other_files_are_not(logs, folder, restore):
+    first, last = logs.own.write(folder, 1, 20, 30)
+    logs.own.write(folder / "other cluster", 1, 40, cluster_id="cd" * 16)
+    Path(f"{last.path}.sha256").touch()
+    shutil.copy(first.path, folder / "copy")
+    assert restore().stood.applied_through == 30
+    last.path.unlink()
+    Path(f"{last.path}.gz").write_bytes(b"packed")
+    assert refusal(restore)[1].stood.applied_through == 20
+
+
+def test_a_gap_is_refused_unless_the_target_is_before_it(logs, folder, restore):
     logs.own.write(folder, 1, 20)
     logs.own.write(folder, 25, 30)
+    assert restore(time_ms=logs.own.times_ms[15]).stood.digest.hex() == logs.own.digests[15]
     for target in ({}, {"time_ms": logs.own.times_ms[24]}):
-        assert "slots 21 to 24" in restore(**target).gap
+        text, restored = refusal(restore, **target)
+        assert ("slots 21 to 24" in text, restored.stood.applied_through) == (True, 20)
     for target in ({"slot": 21}, {"time_ms": logs.own.times_ms[25]}):
         with pytest.raises(Refused, match="slots 21 to 24"):
             restore(**target)

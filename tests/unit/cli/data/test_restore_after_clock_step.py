@@ -1,4 +1,4 @@
-"""``replog restore`` warns if it stops before a log time that is in the future."""
+"""``replog restore`` refuses a time, and warns of a slot, that leaves out a log time in the future."""
 
 from __future__ import annotations
 
@@ -41,5 +41,8 @@ def test_a_restore_warns_if_it_omits_slots_with_a_future_log_time(replog, tmp_pa
         previous = writer.finish({})
     words = ["--archive", archive, "--state-machine", "tests.unit.node.machines:Ledger", "--json", *target]
     done = replog("restore", backup, tmp_path / "restored", *words)
+    if is_warned and "--time" in target:
+        assert (done.code, "in the future" in done.err, f"--slot {slot}" in done.err) == (4, True, True)
+        done = replog("restore", backup, tmp_path / "restored", *words, "--slot", slot)
     assert (done.code, done.fields["slot"], len(done.fields["warnings"])) == (0, slot, is_warned)
     assert ("in the future" in done.err) == is_warned

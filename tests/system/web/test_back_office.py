@@ -325,14 +325,11 @@ async def test_the_proposed_currency_has_most_products_or_sells_on_a_later_page(
     assert (await merchant.get("/desk")).fields("/desk/terms")["currency"] == "GBP"
 
 
-@pytest.mark.parametrize(("amount", "is_advised"), [("10000000.01", True), ("10000000000.01", False)])
-async def test_a_high_price_advises_finalizing_only_if_that_helps(
-    site: ShopSite, amount: str, is_advised: bool
-) -> None:
-    site.log.shop = ShopUnderTest(version=2, cluster=14)
+async def test_a_price_above_the_limit_is_refused(site: ShopSite) -> None:
+    amount = "10000000000.01"
     merchant = await site.merchant()
     for page in (
         await merchant.post("/desk/products", sku="villa", name="Villa", price=amount, currency="EUR"),
         await merchant.post("/desk/terms", tax="0", shipping=amount, currency="EUR"),
     ):
-        assert ("too high" in page.words, "upgrade finalize" in page.words) == (True, is_advised)
+        assert "too high" in page.words

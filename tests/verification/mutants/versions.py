@@ -12,6 +12,7 @@ PROFILE = "wire/version_negotiation.py"
 APPLIER_TESTS = ("tests/unit/apply/test_versions.py",)
 DRIVER_TESTS = ("tests/unit/node/deploys/test_upgrades.py",)
 NODE_TESTS = ("tests/unit/node/test_upgrades.py",)
+RAISE_TESTS = ("tests/unit/node/deploys/test_version_raise.py",)
 PROFILE_TESTS = ("tests/unit/wire/test_version_negotiation.py",)
 
 
@@ -120,6 +121,41 @@ MUTANTS = (
         "0 if is_version_due() else self._round_cost",
         "self._round_cost",
         DRIVER_TESTS,
+    ),
+    _mutant(
+        "commands run before the leader has raised an older cluster",
+        "node/driver/client_dispatcher.py",
+        "upgrades.is_version_due",
+        "upgrades.is_founding",
+        RAISE_TESTS,
+    ),
+    _mutant(
+        "a leader raises a cluster to the newest version by itself",
+        UPGRADES,
+        "ActivateCluster(applier.local_versions.served)",
+        "ActivateCluster(NEWEST_CLUSTER_VERSION)",
+        RAISE_TESTS,
+    ),
+    _mutant(
+        "a leader raises the version before the earlier slots are verified",
+        UPGRADES,
+        "applier.verified_through < established_at or self._is_paused() or ",
+        "",
+        RAISE_TESTS,
+    ),
+    _mutant(
+        "a follower holds reads under a leader that does not raise the version",
+        UPGRADES,
+        "if self._replica.is_leading else self.is_founding()",
+        "",
+        RAISE_TESTS,
+    ),
+    _mutant(
+        "a leader answers reads before it has raised the version",
+        UPGRADES,
+        "self.is_version_due() if self._replica.is_leading else ",
+        "",
+        RAISE_TESTS,
     ),
     _mutant(
         "a cluster is founded at a version that a connected voter lacks",

@@ -16,6 +16,8 @@ from replog.apply.deploys.versions import READ_ONLY_CLASS_DATA
 from .context import running
 from .values.ordered_sets import BUILT_IN
 
+_ORIGIN: Final = "_replog_origin"
+"""A read-only value has its own ``id`` and its attribute's name here. ``copy.copy`` passes both on unchanged."""
 _CHANGING_METHODS: Final = """
     __delitem__ __iadd__ __iand__ __imul__ __ior__ __isub__ __ixor__ __setitem__ add append appendleft clear
     difference_update discard extend extendleft insert intersection_update move_to_end pop popitem popleft remove
@@ -25,7 +27,7 @@ _CHANGING_METHODS: Final = """
 
 def _protected_name(value: Any) -> str:
     """Return the attribute that a read-only value belongs to, or "" for a copy of one, which a command may change."""
-    identity, name = vars(value).get("_replog_origin", (0, ""))
+    identity, name = vars(value).get(_ORIGIN, (0, ""))
     return str(name) if identity == id(value) else ""
 
 
@@ -76,7 +78,7 @@ def _read_only(value: Any, name: str, copies: dict[int, Any]) -> Any:
         copy.update(value)
     else:
         copy.extend(_read_only(item, name, copies) for item in value)
-    copy._replog_origin = (id(copy), name)
+    vars(copy)[_ORIGIN] = (id(copy), name)
     return copy
 
 

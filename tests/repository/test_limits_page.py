@@ -95,7 +95,7 @@ def limit_of(what: str) -> str:
             f"`[node] watch_snapshot_timeout_s`, {CONFIG.node.watch_snapshot_timeout_s:g} s",
         ),
         ("Open snapshots of more than one page", f"{WATCH_SNAPSHOTS_MAX}"),
-        ("Pending timers", f"{TIMERS_MAX:,}"),
+        ("Pending and parked timers", f"{TIMERS_MAX:,}"),
         ("A timer's name", f"1 to {TIMER_NAME_BYTES_MAX} bytes"),
         ("A timer's payload", f"{TIMER_PAYLOAD_BYTES_MAX:,} bytes"),
         ("Timers that one command schedules or cancels", f"{WRITES_MAX:,}"),

@@ -177,6 +177,7 @@ NAMED: Sequence[tuple[str, ...]] = (
     ("replog", "table", "delete", "t", "k", "--reason", "@", *NOBODY),
     ("replog", "timer", "list", "--method", "@", *NOBODY),
     ("replog", "timer", "cancel", "@", *NOBODY),
+    ("replog", "timer", "retry", "@", *NOBODY),
     ("replog", "compact", "@"),
     ("replog", "history", "t", "k", *SERVICE, "--backup", "@"),
     ("replog", "bisect", *SERVICE, "--backup", "{T}/file", "--archive", "@"),

@@ -7,6 +7,7 @@ import json
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 from pathlib import Path
+from typing import Any
 
 import pytest
 from anyio.from_thread import start_blocking_portal
@@ -94,6 +95,31 @@ def test_a_failed_timer_has_its_arguments_in_their_json_form(run: Run, client: b
     (failed,) = run("timer", "list", "--method", "fail", "--json").fields["failed"]
     assert failed["arguments"] == {"data": "text", "state": "PAID"}
     assert 'fail data="text" state="PAID"  KeyError' in run("timer", "list").out
+
+
+@pytest.mark.slow
+def test_a_parked_timer_is_listed_retried_and_cancelled(run: Run, client: blocking.Client) -> None:
+    def listed(*options: str) -> dict[str, Any]:
+        client.call(Billing.kv.delete, "a later slot, which fires the timers first")
+        return run("timer", "list", "--json", *options).fields
+
+    run("timer", "cancel", "--all-parked")
+    for data in (b"one", b"two"):
+        client.call(Billing.fail_soon, data, State.OPEN)
+    before = listed("--limit", "1")
+    (first,) = before["parked"]
+    (second,) = listed("--after", before["parked_next"])["parked"]
+    assert (before["parked_count"], first["error"], second["arguments"]["data"]) == (2, "KeyError: 'OPEN'", "two")
+    assert f'{first["id"]}  fail data="one" state="OPEN"  KeyError' in run("timer", "list").out
+    assert run("timer", "retry", "--all", "--dry-run", "--json").fields["timers"] == [first, second]
+    assert run("timer", "retry", "fail", "data=two", "state=OPEN", "--json").fields["timers"] == [second]
+    after = listed()
+    assert (after["failed_count"] - before["failed_count"], after["parked"]) == (1, [first, second])
+    wrong = [(), ("--all", "posh"), ("--all", "fail", "data=two"), ("0-" + "0" * 16,)]
+    assert [run("timer", "retry", *words).code for words in wrong] == [2, 2, 2, 4]
+    assert run("timer", "cancel", first["id"]).code == 0
+    assert run("timer", "cancel", "fail", "--all-parked", "--json").fields["timers"] == [second]
+    assert (listed()["parked_count"], run("timer", "retry", "--all").code) == (0, 0)
 
 
 def test_a_single_value_needs_no_key(run: Run, client: blocking.Client) -> None:

@@ -69,12 +69,14 @@ class Workload:
             await self.client.call(People.put, name, *row)
             self.rows[name] = row
 
-    async def fill(self, count: int) -> set[int]:
-        """Make changes, let a timer fail, and return the markers that an erasure must remove."""
+    async def fill(self, count: int, run: Run) -> set[int]:
+        """Make changes, cancel a timer that has failed, and return the markers that an erasure must remove."""
         await self.client.call(People.echo, self.text())
         await self.client.call(People.fail_later, self.text(), 0)
         for _ in range(count):
             await self.change()
+        cancelled = await run("timer", "cancel", "--all-parked", *PATIENT)
+        assert "Cancelled timers: 1." in cancelled.out, cancelled.err
         return set(range(self.last_number + 1)) - markers_in(repr(self.rows).encode())
 
 
@@ -127,7 +129,7 @@ async def test_an_erasure_leaves_no_marker_although_a_node_is_killed(replog: Rep
     ):
         await cluster.join(is_learner=True, is_witness=True, timeout_s=240)
         run, workload = runner(replog, cluster), Workload(client, 0)
-        gone = await workload.fill(40)
+        gone = await workload.fill(40, run)
         kept = [workload.text() for _ in range(3)]
         await workload.client.with_options(idempotency_key="once").call(People.echo, kept[0])
         await workload.client.call(People.fail_later, kept[1], 10**6)
@@ -184,7 +186,7 @@ async def test_erasures_under_load_and_kills_leave_no_marker(seed: int, replog: 
         cluster.client() as client,
     ):
         run, workload = runner(replog, cluster), Workload(client, seed)
-        await workload.fill(50)
+        await workload.fill(50, run)
         await cluster.join(is_learner=True, is_witness=seed % 2 == 1, timeout_s=240)
 
         async def write_forever() -> None:
@@ -204,7 +206,7 @@ async def test_erasures_under_load_and_kills_leave_no_marker(seed: int, replog: 
                     await cluster.start(name, timeout_s=240)
 
         for _round in range(2):
-            gone, is_erasing = await workload.fill(150), True
+            gone, is_erasing = await workload.fill(150, run), True
             assert places(quick_path, gone)
             async with trio.open_nursery() as writing:
                 writing.start_soon(write_forever)

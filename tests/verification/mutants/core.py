@@ -559,7 +559,7 @@ MUTANTS = (
         (
             Change(
                 LOG_TIME,
-                "        stamp_ms = self._current_ms(self._believed_ms)\n",
+                "        stamp_ms = self._current_ms(self._believed_ms, self._now_s)\n",
                 "        stamp_ms = self._own_clock.lead_ms + self._now_s * 1000\n",
             ),
             Change(LOG_TIME, "        assert stamp_ms >= self._stamp_ms, (stamp_ms, self._stamp_ms)  # P11\n", ""),

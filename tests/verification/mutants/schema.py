@@ -39,7 +39,9 @@ MUTANTS = (
         "if cursor is None and (problem :=",
         "if False and (problem :=",
     ),
-    _mutant("a stricter validator fails a pending timer", "service/service.py", "caller, is_timer))", "caller))"),
+    _mutant(
+        "a stricter validator fails a pending timer", "service/service.py", "is_timer, call_ms))", "False, call_ms))"
+    ),
     _mutant(
         "a timer names its service version below cluster version 11",
         "service/timer_calls.py",

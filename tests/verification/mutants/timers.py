@@ -7,6 +7,8 @@ from .mutation import Change, Mutant
 FULL_DISK = ("tests/unit/recipes/test_full_disk.py",)
 RESTORED = ("tests/unit/recipes/test_restored_ids.py",)
 FAILED = ("tests/unit/service/test_failed_timers.py",)
+PARKED = ("tests/unit/service/test_parked_timers.py",)
+EXPIRY = ("tests/unit/recipes/test_expiry_and_scans.py",)
 CRON_TESTS = ("tests/unit/recipes/test_cron.py",)
 SCHEDULE_TESTS = ("tests/unit/recipes/test_schedules.py",)
 ZONE_TESTS = ("tests/unit/service/test_time_zones.py",)
@@ -91,6 +93,20 @@ MUTANTS = (
         "(number % KEPT_MAX)",
         "number",
         FAILED,
+    ),
+    _mutant("a rejected timer is parked", RUNNER, " and not issubclass(run.last_failure, Rejected)", "", PARKED),
+    _mutant("a timer is parked below cluster version 16", RUNNER, "cluster_version >= PARKED_TIMERS and ", "", PARKED),
+    _mutant(
+        "the digest misses a parking", RUNNER, "run.digest.note(WRITTEN_TAG, parked.name, parked.at_ms)", "", PARKED
+    ),
+    _mutant(
+        "a parked timer blocks a deploy", "apply/timers/timer_table.py", "if not timer.is_parked:", "if True:", PARKED
+    ),
+    _mutant(
+        "an overdue timer misses a key that expired later", "recipes/parts/kv.py", "not frame.is_timer and ", "", EXPIRY
+    ),
+    _mutant(
+        "a query's time precedes the last command's", "apply/applier.py", "max(status.log_time_ms, ", "max(0, ", EXPIRY
     ),
     _mutant("a full leader refuses to lease a job", GUARD, " or estimate.leads_to_space)", ")", FULL_DISK),
     _mutant(

@@ -127,11 +127,11 @@ async def test_a_failing_checkpoint_is_a_problem_until_one_succeeds(clock, event
 
 
 async def test_a_lost_field_is_a_problem_until_the_store_restores_a_whole_checkpoint(clock, events):
-    (sandbox := FastSandbox(After())).call(After.orders.append, New(7, 50))
-    async with Before.orders.replicate(Link(sandbox), store := Units()) as replicated:
-        assert all(words in replicated._applier.health.problem for words in ("orders", ".units", "empty store"))
+    (sandbox := FastSandbox(After())).call(After.orders.append, New(7))
+    async with Before.orders.replicate(Link(sandbox), store := Units()):
+        store.cursor += "-lossy"
     async with After.orders.replicate(Link(sandbox), store, after=store.cursor) as replicated:
-        assert "lost data" in replicated._applier.health.problem
+        assert all(words in replicated._applier.health.problem for words in ("orders", "lost data", "empty store"))
     sandbox.call(After.orders.append, New(7))
     await checkpoint(After.orders, sandbox, Units(), trim=True)
     async with After.orders.replicate(Link(sandbox), store, after=store.cursor) as replicated:

@@ -31,7 +31,7 @@ from .test_log_histories import FaultyClient, History
 
 SEEDS = int(os.environ.get("LOG_SEEDS", "25"))
 CI_SEEDS = (*range(6), 11)
-"""Seed 11 is the first in which a store loses a field."""
+"""Seed 11 is the first in which a store without a kind meets a field that it lacks."""
 TRIM_AFTER = timedelta(seconds=2)
 
 
@@ -81,7 +81,7 @@ class Rows:
     def apply(self, record):
         self.rows.append(fields_of(record.value))
         self.cursor = record.cursor
-        assert not self.has_kind or self.rows == self.history.model[: record.position]
+        assert self.rows == self.history.model[: record.position]
         return record.position
 
     async def snapshot(self, file):
@@ -185,7 +185,6 @@ class StoreHistory(History):
                             await replicated.checkpoint()
                     await self.submit(replicated, cls)
                 except replog.Unavailable:
-                    assert store.has_kind
                     assert log is not PROGRAMS[self.newest][0]
 
     async def host(self, has_kind):
@@ -285,6 +284,6 @@ def test_histories_agree_with_a_list(seeds, monkeypatch):
                 error.add_note(f"seed {seed}")
                 raise
     assert seen["rolled back"]
-    expected = {"checkpoint_taken", "checkpoint_failed", "checkpoint_restored", "store_paused", "store_lost_field"}
+    expected = {"checkpoint_taken", "checkpoint_failed", "checkpoint_restored", "store_paused"}
     assert {one["event"] for one in logs} >= expected
     assert {type(one["exc_info"]) for one in logs if "exc_info" in one} == {OSError}

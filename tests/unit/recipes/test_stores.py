@@ -13,8 +13,7 @@ import trio
 from structlog.testing import capture_logs
 
 import replog
-from replog import testing
-from replog.apply.submission_format import ActivateCluster, Commands, PrepareCluster
+from replog.apply.submission_format import Commands
 from replog.recipes import Log, PositionMismatch, ResultLost, Trimmed
 from replog.recipes.checkpoint import INCOMPLETE_EDGE
 from replog.recipes.clients import checkpoint_transfer, store_applier
@@ -147,25 +146,25 @@ async def started(log, sandbox, store, **options):
 
 @pytest.mark.parametrize("is_trimmed", [False, True])
 @pytest.mark.parametrize("newer", [After, Migrated])
-async def test_an_older_store_with_a_kind_waits(autojump_clock, events, newer, is_trimmed):
+@pytest.mark.parametrize("kind", ["units", None])
+async def test_an_older_store_waits(autojump_clock, events, newer, is_trimmed, kind):
     (sandbox := FastSandbox(newer())).call(newer.orders.extend, [New(7), New(7, 50), New(7)])
-    await checkpoint(newer.orders, sandbox, Units(), trim=is_trimmed, kind="units")
-    async with Before.orders.replicate(sandbox.async_client(), store := Units(), kind="units") as replicated:
+    await checkpoint(newer.orders, sandbox, Units(), trim=is_trimmed, kind=kind)
+    async with Before.orders.replicate(sandbox.async_client(), store := Units(), kind=kind) as replicated:
         for call in (replicated.sync, replicated.checkpoint, lambda: replicated.submit(Old(7))):
             with pytest.raises(replog.Unavailable, match=r"\.units"):
                 await call()
             await trio.sleep(7)
     assert (store.units, sandbox.call(newer.orders.last_position)) == (0 if is_trimmed else 1, 3)
     assert [".units" in one["reason"] for one in events("store_paused")] == [True]
-    assert (await started(newer.orders, sandbox, store, after=store.cursor, kind="units")).units == 52
+    assert (await started(newer.orders, sandbox, store, after=store.cursor, kind=kind)).units == 52
 
 
-@pytest.mark.parametrize("is_trimmed", [False, True])
 @pytest.mark.parametrize("newer", [After, Migrated])
-async def test_a_store_without_a_kind_goes_on_and_never_spreads_its_loss(autojump_clock, events, newer, is_trimmed):
-    (sandbox := FastSandbox(newer())).call(newer.orders.append, New(7, 50))
-    await checkpoint(newer.orders, sandbox, Units(), trim=is_trimmed)
-    async with Before.orders.replicate(sandbox.async_client(), store := Units()) as replicated:
+async def test_a_store_with_a_lossy_cursor_never_spreads_its_loss(autojump_clock, events, newer):
+    (sandbox := FastSandbox(newer())).call(newer.orders.append, New(7))
+    store = await started(Before.orders, sandbox, Units())
+    async with Before.orders.replicate(sandbox.async_client(), store, after=f"{store.cursor}-lossy") as replicated:
         await replicated.submit(Old(7))
         with pytest.raises(replog.Refused):
             await replicated.checkpoint()
@@ -176,7 +175,7 @@ async def test_a_store_without_a_kind_goes_on_and_never_spreads_its_loss(autojum
     assert (await anext(Before.orders.follow(sandbox.async_client(), after=store.cursor))).value == Old(8)
     assert len(sandbox.call(newer.orders.read, store.cursor)) == 1
     await checkpoint(newer.orders, sandbox, Units(), trim=True)
-    assert (await checkpoint(newer.orders, sandbox, store, after=store.cursor), store.units) == (3, 53)
+    assert (await checkpoint(newer.orders, sandbox, store, after=store.cursor), store.units) == (3, 4)
 
 
 @pytest.mark.slow
@@ -211,25 +210,6 @@ async def test_a_waiting_store_resumes_from_a_checkpoint_that_it_can_read(autoju
         await checkpoint(Before.orders, sandbox, older, after=older.cursor, kind="units")
         await trio.sleep(30)
         assert (await replicated.sync(), len(events("store_paused"))) == (1, 1)
-
-
-async def test_a_loss_between_the_sync_and_the_snapshot_refuses_the_checkpoint(autojump_clock, events):
-    class Slow(Units):
-        async def snapshot(self, file):
-            await trio.sleep(5)
-            super().snapshot(file)
-
-    async def append_later():
-        await trio.sleep(1)
-        sandbox.call(After.orders.append, New(7, 50))
-
-    sandbox = FastSandbox(After())
-    async with Before.orders.replicate(sandbox.async_client(), Slow()) as replicated, trio.open_nursery() as nursery:
-        nursery.start_soon(replicated.checkpoint)  # the second checkpoint waits for this one's snapshot
-        await trio.sleep(1)
-        nursery.start_soon(append_later)
-        with pytest.raises(replog.Refused):
-            await replicated.checkpoint()
 
 
 async def test_a_store_restores_a_checkpoint_from_before_a_field_was_renamed(autojump_clock, events, sandbox):
@@ -345,7 +325,7 @@ async def test_a_checkpoint_that_has_waited_for_a_failing_restore_takes_no_snaps
 async def test_any_other_failure_of_restore_ends_the_block(autojump_clock, events, writers, reader, kind):
     sandbox = await deployed(*writers)
     with pytest.raises(TypeError, match="private"):
-        await started(reader.orders, sandbox, Strict(), kind=kind)
+        await started(reader.orders, sandbox, type("Units", (Strict,), {})(), kind=kind)
 
 
 async def test_an_inherited_list_of_fields_does_not_grow(autojump_clock, events):
@@ -384,26 +364,25 @@ async def test_an_addition_can_be_rolled_back_until_a_record_uses_it(
     for values in ([unused, unused, used], [unused]):
         sandbox.call(new.orders.extend, values)
         await checkpoint(new.orders, sandbox, Units(), trim=True, kind=kind)
-        with pytest.raises(replog.Unavailable if kind else replog.Refused):
+        with pytest.raises(replog.Unavailable):
             await checkpoint(old.orders, sandbox, Units(), kind=kind)
 
 
 @pytest.mark.parametrize(
-    ("newer", "cls", "trims", "is_inherited"),
+    ("newer", "trims", "is_inherited"),
     [
-        (After, Units, (True, False), True),
-        (After, Units, (False, True), True),
-        (After, Units, (False, False), False),
-        (After, type("Renamed", (Units,), {}), (True, True), False),
-        (Migrated, Units, (True, True), False),
+        (After, (True, False), True),
+        (After, (False, True), True),
+        (After, (False, False), False),
+        (Migrated, (True, True), False),
     ],
 )
 async def test_only_the_same_store_and_version_inherit_fields_in_a_trimmed_log(
-    autojump_clock, events, newer, cls, trims, is_inherited
+    autojump_clock, events, newer, trims, is_inherited
 ):
     (sandbox := FastSandbox(newer())).call(newer.orders.append, New(7))
     await checkpoint(Before.orders, sandbox, Units(), trim=trims[0])
-    await checkpoint(newer.orders, sandbox, cls(), trim=trims[1], kind="units")
+    await checkpoint(newer.orders, sandbox, Units(), trim=trims[1], kind="units")
     assert (".units" not in listed_fields(sandbox)) == is_inherited
     assert sandbox.call(After.orders._checkpoints.current).kind == "units"
 
@@ -509,12 +488,23 @@ async def test_a_store_prefers_the_records_to_a_foreign_checkpoint(
     store = await started(NOTES, sandbox, cls(), kind=kind)
     assert (store.texts, store.restores) == (list("abc"), is_same)
     sandbox.call(NOTES.trim, 1)
-    if kind == "b":
-        with pytest.raises(Trimmed, match="kind 'a'"):
+    if not is_same:
+        advised = written or "ListStore"
+        with pytest.raises(Trimmed, match=f"kind='{advised}'"):
             await started(NOTES, sandbox, cls(), kind=kind)
-    else:
-        assert (await started(NOTES, sandbox, cls(), kind=kind)).restores == 1
-        assert len(events("foreign_checkpoint_used")) == (not is_same)
+        kind = advised
+    assert (await started(NOTES, sandbox, cls(), kind=kind)).restores == 1
+
+
+@pytest.mark.parametrize("kind", [None, "a"])
+async def test_another_class_replaces_a_checkpoint_only_under_its_writers_name(autojump_clock, events, sandbox, kind):
+    await checkpoint(NOTES, sandbox, ListStore())
+    before = sandbox.call(NOTES._checkpoints.current)
+    with pytest.raises(replog.Rejected, match="kind='ListStore'"):
+        await checkpoint(NOTES, sandbox, Other(), kind=kind, trim=True)
+    assert sandbox.call(NOTES._checkpoints.current) == before
+    await checkpoint(NOTES, sandbox, Other(), kind="ListStore", trim=True)
+    assert sandbox.call(NOTES._checkpoints.current).writer.class_name == "Other"
 
 
 async def test_only_its_kind_replaces_a_checkpoint(autojump_clock, events, sandbox):
@@ -684,21 +674,6 @@ async def test_an_upload_survives_a_timeout_within_a_group_of_chunks(autojump_cl
         assert (second.units, len(sandbox.rows(NOTES._checkpoints._headers))) == (first.units, 1)
 
 
-async def test_trim_after_waits_for_cluster_version_14(autojump_clock, events, monkeypatch):
-    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 13)
-    append(sandbox := FastSandbox(Journal()), "ab")
-    async with NOTES.replicate(sandbox.async_client(), ListStore(), **SCHEDULED) as replicated:
-        await replicated.checkpoint()
-        await replicated.submit(Note("c"))
-        assert await after(sandbox, HOUR) == (2, 0)
-        assert sandbox.call(NOTES._checkpoints.current).writer is None
-        sandbox._apply(PrepareCluster(14))
-        sandbox._apply(ActivateCluster(14))
-        await trio.sleep(60)
-        assert await after(sandbox, HOUR) == (3, 3)
-    assert (len(events("trimming_postponed")), events("checkpoint_failed")) == (1, [])
-
-
 async def test_a_checkpoint_frees_a_full_disk_beside_refused_appends(autojump_clock, events, sandbox):
     class Full(Link):
         async def submit(self, payload, **options):
@@ -730,15 +705,13 @@ async def test_no_scheduled_checkpoint_prevents_the_rollback_of_a_migration(auto
         assert await after(sandbox, HOUR) == (3, 3)
 
 
-async def test_only_an_explicit_checkpoint_replaces_a_restored_foreign_one(autojump_clock, events, sandbox):
-    await checkpoint(NOTES, sandbox, ListStore(), trim=True)
+async def test_the_schedule_never_replaces_the_checkpoint_of_another_class(autojump_clock, events, sandbox):
+    await checkpoint(NOTES, sandbox, ListStore())
+    before = sandbox.call(NOTES._checkpoints.current)
     append(sandbox, "d")
-    async with NOTES.replicate(sandbox.async_client(), Other(), **SCHEDULED) as replicated:
-        assert await after(sandbox, HOUR) == (3, 3)
-        await replicated.checkpoint()
-        await replicated.submit(Note("e" * 500))
-        await trio.sleep(60)
-        assert await after(sandbox, HOUR) == (5, 5)
+    async with NOTES.replicate(sandbox.async_client(), Other(), **SCHEDULED):
+        assert await after(sandbox, 2 * HOUR) == (3, 0)
+    assert (sandbox.call(NOTES._checkpoints.current), bool(events("checkpoint_failed"))) == (before, True)
 
 
 async def test_nothing_is_trimmed_behind_a_snapshot_that_is_a_stub(autojump_clock, events, sandbox):

@@ -28,6 +28,8 @@ class Flag:
 
 class Flags(replog.Service):
     flags = replog.Table[str, Flag]()
+    last_revision = replog.Table[None, int]()
+    """All flags share this counter, so a flag that is deleted and set again repeats no revision."""
 
     @replog.command
     def set(self, name: str, value: str, expect: int | None = None) -> Flag:
@@ -35,7 +37,8 @@ class Flags(replog.Service):
         revision = self.flags[name].revision if name in self.flags else 0
         if expect not in (None, revision):
             raise replog.Rejected(f"{name} has revision {revision}")
-        self.flags[name] = flag = Flag(value, revision + 1)
+        self.last_revision[None] = self.last_revision.get(None, 0) + 1
+        self.flags[name] = flag = Flag(value, self.last_revision[None])
         return flag
 
     @replog.command
@@ -63,10 +66,8 @@ app = FastAPI(lifespan=lifespan)
 @app.exception_handler(replog.ReplogError)
 async def on_error(request: Request, error: replog.ReplogError) -> JSONResponse:
     """Answer 409 for a conflict, 504 if the command may have been applied, and 503 if it was not."""
-    status = 503
-    if isinstance(error, replog.Rejected):
-        status = 409
-    elif isinstance(error, replog.OutcomeUnknown | replog.SessionExpired):
+    status = 409 if isinstance(error, replog.Rejected) else 503
+    if isinstance(error, replog.OutcomeUnknown | replog.SessionExpired):
         status = 504
     return JSONResponse({"detail": str(error)}, status)
 

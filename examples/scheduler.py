@@ -13,26 +13,26 @@ from datetime import timedelta
 from pathlib import Path
 
 import replog
-from replog.recipes import Queue
+from replog.recipes import KV, Queue
 
 
 class Scheduler(replog.Service):
     due = Queue[str](lease=timedelta(seconds=5))
+    periods = KV[timedelta]()
 
     @replog.command
     def schedule(self, name: str, every: timedelta, ttl: timedelta) -> None:
         """Run a job periodically until ``ttl`` has passed. Scheduling it again renews the entry."""
-        self.after(every, self.fire, name, every)
-        self.after(ttl, self.expire, name, every)
+        if self.periods.get(name) != every:  # a renewal must not postpone the next run
+            self.after(every, self.fire, name)
+        self.periods.put(name, every, ttl)
 
-    @replog.command
-    def fire(self, name: str, every: timedelta) -> None:
-        self.due.push(name)
-        self.after(every, self.fire, name, every)
-
-    @replog.command
-    def expire(self, name: str, every: timedelta) -> None:
-        self.cancel(self.fire, name, every)
+    @replog.command(internal=True)
+    def fire(self, name: str) -> None:
+        """A timer is identified by its command and arguments. This one takes only the name, so a job has one timer."""
+        if (every := self.periods.get(name)) is not None:
+            self.due.push(name)
+            self.after(every, self.fire, name)
 
 
 async def main() -> None:

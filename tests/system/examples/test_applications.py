@@ -21,6 +21,7 @@ import pytest
 import replog
 import replog.blocking
 from examples import accounts_v2
+from examples.feature_flags import Flags
 from examples.scheduler import Scheduler
 from replog.testing import Sandbox
 from tests.polling import wait_until
@@ -169,6 +170,15 @@ def test_feature_flags_survive_a_killed_leader(deployment: Deployment) -> None:
     assert "Application shutdown complete" in deployment.log(first)
 
 
+def test_a_flag_that_is_deleted_and_set_again_repeats_no_revision() -> None:
+    flags = Sandbox(Flags())
+    seen = flags.call(Flags.set, "dark", "on")
+    flags.call(Flags.delete, "dark")
+    flags.call(Flags.set, "dark", "off", expect=0)
+    with pytest.raises(replog.Rejected):
+        flags.call(Flags.set, "dark", "on", expect=seen.revision)
+
+
 def test_a_failed_replica_ends_uvicorn_although_a_response_is_streaming(deployment: Deployment) -> None:
     ports = start_flags(deployment)
     with closing(Events(ports["n3"])) as events, replog.blocking.connect(list(deployment.members.values())) as client:
@@ -212,6 +222,16 @@ def test_a_scheduled_job_stops_when_its_entry_expires() -> None:
     scheduler.call(Scheduler.schedule, "report", timedelta(minutes=1), ttl=timedelta(minutes=3.5))
     scheduler.advance(timedelta(hours=1))
     assert sum(scheduler.call(Scheduler.due.counts).values()) == 3
+
+
+@pytest.mark.parametrize(("minutes", "runs"), [(10, 6), (20, 2)])
+def test_scheduling_a_job_again_keeps_one_timer(minutes: int, runs: int) -> None:
+    scheduler = Sandbox(Scheduler())
+    scheduler.call(Scheduler.schedule, "report", timedelta(minutes=10), ttl=timedelta(minutes=15))
+    scheduler.advance(timedelta(minutes=9))
+    scheduler.call(Scheduler.schedule, "report", timedelta(minutes=minutes), ttl=timedelta(minutes=55))
+    scheduler.advance(timedelta(hours=2))
+    assert sum(scheduler.call(Scheduler.due.counts).values()) == runs
 
 
 # --- accounts ---

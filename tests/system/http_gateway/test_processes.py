@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import os
 import signal
 import ssl
 import subprocess
@@ -86,6 +87,14 @@ def test_https_with_a_token(cluster: LocalCluster, tmp_path: Path) -> None:
         with closing(http.client.HTTPSConnection(address, timeout=DEADLINE_S, context=context)) as connection:
             connection.request("GET", "/openapi.json", headers={"authorization": "Bearer 0123456789abcdef"})
             assert json.load(connection.getresponse())["info"]["title"] == "RiskyBank"
+
+
+def test_a_gateway_with_a_client_certificate_needs_tokens(tmp_path: Path) -> None:
+    folder = cluster_certificates(tmp_path / "pki", "ab" * 16, nodes=1) / "n1"
+    command = [sys.executable, "-m", "replog", "gateway", "--listen", "127.0.0.1:0", "--endpoints", "127.0.0.1:1"]
+    environment = os.environ | {"REPLOG_TLS": str(folder)}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+    assert (done.returncode, "--tokens" in done.stderr) == (2, True)
 
 
 @contextmanager

@@ -14,9 +14,11 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from replog import errors
+from replog.service.versions.omitted_field_check import OmittedField
 
 MEDIA_TYPE: Final = "application/problem+json"
 TYPE_PREFIX: Final = "urn:replog:problem:"
+_OMITTED_FIELD: Final = f"{OmittedField.__name__}: "
 
 
 class Kind(enum.Enum):
@@ -87,6 +89,9 @@ def problem_of(error: errors.ReplogError) -> Problem:
     Unless the error guarantees that the command was not applied, the problem says that it may have been.
     """
     match error:
+        case errors.CommandFailed() if error.text.startswith(_OMITTED_FIELD):
+            detail = f"{error.text.removeprefix(_OMITTED_FIELD)}. Nothing was changed"
+            return Problem(Kind.REJECTED, detail, name=OmittedField.__name__, args=[], fields={})
         case errors.CommandFailed():
             return Problem(Kind.METHOD_FAILED, f"{error.text or error}; nothing was changed")
         case errors.CommandTooLarge():

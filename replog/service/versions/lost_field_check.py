@@ -8,7 +8,8 @@ with their defaults. So after such a client's command, the node compares the wri
 - A migration can add a field too. The command fails if the stored row has data that ``down`` would lose, and the
   written row no longer has such data.
 
-Only commands that take the record as an argument are checked. A deletion is never refused.
+Only commands that take the record as an argument are checked. A deletion is never refused. ``omitted_field_check``
+has the rule for a caller that writes JSON.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from replog.apply.deploys.versions import LOST_FIELD_CHECKS, STORED_VALUE_COMPARISONS
-from replog.service.calls.methods import Method, Request
+from replog.apply.deploys.versions import LOST_FIELD_CHECKS, OMITTED_FIELD_CHECKS, STORED_VALUE_COMPARISONS
+from replog.service.calls.methods import Method, Request, decode_request
 from replog.service.calls.optional_fields import fields_not_in
 from replog.service.context import Frame, has_cluster_version
 from replog.service.tables.down_check import reads_back
@@ -25,10 +26,14 @@ from replog.service.tables.table import Table
 from replog.service.values.value_codecs import unpack
 
 from .converted_methods import ConvertedMethod
+from .omitted_field_check import OmittedFieldCheck
 
 
-def check_lost_fields(frame: Frame, method: Method, request: Request) -> None:
-    """Raise ``TypeError`` if the command that has just run has reset a field that its caller's classes lack."""
+def check_lost_fields(frame: Frame, method: Method, request: Request, data: bytes) -> None:
+    """Raise ``TypeError`` if the command that has just run has reset a field that its caller's classes lack.
+
+    ``data`` is the encoded request. Running the method has replaced the plain arguments in ``request`` with objects.
+    """
     if not method.is_command or frame.state.versions.cluster < LOST_FIELD_CHECKS:
         return
     if isinstance(method, ConvertedMethod) and frame.version >= method.until:
@@ -36,6 +41,7 @@ def check_lost_fields(frame: Frame, method: Method, request: Request) -> None:
             for old, new in _overwritten(frame, table):
                 if _needs_version(table, old, method.until) and not _needs_version(table, new, method.until):
                     raise _refusal(method, table, f"data that version {method.until - 1} of the service does not have")
+    _check_omitted_fields(frame, method, request, data)
     is_known = type(request.fields) is bytes and request.fields != method.optional_fields
     for cls, field in fields_not_in(method.parameters, request.fields) if is_known else ():
         for table in frame.layout.tables.values():
@@ -43,6 +49,18 @@ def check_lost_fields(frame: Frame, method: Method, request: Request) -> None:
                 for old, new in _overwritten(frame, table):
                     if _count(unpack(new), field) < _count(unpack(old), field):
                         raise _refusal(method, table, f"{cls.__name__}.{field}, which the client's class lacks")
+
+
+def _check_omitted_fields(frame: Frame, method: Method, request: Request, data: bytes) -> None:
+    match request.fields:
+        case [bytes(named)] if named != method.optional_fields and has_cluster_version(OMITTED_FIELD_CHECKS):
+            check = OmittedFieldCheck(method, decode_request(data).arguments, named)
+        case _:
+            return
+    for table in frame.layout.tables.values():
+        for old, new in _overwritten(frame, table):
+            version, plain = unpack(new)
+            check.check(table.name, table._row_shape(version), unpack(old)[1], plain)
 
 
 def _refusal(method: Method, table: Table[Any, Any], what: str) -> TypeError:

@@ -330,7 +330,7 @@ def test_the_openapi_document_has_what_is_reachable(http: HttpCaller) -> None:
 
 
 def test_a_watch_resumes_after_the_last_event(http: HttpCaller) -> None:
-    http.call("open", account={"owner": "Ann\n\ndata: x"})
+    http.call("open", account={"owner": "Ann\n\ndata: x", "cents": 0})
     with http.watch("accounts") as events:
         snapshot = next(events)
     assert (snapshot["data"]["reset"], snapshot["data"]["is_complete"]) == (True, True)

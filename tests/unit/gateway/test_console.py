@@ -7,13 +7,14 @@ import html
 import re
 from collections.abc import Mapping
 from contextlib import nullcontext
+from datetime import timedelta
 from typing import Any, NamedTuple
 
 import pytest
 
 import replog
 from replog.gateway import Caller, Gateway
-from replog.recipes import Job, Queue
+from replog.recipes import KV, Job, Queue
 from replog.testing import Sandbox
 
 from .console_service import MARKUP, Billing, fill
@@ -238,6 +239,28 @@ def test_a_table_with_an_underscore_is_hidden_whatever_its_stored_name() -> None
     assert [row[0] for row in site.get("").rows] == ["desks"]
     pages = ("table?name=pins", "row?table=pins&key=a", "table?name=vault.codes")
     assert [site.get(page).status for page in pages] == [404, 404, 404]
+
+
+def test_the_timers_of_a_hidden_part_show_neither_arguments_nor_errors() -> None:
+    class Office(replog.Service):
+        _logins = KV[str](name="logins")
+
+        @replog.command
+        def log_in(self, token: str) -> None:
+            self._logins.put(token, "ann", timedelta(hours=1))
+            self.after(timedelta(hours=1), self._logins.delete, token)
+            self.after(timedelta(0), self._audit, token)
+
+        @replog.command
+        def _audit(self, token: str) -> None:
+            raise KeyError(token)
+
+    site = Site()
+    site.sandbox = Sandbox(Office())
+    site.sandbox.call(Office.log_in, "secret")
+    site.sandbox.advance(timedelta(seconds=1))
+    page = site.get("timers")
+    assert (len(page.rows), "secret" in page.html) == (4, False)  # the failed one is also parked
 
 
 @pytest.mark.slow

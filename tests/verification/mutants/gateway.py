@@ -25,10 +25,13 @@ MUTANTS = (
         " and compatible_since(layout, method.name, version) <= encoded_in",
         "",
     ),
+    _mutant("a method with an underscore is reachable", QUERIES, "method if is_public or is_cli else None", "method"),
     _mutant(
-        "a method with an underscore is reachable", QUERIES, "method if method.is_public or is_cli else None", "method"
+        "a part's table with an underscore is reachable",
+        "service/tools/queries/hidden_members.py",
+        "if has_underscore(name) or name.startswith(parts))",
+        'if name[0] == "_" or name.startswith(parts))',
     ),
-    _mutant("a part's table with an underscore is reachable", QUERIES, '"._" not in f".{name}"', 'name[0] != "_"'),
     _mutant("a caller runs a method without its role", CALLS, " if role in caller.roles]", "]"),
     _mutant(
         "an outdated request of the gateway runs", "gateway/plain_command.py", "None, self._active))", "None, None))"

@@ -8,17 +8,21 @@ from __future__ import annotations
 
 import inspect
 import json
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import Any
 
 from replog.errors import Rejected
 from replog.service.calls.methods import Method, decode_request, with_version
+from replog.service.calls.optional_fields import list_named_fields
 from replog.service.calls.rejections import attributes_of
 from replog.service.class_members import Layout
 from replog.service.tools.json import json_form
 from replog.service.tools.json.cli_values import closest, render, request_from_texts
 from replog.service.values.constraints import needs_check
-from replog.service.values.value_codecs import pack
+from replog.service.values.value_codecs import pack, unpack
 
+from .hidden_members import is_hidden_method
 from .query_context import QueryContext
 
 
@@ -27,7 +31,8 @@ def list_methods(context: QueryContext, given: dict[str, Any]) -> bytes:
     version = context.frame.version
     methods = sorted(context.frame.layout.methods.items())
     forms = (next((one for one in method.forms() if one.since <= version), method) for _, method in methods)
-    return json.dumps([_listing(form) for form in forms if form.is_public]).encode()
+    public = (form for form in forms if form.is_public and not is_hidden_method(context.layout, form.name, version))
+    return json.dumps([_listing(form) for form in public]).encode()
 
 
 def decode_logged_calls(context: QueryContext, given: dict[str, Any]) -> bytes:
@@ -55,9 +60,22 @@ def encode_call(context: QueryContext, given: dict[str, Any]) -> bytes:
         method = find_method(context.layout, given["method"], version)
         call = request_from_texts(method, given["arguments"])
         # With its version, the call finds its form even if another version is activated before it runs.
-        return pack((method.is_command, with_version(call, version) if method.until else call))
+        caller = version if method.until else 0
+        if method.optional_fields:
+            named = list_named_fields(method.parameters, _parsed(given["arguments"].values()))
+            call = pack((*unpack(call), caller, 0, named))
+        elif caller:
+            call = with_version(call, caller)
+        return pack((method.is_command, call))
     except (LookupError, TypeError, ValueError) as error:
         return pack(str(error))
+
+
+def _parsed(texts: Iterable[str]) -> Iterator[Any]:
+    """Yield the values of those arguments that are JSON."""
+    for text in texts:
+        with suppress(ValueError, RecursionError):
+            yield json.loads(text, parse_int=str)
 
 
 def has_validator(context: QueryContext, given: dict[str, Any]) -> bytes:

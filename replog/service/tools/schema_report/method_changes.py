@@ -43,7 +43,7 @@ def report_methods(comparison: Comparison, broken: Mapping[str, str]) -> None:
 
 
 def report_http_callers(comparison: Comparison) -> None:
-    """Warn of the changed methods that an HTTP caller would reach with the new types, unless it names its version."""
+    """Warn of the changed methods that an HTTP caller can no longer call without naming its version."""
     old = comparison.old.methods or {}
     new = comparison.new.methods or {}
     active = comparison.active
@@ -57,7 +57,7 @@ def report_http_callers(comparison: Comparison) -> None:
     ]
     if changed and all(one.verdict != "missing" for one in comparison.changes):  # only code that can be deployed
         advice = (
-            f"After the activation, an unchanged request may be refused or misread. If you use the gateway, make its "
+            f"After the activation, a request without a version gets 400. If you use the gateway, make its "
             f"callers send the header `Replog-Version: {active}` first."
         )
         comparison.report("warning", "HTTP callers", f"get the new form of {', '.join(changed)}", advice)

@@ -91,7 +91,7 @@ def _members(value: object, _kind: object) -> dict[NodeId, str]:
 
 
 def _access(value: object, _kind: object) -> dict[str, frozenset[Role]]:
-    """Validate the ``[access]`` table. An empty table is rejected: it looks like "deny all" but means the defaults."""
+    """Validate the ``[access]`` table. An empty table is rejected, because it would admit no client."""
     if not isinstance(value, Mapping) or not value:
         raise TypeError(
             'the setting must be a table that grants at least one role, like "client/shop-*" = ["read", "write"]'

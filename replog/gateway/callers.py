@@ -8,6 +8,8 @@ from typing import Final
 import attrs
 from starlette.requests import Request
 
+from replog.net.local_accounts import account_refusal
+
 from .problems import Kind, Problem
 
 CALLER_ROLES: Final = ("read", "write")
@@ -57,6 +59,17 @@ async def identify(authenticate: Authenticate, request: Request) -> Caller:
     if not isinstance(caller, Caller):
         raise TypeError(f"authenticate must return a replog.gateway.Caller or None, not {type(caller).__name__}")
     return caller
+
+
+async def local_caller(request: Request) -> Caller:
+    """Authenticate a caller of a gateway without tokens, which listens on loopback, by its account."""
+    try:
+        refusal = await account_refusal(request.scope["server"], request.scope["client"])
+    except OSError as error:
+        raise Problem(Kind.UNAVAILABLE, f"cannot identify the caller's account: {error.strerror}") from error
+    if refusal:
+        raise Problem(Kind.FORBIDDEN, f"the gateway has no tokens, so {refusal}, or start the gateway with --tokens")
+    return Caller("anonymous")
 
 
 def caller_of(request: Request, role: str = "") -> Caller:

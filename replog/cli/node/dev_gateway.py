@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from .gateway import GATEWAY_PORT, local_caller
+from .gateway import GATEWAY_PORT
 
 if TYPE_CHECKING:
     import trio
@@ -58,6 +58,7 @@ class DevGateway:
         self, endpoints: Sequence[str], wants_usual_port: bool, task_status: trio.TaskStatus[None]
     ) -> None:
         from replog.gateway import Gateway, server
+        from replog.gateway.callers import local_caller
 
         app = Gateway(endpoints, authenticate=local_caller)
         try:  # any other fixed port could be one that another development cluster needs

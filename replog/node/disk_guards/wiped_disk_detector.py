@@ -8,7 +8,8 @@ situations:
 - A peer refuses a connection. Without TLS anybody can send a refusal, so a refusal is only a reason to ask.
 
 A sole founder knows no peer, so it starts a second log. It asks each member that dials it, and stops voting if that
-member's cluster has a leader. Its operator may have wanted a new cluster, so that verdict ends at a restart.
+member's cluster has a leader. Its operator may have wanted a new cluster, so that verdict ends at a restart. If other
+hosts can reach it, it gives such members as long to dial as any founder does, before its first vote.
 
 The same answers reveal a node that was formatted as a founder although it should have joined a running cluster.
 
@@ -102,6 +103,12 @@ class WipedDiskDetector:
         recreated.
         """
         return self._replica.local_state.abstain_reason.startswith(REFORMATTED)
+
+    def await_later_members(self, now_s: float) -> None:
+        """Withhold a new sole founder's vote for ``UNREACHABLE_WAIT_S``, by an inquiry that nobody answers."""
+        if self._is_sole_founder and self._is_new_founder:
+            self.inquiries[self._replica.node] = Inquiry((), now_s, blocks_vote=True)
+            self._update_vote()
 
     def on_refused(self, event: RefusedByPeer, now_s: float) -> None:
         """Start querying a peer that refused a connection, if that may mean this node's disk was reformatted."""

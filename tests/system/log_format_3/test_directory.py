@@ -17,7 +17,6 @@ from replog import ReplicaConfig
 from replog.apply.applier import Applier
 from replog.errors import ConfigError, Damaged, Lacking, Refused, StorageError
 from replog.node.transport.bind_checks import check_exposure
-from replog.storage.datadir.create import format_directory
 from replog.storage.datadir.first_release_migration import is_first_release
 from replog.storage.datadir.inspection import inspect, verify
 from replog.storage.datadir.layout import IDENTITY_FILE, ORIGIN_FILE, open_directory
@@ -182,7 +181,7 @@ def test_a_power_cut_after_any_storage_call_loses_nothing(node: Path, power_cut:
 
 
 @pytest.mark.slow
-def test_only_an_old_directory_may_listen_beyond_loopback_without_tls(node: Path) -> None:
+def test_an_old_directory_may_not_listen_beyond_loopback_without_tls(node: Path) -> None:
     """Nothing listens here: the addresses are only judged."""
     settings = node.with_name("n2.toml")
     members = ", ".join(f'n{number} = "127.0.0.1:710{number}"' for number in (1, 2, 3))
@@ -191,11 +190,8 @@ def test_only_an_old_directory_may_listen_beyond_loopback_without_tls(node: Path
     )
     for is_pending in (True, False):
         report = json.loads(run("config", "check", settings, "--json").stdout)
-        assert report["problems"] == []
-        assert any("listens on 0.0.0.0" in warning for warning in report["warnings"])
+        assert any("listens on 0.0.0.0" in problem for problem in report["problems"])
         assert any("Starting the node migrates it" in warning for warning in report["warnings"]) == is_pending
         start(node)
-    assert check_exposure("n2", ["0.0.0.0"], ReplicaConfig(data_dir=node, members={"n2": "127.0.0.1:1"}))
-    format_directory(new := node.with_name("new"), node="n1", members=["n1"], cluster="new")
     with pytest.raises(ConfigError):
-        check_exposure("n1", ["0.0.0.0"], ReplicaConfig(data_dir=new, members={"n1": "127.0.0.1:1"}))
+        check_exposure("n2", ["0.0.0.0"], ReplicaConfig(data_dir=node, members={"n2": "127.0.0.1:1"}))

@@ -146,14 +146,3 @@ async def test_a_waiting_founder_warns_of_its_overdue_certificate(tmp_path: Path
         async with running(attrs.evolve(configs(tmp_path)[0], tls=replog.TlsOptions.in_folder(own))):
             await eventually(lambda: any(line["event"] == "bootstrap_waiting" for line in lines))
     assert [line["holder"] for line in lines if line["event"] == "certificate_expires"] == ["node/web-0"]
-
-
-@pytest.mark.slow
-async def test_a_node_warns_of_an_access_entry_that_takes_no_role_away(tmp_path: Path) -> None:
-    (config,) = configs(tmp_path, ("only",))
-    access = {"anonymous": ["read", "write", "admin"], "client/shop-*": ["read"], "client/shop-2": []}
-    with capture_logs() as lines:
-        async with replog.open_replica(attrs.evolve(config, access=access), Ledger()):
-            pass
-    (reason,) = [line["reason"] for line in lines if line["event"] == "access_not_restricted"]
-    assert "client/shop-2" in reason

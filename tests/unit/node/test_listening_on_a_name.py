@@ -13,6 +13,7 @@ import pytest
 import trio
 
 import replog
+from replog.errors import Lacking
 from replog.net.listeners import open_listeners
 from tests.polling import eventually
 
@@ -47,8 +48,8 @@ def has_ipv6() -> bool:
 needs_ipv6 = pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
 
 
-async def bound_ips(port: int) -> list[str]:
-    listeners = await open_listeners(NAME, port, backlog=1)
+async def bound_ips(port: int, *, is_for_other_hosts: bool = False) -> list[str]:
+    listeners = await open_listeners(NAME, port, backlog=1, is_for_other_hosts=is_for_other_hosts)
     ips = [listener.socket.getsockname()[0] for listener in listeners]
     for listener in listeners:
         await listener.aclose()
@@ -84,6 +85,30 @@ async def test_a_missing_ipv4_address_or_only_address_is_an_error_and_leaves_the
     assert caught.value.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
     give_addresses(monkeypatch, "127.0.0.1")
     assert await bound_ips(unused_ports[0]) == ["127.0.0.1"]
+
+
+@needs_ipv6
+async def test_other_hosts_need_a_missing_ipv6_address_but_no_link_local_one(
+    monkeypatch: pytest.MonkeyPatch, unused_ports: list[int]
+) -> None:
+    give_addresses(monkeypatch, "127.0.0.1", MISSING_IPV6)
+    with pytest.raises(OSError, match=os.strerror(errno.EADDRNOTAVAIL)):
+        await bound_ips(unused_ports[0], is_for_other_hosts=True)
+    give_addresses(monkeypatch, "127.0.0.1", "fe80::1")
+    assert await bound_ips(unused_ports[0], is_for_other_hosts=True) == ["127.0.0.1"]
+
+
+@needs_ipv6
+async def test_a_node_with_remote_members_stops_until_its_ipv6_address_is_usable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unused_ports: list[int]
+) -> None:
+    """The node stops before it dials the other member."""
+    give_addresses(monkeypatch, "127.0.0.1", MISSING_IPV6)
+    members = {"n1": f"{NAME}:{unused_ports[0]}", "n2": "db2.test:7101"}
+    replog.format_directory(tmp_path / "n1", node="n1", members=members, cluster="late")
+    async with trio.open_nursery() as nursery:
+        with pytest.raises(Lacking):
+            await nursery.start(replog.run_replica, replog.ReplicaConfig(data_dir=tmp_path / "n1"), Ledger())
 
 
 @needs_ipv6

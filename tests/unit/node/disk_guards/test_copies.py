@@ -18,6 +18,7 @@ from replog.joining import join_directory, rejoin_directory
 from replog.joining.membership_changes import replacing, submit_change
 from replog.net.tls.credentials import TLS_OFF, TlsOptions
 from replog.node.disk_guards.copy_guard import occupant_at
+from replog.node.interface.authorization import USUAL_RULES
 from replog.storage.datadir.copy_mark import COPY_MARK_FILE
 from replog.storage.datadir.layout import write_origin
 from replog.wire.codec import Hello
@@ -53,7 +54,7 @@ class Hosts:
         return replog.connect(list(self.addresses.values()), tls=self.tls("ops"), options=options)
 
     def config(self, name, folder="", **settings):
-        access = {"client/ops": ["read", "write", "admin"]} if self.certificates else {}
+        access = {"client/ops": ["read", "write", "admin"]} if self.certificates else USUAL_RULES
         settings = {"members": dict(self.addresses), "access": access} | settings
         return replog.ReplicaConfig(data_dir=self.path / (folder or name), tls=self.tls(name), **settings)
 

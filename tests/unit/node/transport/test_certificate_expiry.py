@@ -59,9 +59,25 @@ def link(left: timedelta, host: str = "a") -> Link:
     return Mock(principal="client/web", peer_address=f"{host}:1", chain=chain(left))
 
 
+def links_of(credentials: Mock, *, peers: dict[int, Link], clients: tuple[Mock, ...] = ()) -> Mock:
+    return Mock(trust=Mock(credentials=credentials), peer_links=peers, limiter=Mock(clients=clients))
+
+
+@pytest.mark.parametrize(("own_left", "is_closed"), [(DAY, True), (2 * MINUTE, False), (-DAY, False)])
+async def test_an_expired_client_is_closed_unless_the_nodes_certificate_ends_too(
+    wall_clock: MockClock, own_left: timedelta, is_closed: bool
+) -> None:
+    expired, valid, plain = Mock(chain=chain(MINUTE)), Mock(chain=chain(DAY)), Mock(chain=None)
+    credentials = Mock(chain=chain(own_left), key_warning="", reload=lambda: "same")
+    links = links_of(credentials, peers={}, clients=(expired, valid, plain))
+    with trio.move_on_after(300):
+        await CertificateReloader(links, Mock(), Mock()).run()
+    assert [one.close.called for one in (expired, valid, plain)] == [is_closed, False, False]
+
+
 async def test_a_node_ranks_last_before_it_hands_over_and_recovers_after_a_renewal(wall_clock: MockClock) -> None:
     credentials = Mock(chain=chain(timedelta(seconds=130)), key_warning="", reload=lambda: "same")
-    links = Mock(trust=Mock(credentials=credentials), peer_links={2: link(DAY), 3: Mock(chain=None)})
+    links = links_of(credentials, peers={2: link(DAY), 3: Mock(chain=None)})
     told: list[tuple[float, CertificatesEnding]] = []
     async with trio.open_nursery() as nursery:
         nursery.start_soon(CertificateReloader(links, Mock(), lambda one: told.append((trio.current_time(), one))).run)
@@ -81,9 +97,7 @@ async def test_a_node_ranks_last_first_even_if_its_clock_steps_past_the_expiry(w
     credentials = Mock(chain=chain(DAY), key_warning="", reload=lambda: "same")
     log, told = Mock(), list[CertificatesEnding]()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(
-            CertificateReloader(Mock(trust=Mock(credentials=credentials), peer_links={}), log, told.append).run
-        )
+        nursery.start_soon(CertificateReloader(links_of(credentials, peers={}), log, told.append).run)
         await trio.sleep(1)
         wall_clock.jump(2 * 86_400)
         await trio.sleep(100)

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
+from unittest.mock import AsyncMock, Mock
 
+import pytest
 import structlog
 import trio
-from trio.testing import wait_all_tasks_blocked
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from replog.node.interface.address_book import Route
+from replog.node.transport import dialer
 from replog.node.transport.connection_failure_log import ConnectionFailureLog
 from replog.node.transport.dialer import PeerDialer
 from replog.paxos.ballot import NodeId
@@ -73,3 +76,35 @@ async def test_a_dial_task_exits_if_its_peer_is_removed_as_it_wakes_up() -> None
         dialling.on_link_ended()
         dialling.follow({})
     assert not served
+
+
+@pytest.mark.parametrize("failure", ["refuses connections", "never greets"])
+async def test_each_long_outage_of_a_peer_causes_one_warning(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, failure: str
+) -> None:
+    log = Mock()
+    link_log = ConnectionFailureLog(log, trio.current_time)
+    linked: set[NodeId] = set()
+
+    async def serve(peer: NodeId, _sock: socket.socket, _on_greeted: Callable[[], None]) -> None:
+        link_log.of_peer("greeting", peer, failure)
+
+    error = OSError(failure) if failure == "refuses connections" else None
+    monkeypatch.setattr(dialer, "connected_socket", AsyncMock(side_effect=error))
+    dialling = PeerDialer(
+        link_log, dial_timeout_s=1.0, redial_first_s=1.0, redial_max_s=1.0, is_linked=linked.__contains__, serve=serve
+    )
+    counts = []
+    async with trio.open_nursery() as nursery:
+        dialling.follow({N2: Route(("127.0.0.1:1",))})
+        dialling.run_in(nursery)
+        for outage_s in (14, 100, 14, 17):
+            await trio.sleep(outage_s)
+            counts.append(log.warning.call_count)
+            linked.add(N2)  # the peer has dialed this node
+            await trio.sleep(60)
+            linked.clear()
+            dialling.on_link_ended()
+        nursery.cancel_scope.cancel()
+    assert counts == [0, 1, 1, 2]
+    log.warning.assert_called_with("peer_unreachable", peer="n2", address="127.0.0.1:1", reason=failure)

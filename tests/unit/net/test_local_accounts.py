@@ -1,0 +1,176 @@
+"""Which accounts a node and a gateway serve on loopback. Other users are numeric ids in child processes."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import struct
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from unittest.mock import Mock
+
+import attrs
+import pytest
+
+from replog.gateway.callers import local_caller
+from replog.gateway.problems import Kind, Problem
+from replog.net import local_accounts
+from replog.net.dial import connected_socket, greet
+from replog.net.link import Link, LinkClosed
+from replog.net.local_accounts import account_refusal
+from replog.process.operating_system import account_of, group_name
+from replog.wire.codec import Welcome
+from tests.polling import eventually
+from tests.unit.node.in_process_cluster import running_cluster
+from tests.unit.node.test_listening_on_a_name import needs_ipv6
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the account")
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+
+STRANGER = 54321
+NOBODY = 65534
+CONNECT_AS = """
+import os, socket, sys
+os.setuid(int(sys.argv[1]))
+with socket.create_connection((sys.argv[2], int(sys.argv[3]))):
+    sys.stdin.read()
+"""
+
+
+@contextmanager
+def caller(user: int, host: str = "127.0.0.1", dialed: str = "") -> Iterator[tuple[tuple[str, int], tuple[str, int]]]:
+    """Accept a connection from a process of ``user``, and yield the addresses of both ends."""
+    with socket.create_server((host, 0), family=socket.AF_INET6 if ":" in host else socket.AF_INET) as listener:
+        own = listener.getsockname()[:2]
+        command = [sys.executable, "-ISc", CONNECT_AS, str(user), dialed or host, str(own[1])]
+        listener.settimeout(60)
+        with subprocess.Popen(command, stdin=subprocess.PIPE):
+            accepted, other = listener.accept()
+            with accepted:
+                yield own, other[:2]
+
+
+@needs_root
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("host", "dialed"),
+    [
+        ("127.0.0.1", ""),
+        ("127.0.1.1", ""),
+        pytest.param("::1", "", marks=needs_ipv6),
+        pytest.param("127.0.0.1", "::ffff:127.0.0.1", marks=needs_ipv6),
+    ],
+)
+@pytest.mark.parametrize("user", [0, STRANGER, NOBODY])
+async def test_another_account_is_refused_at_every_kind_of_address(user: int, host: str, dialed: str) -> None:
+    with caller(user, host, dialed) as ends:
+        assert bool(await account_refusal(*ends)) == (user != 0)
+
+
+@needs_root
+@pytest.mark.slow
+async def test_the_own_user_and_the_members_of_the_own_group_are_served(monkeypatch: pytest.MonkeyPatch) -> None:
+    name, groups = account_of(NOBODY)
+    monkeypatch.setattr(os, "geteuid", lambda: STRANGER)
+    for user in (0, STRANGER):
+        with caller(user) as ends:
+            assert not await account_refusal(*ends)
+    with caller(NOBODY) as ends:
+        monkeypatch.setattr(os, "getegid", lambda: STRANGER)
+        assert f"usermod -aG {group_name(STRANGER)} {name}" in await account_refusal(*ends)
+        monkeypatch.setattr(os, "getgrouplist", lambda _name, _group: [*groups, STRANGER])
+        assert not await account_refusal(*ends)
+
+
+@needs_root
+@pytest.mark.slow
+async def test_a_user_that_the_namespace_does_not_map_is_served(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Path, "read_text", lambda _path: "0 0 1\n997 997 1\n")
+    with caller(NOBODY) as ends:
+        assert not await account_refusal(*ends)
+
+
+@pytest.mark.parametrize("end", ["closes", "resets", "resets, and its port gets a listener"])
+async def test_a_caller_that_has_left_is_not_taken_for_root(end: str) -> None:
+    """What it has sent can still be read."""
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as successor:
+        own = listener.getsockname()
+        with socket.create_connection(own) as leaving:
+            other = leaving.getsockname()
+            assert not await account_refusal(own, other)
+            if end != "closes":
+                leaving.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        if "listener" in end:
+            successor.bind(other)
+            successor.listen()
+        with pytest.raises(OSError, match="has closed"):
+            await account_refusal(own, other)
+
+
+def test_a_sandbox_hides_the_accounts_but_a_lack_of_descriptors_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    can_name_accounts = local_accounts._can_name_accounts.__wrapped__
+    errors = [OSError(code, os.strerror(code)) for code in (errno.EAFNOSUPPORT, errno.EMFILE)]
+    monkeypatch.setattr(local_accounts, "_find_socket", Mock(side_effect=errors))
+    assert not can_name_accounts("127.0.0.1")
+    with pytest.raises(OSError, match=os.strerror(errno.EMFILE)):
+        can_name_accounts("127.0.0.1")
+
+
+@pytest.fixture
+def user_at(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Make the other end of every connection belong to another account."""
+    fake = Mock(return_value=STRANGER)
+    monkeypatch.setattr(local_accounts, "_user_at", fake)
+    return fake
+
+
+@pytest.mark.parametrize("insecure", [False, True])
+async def test_a_node_refuses_another_account_unless_it_is_insecure(
+    tmp_path: Path, user_at: Mock, insecure: bool
+) -> None:
+    async with running_cluster(tmp_path, count=1, starts=False) as cluster:
+        cluster[1].config = attrs.evolve(cluster[1].config, insecure=insecure)
+        await cluster[1].start()
+        link, welcome = await greeted(cluster[1].port)
+        link.close()
+        assert ("usermod" in welcome.refusal) != insecure
+        assert bool(welcome.cluster) == insecure
+
+
+@pytest.mark.slow
+async def test_a_node_does_not_take_another_accounts_listener_for_its_peer(tmp_path: Path, user_at: Mock) -> None:
+    async with running_cluster(tmp_path, count=2, starts=False) as cluster:
+        cluster[2].config = attrs.evolve(cluster[2].config, insecure=True)
+        await cluster[2].start()
+        await cluster[1].start()
+        transport = cluster[1].node.transport
+        await eventually(lambda: "usermod" in transport.problem_with(cluster[2].number))
+        assert not transport.peers_connected
+
+
+async def test_a_failed_check_ends_only_its_connection(tmp_path: Path, user_at: Mock) -> None:
+    user_at.side_effect = [OSError(errno.ENOTCONN, "reset"), 0]
+    async with running_cluster(tmp_path, count=1) as cluster:
+        with pytest.raises((LinkClosed, OSError)):
+            await greeted(cluster[1].port)
+        link, welcome = await greeted(cluster[1].port)
+        link.close()
+        assert not welcome.refusal
+
+
+async def test_a_gateway_without_tokens_refuses_another_account(user_at: Mock) -> None:
+    user_at.side_effect = [0, STRANGER, OSError(errno.ENOTCONN, "reset")]
+    request = Mock(scope={"server": ("127.0.0.1", 1), "client": ("127.0.0.1", 2)})
+    assert (await local_caller(request)).name == "anonymous"
+    for kind in (Kind.FORBIDDEN, Kind.UNAVAILABLE):
+        with pytest.raises(Problem) as caught:
+            await local_caller(request)
+        assert caught.value.kind is kind
+
+
+async def greeted(port: int) -> tuple[Link, Welcome]:
+    return await greet(await connected_socket("127.0.0.1", port), b"", "test", None)

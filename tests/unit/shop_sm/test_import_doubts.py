@@ -81,6 +81,7 @@ def on_sale(shop: Shop) -> str:
         (orders("customer,email", "Ann,a@x.org", "Ann,b@x.org"), "customer", ["b@x.org a@x.org", "Ann Ann"]),
         (orders("customer", "007", "7"), "customer", ["7 007"]),
         (orders("customer", "123456789012345000"), "customer", ["'123456789012345000"]),
+        (orders("customer", "").replace("\n1,", '\n"1,001",'), "order", ["1,001"]),
         (orders("customer", "03-Mar"), "customer", ["'03-Mar"]),
         (orders("x", "").replace("2023-03-02", "11/12/13"), "date", ["2013-12-11", "2013-11-12", "2011-12-13"]),
     ],
@@ -107,6 +108,7 @@ def test_each_way_out_of_a_doubtful_order_file_works(
         ("sku,Stock,Qty\nmug,10,7\n", COUNT, ["10", "7"]),
         ("sku,Stock,Counted\nmug,10,\n", COUNT, ["10"]),
         ("sku,Stock,Reserved\nmug,10,some\n", COUNT, ["10"]),
+        ("sku,name,price,Sale price,On hand,Reserved\nmug,Mug,10,8,7,2\n", ("--update",), ["7"]),
         (WOO + "1,variable,t,Tee,,8,\n2,variation,mug,S,5,parent,t\n3,variation,m,M,5,,t\n", ("--update",), ["9"]),
     ],
 )
@@ -215,7 +217,8 @@ def test_sales_and_a_count_agree_with_a_model_and_survive_an_export(
 
 
 def test_an_order_that_another_system_has_charged_keeps_its_total(shop: Shop, run_import: Import) -> None:
-    assert (run_import("order", shopify("paid,fulfilled,0,10,0,10,mug,Mug,1,10,")).code, sales(shop)) == (0, 1_000)
+    assert (run_import("order", shopify("paid,unfulfilled,0,10,0,10,mug,Mug,1,10,")).code, sales(shop)) == (0, 1_000)
+    assert (run_import("product", "sku,counted\nmug,5\n", *COUNT).code, on_sale(shop)) == (0, "cup 9, mug 4")
 
 
 @pytest.mark.parametrize(
@@ -276,6 +279,7 @@ def test_an_oversold_product_keeps_its_shortage_in_an_export(log: MemoryLog, sho
     for _ in range(2):
         log.shop = euro_shop()
         assert run_import("product", content, "--update").code == 0
+        assert re.search(r"missing\W+1", shop("product", "show", "mug").out)
         content = shop("product", "export").out
         assert run_import("product", content, "--json").fields["unchanged"] == 2
         run_import("order", orders("status", "paid"))

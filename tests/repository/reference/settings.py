@@ -39,6 +39,8 @@ def format_default(default: object) -> str:
             return "see text"
         case attrs.Factory():
             return format_default(default.factory())
+        case dict() if default:
+            return "see text"
         case bool():
             return str(default).lower()
         case int():

@@ -134,11 +134,15 @@ def test_a_client_sheds_half_of_a_double_load() -> None:
 
 def test_the_version_header_decides_what_a_price_means(load_module: LoadModule) -> None:
     prices = load_module("gateway-rules.md")
-    rows = re.findall(r"^\| (\d) \| (\d|None) \| ([\d,]+) \|$", text_of("gateway-rules.md"), re.MULTILINE)
-    assert rows
+    rows = re.findall(r"^\| (\d) \| (\d|None) \| (.+) \|$", text_of("gateway-rules.md"), re.MULTILINE)
+    assert len(rows) == 3
     for active, header, stored in rows:
         cluster = Cluster(prices.Prices())
         cluster.sandbox = Sandbox(prices.Prices(), version=int(active))
         version = 0 if header == "None" else int(header)
-        assert cluster.call("set", None, "ann", version, item="tea", price=250) is None
-        assert cluster.sandbox.rows(prices.Prices.cents) == {"tea": int(stored.replace(",", ""))}
+        problem = cluster.call("set", None, "ann", version, item="tea", price=250)
+        cents = cluster.sandbox.rows(prices.Prices.cents)
+        if stored.isdecimal():
+            assert (problem, cents) == (None, {"tea": int(stored)})
+        else:
+            assert (f"gets {problem.status}" in stored, cents) == (True, {})

@@ -29,7 +29,10 @@ ERROR_VALUE: Final = re.compile(
 def has_lost_digits(cell: str) -> bool:
     """Return whether a number such as ``1.23457E+17`` lacks digits before its point. ``1.2505E+03`` has them all."""
     found = ROUNDED_NUMBER.fullmatch(cell)
-    return found is not None and len(found[1] or "") < float(found[2])
+    if found is None:
+        return False
+    decimals, exponent = found.groups("")
+    return len(decimals) < float(exponent)
 
 
 def is_error_value(cell: str) -> bool:

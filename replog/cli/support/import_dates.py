@@ -46,7 +46,7 @@ class DateOrder:
         return {at: found for at in self._columns if (found := _YEAR_LAST.match(by_column.get(at) or ""))}
 
     def _learn_order(self, line: int, date: re.Match[str]) -> None:
-        first, second = int(date[2]), int(date[4])
+        first, second = _numbers(date)
         if self._is_day_first is None and min(first, second) <= 12 < max(first, second):
             self._is_day_first = first > 12
             self._evidence = f"{_text_of(date)} on line {line}"
@@ -55,7 +55,7 @@ class DateOrder:
         assert not isinstance(cells, str)
         advice = "write the dates as YYYY-MM-DD"
         for at, date in dates.items():
-            day, month = int(date[2]), int(date[4])
+            day, month = _numbers(date)
             if self._is_day_first is False:
                 day, month = month, day
             if day <= 12 < month:
@@ -66,6 +66,11 @@ class DateOrder:
             else:
                 cells[at] = f"{date[1]}{date[5]}-{month:02}-{day:02}{date.string[date.end() :]}"
         return line, cells
+
+
+def _numbers(date: re.Match[str]) -> tuple[int, int]:
+    """Return the two numbers before the year."""
+    return int(date[2]), int(date[4])
 
 
 def _text_of(date: re.Match[str]) -> str:

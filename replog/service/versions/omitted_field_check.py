@@ -42,9 +42,10 @@ class OmittedFieldCheck:
         """Return the name of an omitted field that ``old`` stores and ``new`` does not, or ""."""
         if isinstance(shape, Nullable):
             shape = shape.parts[0]
-        if isinstance(shape, Union) and type(old) is type(new) is list and old[0] == new[0]:
-            shape = next(part for part in shape.parts if part.name == new[0])
-            old, new = old[1], new[1]
+        match shape, old, new:
+            case Union(), [old_member, old_value], [member, value] if member == old_member:
+                shape = next(part for part in shape.parts if part.name == member)
+                old, new = old_value, value
         if not (isinstance(shape, Record) and type(old) is type(new) is dict):
             return ""
         cls = shape.classes[0]
@@ -69,8 +70,8 @@ class OmittedFieldCheck:
         """
         if (sent := self._sent.get(cls)) is None:
             return False
-        kept = {name: pack(new[name]) for name in sent if name in new and new[name] == old.get(name)}
-        return all(value in sent[name] for name, value in kept.items())
+        kept = (name for name in sent.keys() & old.keys() & new.keys() if new[name] == old[name])
+        return all(pack(new[name]) in sent[name] for name in kept)
 
 
 def _sent_values(record: Record, maps: list[dict[str, Any]]) -> Mapping[str, set[bytes]] | None:

@@ -29,7 +29,7 @@ _TO_ASCII: Final = {0x2212: "-", **{0xFF00 + code - 0x20: chr(code) for code in 
 """The typographic minus sign, and the full-width characters of East Asian keyboards."""
 _NEGATIVE: Final = re.compile(r"\(([0-9][^()]*)\)|([0-9][^-]*)-")
 _GROUPED: Final = re.compile(
-    r"[+-]?[1-9][0-9]{0,2}(?P<gap>[.,'\u2019 \xa0\u202f])[0-9]{3}(?P<more>(?P=gap)[0-9]{3})*(?P<fraction>[.,][0-9]+)?"
+    r"[+-]?[1-9][0-9]{0,2}(?P<gap>[.,'\u2019 \xa0\u202f])[0-9]{3}(?P<more>(?P=gap)[0-9]{3})*((?P<mark>[.,])[0-9]+)?"
 )
 
 
@@ -67,8 +67,10 @@ def _with_iso_day(text: str) -> str:
 def _with_24_hours(text: str) -> str:
     if not (found := _TWELVE_HOURS.search(text)):
         return text
-    hour = int(found[1]) % 12 + {"A": 0, "P": 12}[found[3].upper()]
-    return f"{text[: found.start()]}{hour}{found[2]}"
+    hour, rest, half = found.groups()
+    hours_before = {"A": 0, "P": 12}[half.upper()]
+    day = text[: found.start()]
+    return f"{day}{hours_before + int(hour) % 12}{rest}"
 
 
 def plain_number(text: str, decimal_mark: str) -> str:
@@ -78,10 +80,11 @@ def plain_number(text: str, decimal_mark: str) -> str:
     """
     text = text.strip().translate(_TO_ASCII)
     if negative := _NEGATIVE.fullmatch(text):
-        text = f"-{negative[negative.lastindex or 0]}"
+        text = "-" + "".join(negative.groups(""))
     grouped = _GROUPED.fullmatch(text)
-    if not grouped or grouped["gap"] == decimal_mark:
+    if not grouped:
         return text
-    may_be_mark = grouped["gap"] in ".," and not (grouped["more"] or grouped["fraction"])
-    is_uneven = (grouped["fraction"] or decimal_mark)[0] != decimal_mark
-    return text if may_be_mark or is_uneven else text.replace(grouped["gap"], "")
+    gap, more, mark = grouped.group("gap", "more", "mark")
+    may_be_mark = gap in ".," and not (more or mark)
+    has_other_mark = gap == decimal_mark or mark not in (None, decimal_mark)
+    return text if may_be_mark or has_other_mark else text.replace(gap, "")

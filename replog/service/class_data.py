@@ -70,7 +70,8 @@ def _read_only(value: Any, name: str, copies: dict[int, Any]) -> Any:
         return tuple(_read_only(item, name, copies) for item in value)
     if cls not in _READ_ONLY or id(value) in copies:
         return copies.get(id(value), value)
-    copy = copies[id(value)] = _READ_ONLY[cls](*value.__reduce__()[1] if cls in (defaultdict, deque) else ())
+    arguments = value.__reduce__()[1] if cls in (defaultdict, deque) else ()  # the default factory, or ``maxlen``
+    copy = copies[id(value)] = _READ_ONLY[cls](*arguments)
     if isinstance(value, dict):
         for key, item in value.items():
             copy[key] = _read_only(item, name, copies)
@@ -99,9 +100,10 @@ class ClassData:
             self._copy = None
         if frame is None or frame.state.is_local or frame.state.versions.cluster < READ_ONLY_CLASS_DATA:
             return self._replog_value
-        if self._copy is None:
-            self._copy = _read_only(self._replog_value, self._name, {})
-        return self._copy
+        copy = self._copy  # another thread may reset it
+        if copy is None:
+            copy = self._copy = _read_only(self._replog_value, self._name, {})
+        return copy
 
 
 def protect_class_data(cls: type) -> None:

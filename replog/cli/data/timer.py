@@ -91,11 +91,13 @@ async def _fetch(
         summary = await reader.summary()
         failed = await reader.failed_timers()
         page = await reader.first_timers(method, after, limit)
-        none = TimerPage([], None)
+        parked = pending = TimerPage([], None)
         if after is None:
-            parked, pending = await reader.first_timers(method, PARKED_CURSOR, limit), page
-        else:  # a cursor continues only its own list
-            parked, pending = (page, none) if after >= PARKED_CURSOR else (none, page)
+            parked = await reader.first_timers(method, PARKED_CURSOR, limit)
+        if (after or "") < PARKED_CURSOR:  # a cursor continues only its own list
+            pending = page
+        else:
+            parked = page
         recent = [timer for timer in failed.recent if method in ("", timer.method)]
         if method and not (pending.timers or parked.timers or recent):
             await reader.check_method(method)

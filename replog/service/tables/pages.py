@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from replog.apply.deploys.versions import CURSORS_IN_RANGE
 from replog.errors import Rejected
-from replog.service.context import ITEMS_PER_CHECKPOINT, current_frame, running
+from replog.service.context import ITEMS_PER_CHECKPOINT, follows_rule, running
 from replog.service.values.record_codecs import Field, Record
 from replog.service.values.value_codecs import Shape
 
@@ -44,6 +44,11 @@ _FIRST: Final = itemgetter(0)
 _SECOND: Final = itemgetter(1)
 _STORED: Final = "_stored"
 """The attribute that a page has in place of ``rows``, until they are read."""
+
+
+def with_prefix(base: bytes, prefix: bytes, start: bytes | None, stop: bytes | None) -> KeyRange:
+    """Return a range with ``base`` before each of its keys."""
+    return base + prefix, start and base + start, stop and base + stop
 
 
 @dataclass(frozen=True)
@@ -176,12 +181,7 @@ class PageRequest:
             load: Returns the table's rows for some keys and values of the range. A missing row has an empty value.
             copy: What precedes the keys of the range in the state.
         """
-        prefix, start, stop = self.key_range
-        prefix = copy + prefix
-        if start:
-            start = copy + start
-        if stop:
-            stop = copy + stop
+        prefix, start, stop = with_prefix(copy, *self.key_range) if copy else self.key_range
         wanted = self._limit + 1  # one more row shows whether a page follows
         count = 0
         found: list[_Found] = []
@@ -220,10 +220,8 @@ def _check_range(last: bytes, key_range: KeyRange, is_reverse: bool) -> None:
     """
     prefix, _, stop = key_range
     is_beyond = not is_reverse and stop is not None and last >= stop
-    if is_beyond or not last.startswith(prefix):
-        state = current_frame("a table").state
-        if state.is_local or state.versions.cluster >= CURSORS_IN_RANGE:
-            raise Rejected("the cursor is from a page with another filter; after changing a filter, pass None")
+    if (is_beyond or not last.startswith(prefix)) and follows_rule(CURSORS_IN_RANGE):
+        raise Rejected("the cursor is from a page with another filter; after changing a filter, pass None")
 
 
 def _cursor(source: bytes, position: bytes) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from itertools import islice
@@ -15,6 +15,7 @@ from replog.errors import ConfigError
 from replog.service.calls.rejections import shape_of
 from replog.service.context import Frame
 from replog.service.tables.index import Index
+from replog.service.tables.pages import with_prefix
 from replog.service.tables.table import Table
 from replog.service.tools.json import json_form
 from replog.service.values import keys
@@ -79,21 +80,23 @@ def select_keys(
         return KeyRange(base, None, None), False
     shape = table._codec.key if index is None else _indexed_shape(frame, table, index)
 
-    def encoded(text: str | None, subject: str) -> bytes | None:
+    def encoded(
+        text: str | None, subject: str, parse: Callable[..., Any], encode: Callable[..., bytes]
+    ) -> bytes | None:
         if text is None:
             return None
-        parse, encode = (json_form.from_text, keys.encode) if subject == "value" else (_leading, source._encode_bound)
         value = parse(shape, text, subject)
         try:
             return encode(value)
         except (TypeError, ValueError) as error:
             raise ConfigError(f"{subject} is invalid: {error}") from None
 
-    value = encoded(wanted.value, "value") or b""
+    value = encoded(wanted.value, "value", json_form.from_text, keys.encode) or b""
     shared = b"" if wanted.prefix is None else _prefix(shape, wanted.prefix)
-    start, stop = encoded(wanted.start, "start"), encoded(wanted.stop, "stop")
+    start = encoded(wanted.start, "start", _leading, source._encode_bound)
+    stop = encoded(wanted.stop, "stop", _leading, source._encode_bound)
     if index is None:
-        return KeyRange(base + shared + value, start and base + start, stop and base + stop), False
+        return KeyRange(*with_prefix(base, shared + value, start, stop)), False
     entries, is_whole = index._entry_range(shared, value, start, stop)
     return KeyRange(*entries), is_whole
 

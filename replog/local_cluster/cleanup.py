@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from types import TracebackType
 
-from replog.storage.datadir.scratch import PREFIX, delete_abandoned
+from replog.storage.datadir.scratch import SCRATCH_PREFIX, delete_abandoned
 
 
 class CleanupStack(AsyncExitStack):
@@ -33,7 +33,7 @@ class CleanupStack(AsyncExitStack):
         """
         place = _disk_folder()
         delete_abandoned(Path(place))
-        folder = tempfile.mkdtemp(prefix=PREFIX, dir=place)
+        folder = tempfile.mkdtemp(prefix=SCRATCH_PREFIX, dir=place)
         self.callback(weakref.finalize(self, _delete, folder, self._process))
         return folder
 

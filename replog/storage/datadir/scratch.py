@@ -20,7 +20,7 @@ from typing import Final
 from .layout import holder_of
 from .lock import DirectoryLock
 
-PREFIX: Final = "replog-temporary-"
+SCRATCH_PREFIX: Final = "replog-temporary-"
 _YOUNG_S: Final = 60.0
 """An unlocked temporary directory younger than this may belong to a process that has not locked it yet."""
 _DELETED_MAX: Final = 10
@@ -31,7 +31,7 @@ _DELETED_MAX: Final = 10
 def scratch_folder() -> Iterator[Path]:
     """Yield an empty, private directory under TMPDIR, and delete it afterwards. Raises ``OSError``."""
     delete_abandoned(Path(tempfile.gettempdir()))
-    with tempfile.TemporaryDirectory(prefix=PREFIX) as name:
+    with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX) as name:
         lock = DirectoryLock(Path(name), is_required=False)
         try:
             folder = Path(name, "files")
@@ -43,7 +43,7 @@ def scratch_folder() -> Iterator[Path]:
 
 def delete_abandoned(place: Path) -> None:
     """Delete the temporary directories that killed processes of this user have left in ``place``."""
-    abandoned = filter(_is_abandoned, place.glob(f"{PREFIX}*"))
+    abandoned = filter(_is_abandoned, place.glob(f"{SCRATCH_PREFIX}*"))
     for folder in islice(abandoned, _DELETED_MAX):
         shutil.rmtree(folder, ignore_errors=True)
 

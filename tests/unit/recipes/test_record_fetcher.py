@@ -273,7 +273,7 @@ async def test_readers_agree_with_a_list_through_faults(tmp_path, monkeypatch, s
 
 @pytest.mark.parametrize("sent", [[None], [None, None, None], [1, 3, None], [3, None], [1, 2, 3, None]])
 async def test_a_batch_that_lacks_or_repeats_rows_gives_the_right_records(sent):
-    """None stands for the row with the last position, which is all that a node of release 0.5 sends."""
+    """None stands for the row with the last position."""
     sandbox, requests = FastSandbox(Journal()), NOTES._requests()
     sandbox.call(NOTES.append, Note("a"))
 

@@ -39,8 +39,9 @@ def from_json(hint: Any, data: Any) -> Any:
     arguments = json_form.encode_arguments(method, {"value": data})
     for name in ("value", "value:"):
         texts = {name: data if name == "value" and type(data) is str else json.dumps(data)}
-        encoded = unpack(sandbox.query(pack(("?encode", {"method": "echo", "arguments": texts}))))
-        assert encoded == [True, pack(("echo", arguments))]
+        is_command, request = unpack(sandbox.query(pack(("?encode", {"method": "echo", "arguments": texts}))))
+        call = unpack(request)[:2]  # the list of the optional fields that the caller has named may follow
+        assert (is_command, pack(call)) == (True, pack(("echo", arguments)))
     return method.decode_reply(sandbox.submit(pack(("echo", arguments))).reply)
 
 

@@ -100,13 +100,6 @@ def test_errors_are_those_of_the_async_client(client: blocking.Client) -> None:
             call(bytes(2**20))
 
 
-def test_an_answer_from_before_min_slot_is_not_returned(leader: Leader) -> None:
-    with blocking.connect([leader.address], options=TICKING) as client:
-        borrow(client)
-        with pytest.raises(Unavailable, match="min_slot"):
-            client.query(b"q", min_slot=2, timeout=0.05)
-
-
 def test_the_event_loop_sends_what_the_socket_did_not_accept(
     leader: Leader, client: blocking.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

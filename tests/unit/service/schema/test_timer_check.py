@@ -168,11 +168,13 @@ def test_a_change_that_no_timer_notices_is_accepted(old: str, timers: str, new: 
 
 @pytest.mark.parametrize(("old", "timers", "new"), FOUND_BY_THE_STRICT_CHECK)
 def test_below_cluster_version_12_an_activation_gives_the_result_of_release_0_3(
-    old: str, timers: str, new: str, monkeypatch: pytest.MonkeyPatch
+    old: str, timers: str, new: str
 ) -> None:
-    monkeypatch.setattr("replog.testing.NEWEST_CLUSTER_VERSION", 11)
-    sandbox = started(before := service(old, timers))
-    sandbox.upgrade(service(new, version=2, previous=before)())
+    before = service(old, timers)
+    sandbox = unfinalized(before(), 11)
+    sandbox.call(before.start)
+    sandbox.restart(service(new, version=2, previous=before)())
+    sandbox._apply(ActivateMachine(2, 1))  # a stored slot, which no trial precedes
     assert sandbox._applier.versions.machine == 2
 
 

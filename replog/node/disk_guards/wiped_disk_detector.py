@@ -107,7 +107,7 @@ class WipedDiskDetector:
     def await_later_members(self, now_s: float) -> None:
         """Withhold a new sole founder's vote for ``UNREACHABLE_WAIT_S``, by an inquiry that nobody answers."""
         if self._is_sole_founder and self._is_new_founder:
-            self.inquiries[self._replica.node] = Inquiry((), now_s, blocks_vote=True)
+            self.inquiries[self._replica.node] = Inquiry(addresses=(), blocks_vote=True, since_s=now_s)
             self._update_vote()
 
     def on_refused(self, event: RefusedByPeer, now_s: float) -> None:

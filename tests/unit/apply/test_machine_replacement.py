@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 from datetime import timedelta
+from types import ModuleType
 
 import msgspec
 import pytest
-from structlog.testing import capture_logs
 
 import replog
 from replog.apply.applier import Applier
@@ -133,21 +134,86 @@ def test_a_service_refuses_the_description_of_a_plain_state_machine() -> None:
         Applier(Offers(), state_of(Describing, has_timer=False), code="new")
 
 
-class Unrelated(Plain):
+class Base(replog.StateMachine):
+    apply = Plain.apply
+    query = Plain.query
+
+
+class Logged(replog.StateMachine):
+    def __init__(self) -> None:
+        self.inner = Plain()
+        self.inner.outer = self
+
     def apply(self, state, command):
-        pytest.fail("a timer has run before its time")
+        return self.inner.apply(state, command)
+
+    query = Plain.query
 
 
-@pytest.mark.parametrize("has_timer", [False, True])
-@pytest.mark.parametrize("new", [Plain, RenamedPlain, Unrelated, Shop])
-def test_another_plain_class_starts_and_warns_of_pending_timers(new: type, has_timer: bool) -> None:
-    with capture_logs() as logs:
-        Applier(new(), state_of(Plain, has_timer=has_timer), code="new")
-    assert [one["event"] for one in logs] == ["machine_replaced"] * (has_timer and new is not Plain)
+class PlainV2(Plain, version=2, min_version=1):
+    pass
+
+
+@pytest.fixture
+def define(monkeypatch):
+    """Return a function that defines a subclass of ``Base`` in a module of its own."""
+
+    def define(path: str, *aliases: str) -> type:
+        module_name, name = path.split(":")
+        module = ModuleType(module_name)
+        cls = type(name, (Base,), {"__module__": module_name})
+        vars(module).update(dict.fromkeys((name, *aliases), cls))
+        monkeypatch.setitem(sys.modules, module_name, module)
+        return cls
+
+    return define
+
+
+def start(machine: type, store: MemoryStateStore) -> None:
+    Applier(machine(), store, code="new")
+
+
+@pytest.mark.parametrize("is_from_release_0_12", [False, True])
+@pytest.mark.parametrize("other", ["app:Counter", "other:Counter"])
+def test_another_plain_class_is_refused_each_time_although_it_shares_a_base(define, other, is_from_release_0_12):
+    store = state_of(right := define("app:Reminders", "Machine"))
+    if is_from_release_0_12:
+        store.put_record(b"machine names", None)
+    for wrong in [define(other, "Machine"), Base, Shop] * 2:
+        with pytest.raises(SchemaChanged, match=f"`Reminders = {wrong.__name__}`"):
+            start(wrong, store)
+    assert rows_after_timers(right, store) == [(b"expired", b"x")]
+
+
+def test_another_plain_class_starts_if_no_timer_is_pending() -> None:
+    start(Shop, state_of(Plain, has_timer=False))
+
+
+def test_a_class_may_be_moved_renamed_with_an_alias_and_rolled_back(define) -> None:
+    store = state_of(define("script:Reminders"))
+    start(define("app:Reminders"), store)
+    start(define("app:Notes", "Reminders"), store)
+    start(define("app:Notes"), store)
+    moved = define("notes:Memos")
+    sys.modules["app"].Notes = moved
+    start(moved, store)
+    assert rows_after_timers(define("app:Reminders"), store) == [(b"expired", b"x")]
+
+
+@pytest.mark.parametrize(
+    "classes",
+    [(Plain, RenamedPlain, Plain), (Plain, PlainV2, Plain), (Plain, Logged, Plain), (Logged, Plain, Logged)],
+)
+def test_a_subclass_or_a_wrapper_may_come_and_go(classes: tuple[type, ...]) -> None:
+    store = state_of(classes[0])
+    start(classes[1], store)
+    assert rows_after_timers(classes[2], store) == [(b"expired", b"x")]
+
+
+def test_a_node_that_began_with_a_later_version_may_go_back_to_its_base() -> None:
+    assert rows_after_timers(Plain, state_of(PlainV2)) == [(b"expired", b"x")]
 
 
 def test_the_checksum_that_an_earlier_release_stored_with_the_name_is_ignored() -> None:
     (store := state_of(Plain)).put_record(b"last machine", msgspec.msgpack.encode([False, f"{__name__}:Plain", 7]))
-    with capture_logs() as logs:
-        Applier(Plain(), store, code="new")
-    assert logs == []
+    assert rows_after_timers(Plain, store) == [(b"expired", b"x")]

@@ -1,0 +1,54 @@
+"""Each later term has a larger fence, also across two restores of one backup."""
+
+import pytest
+
+from replog.apply import metadata
+from replog.apply.deploys.versions import RESTORED_FENCES
+from replog.apply.metadata import begin_new_timeline
+from replog.node.driver.fences import fence_of
+from tests.unit.node.drivers import Drivers
+from tests.unit.node.machines import Ledger
+
+GAP_SLOTS = 100
+
+
+@pytest.fixture(autouse=True)
+def small_gap(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shrink the gap that a restore leaves, because the log in memory drops its slots one by one."""
+    monkeypatch.setattr(metadata, "GAP_SLOTS", GAP_SLOTS)
+
+
+def next_fence(cluster: Drivers) -> int:
+    """Start the stopped node, wait for its term without a client's command, and stop it again."""
+    driver = cluster.start(1, Ledger(), "").driver
+    cluster.until(lambda: fence_of(driver.replica.fence, driver.applier))
+    fence = fence_of(driver.replica.fence, driver.applier)
+    cluster.stop(1)
+    return fence
+
+
+def fences_after_restore(version: int, after_s: float) -> list[int]:
+    """Return the fences of a new cluster's term, and of two terms after a restore of its state."""
+    cluster = Drivers(1, founding_version=version)
+    node = cluster.leader()
+    original = fence_of(node.driver.replica.fence, node.driver.applier)
+    assert node.driver.applier.begin_flush()
+    node.driver.applier.flush()
+    node.driver.applier.end_flush()
+    cluster.stop(1)
+    position = begin_new_timeline(node.store, bytes(16)).applied_through
+    node.log.install_floor(position, cluster.membership)
+    cluster.clock.now_s += after_s
+    return [original, next_fence(cluster), next_fence(cluster)]
+
+
+@pytest.mark.parametrize("later_s", [60.0, 100 * 365 * 86_400.0])
+def test_a_later_restore_of_the_same_state_has_larger_fences(later_s: float) -> None:
+    fences = fences_after_restore(RESTORED_FENCES, 1.0) + fences_after_restore(RESTORED_FENCES, later_s)[1:]
+    assert fences == sorted(set(fences))
+    assert fences[-1] < 2**53
+
+
+def test_fences_stay_slots_while_a_member_may_run_release_0_12() -> None:
+    original, first, second = fences_after_restore(RESTORED_FENCES - 1, 1.0)
+    assert original < GAP_SLOTS < first < second < 2 * GAP_SLOTS

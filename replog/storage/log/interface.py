@@ -151,5 +151,8 @@ class LogStore(DurableLog, Protocol):
     def abstain(self, reason: str) -> None:
         """Durably record that this node must not vote, and why (P9). Raises ``StorageError``."""
 
+    def check_journal(self) -> None:
+        """Stop using a journal whose file is gone, and set ``lack``. ``write`` does this too."""
+
     def finish(self) -> None:
         """Write a final journal checkpoint for a clean shutdown. No write may follow. Raises ``StorageError``."""

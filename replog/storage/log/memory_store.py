@@ -175,6 +175,9 @@ class MemoryLogStore:
     def checkpoint(self) -> None:
         """Do nothing, because this store has no journal to checkpoint."""
 
+    def check_journal(self) -> None:
+        """Do nothing, because this store has no journal."""
+
     def finish(self) -> None:
         """Do nothing, because this store has no journal to checkpoint at shutdown."""
 

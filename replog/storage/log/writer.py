@@ -220,7 +220,11 @@ class LogWriter:
         Returns True if the thread must stop.
         """
         group_commit = self._group_commit
-        work = group_commit.begin(job) if job is not None else None
+        if job is None:
+            self._store.check_journal()
+            work = None
+        else:
+            work = group_commit.begin(job)
         if isinstance(work, Group | InstallFloor | Abstention):
             if not self._write(work):
                 return True

@@ -23,7 +23,7 @@ from replog.storage.lmdb.long_readers import DETACHED_BYTES, LongReader
 from replog.storage.log.interface import LogStore
 from replog.storage.log.writer import LogWriter, WriterStatistics
 
-from .threads import in_thread
+from .threads import WorkerThread, worker_thread
 
 SCRUB_SLOTS = 64
 """The most slots verified per scrub step. The store also limits a step's bytes, so it holds the GIL only briefly."""
@@ -105,10 +105,11 @@ class LogWorker:
 
     async def run(self) -> None:
         """Serve peer reads, scrub the log and check free space until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._read_forever)
-            nursery.start_soon(self._scrub_forever)
-            nursery.start_soon(self._watch_space_forever)
+        with worker_thread() as thread:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._read_forever, thread)
+                nursery.start_soon(self._scrub_forever, thread)
+                nursery.start_soon(self._watch_space_forever)
 
     def _on_loop(self, act: Callable[[Event], None], event: Event) -> None:
         assert self._token is not None, "start() must be called first"
@@ -186,8 +187,12 @@ class LogWorker:
         self._writer.request_abstention(reason)
 
     async def _watch_space_forever(self) -> None:
-        """Report when the log becomes nearly full or has space again, so that commands are rejected in time."""
+        """Report when the log becomes nearly full or has space again, so that commands are rejected in time.
+
+        Also log long readers, and the loss of the journal.
+        """
         reported = LogFull(False)
+        lack = self._store.lack
         while True:
             await trio.sleep(self._options.storage_check_interval_s)
             is_full = self.is_full
@@ -195,6 +200,9 @@ class LogWorker:
             if event != reported:
                 self._put(reported := event)
             self._watch_readers()
+            if self._store.lack != lack:
+                lack = self._store.lack
+                self._log.warning("journal_lost", reason=lack)
             if is_full or self._is_state_full():
                 self.compact(BEFORE_LOG)  # drops the retained tail without advancing the compaction limit
 
@@ -225,15 +233,14 @@ class LogWorker:
         self._slot_reads.append(request)
         self._has_slot_reads.set()
 
-    async def _read_forever(self) -> None:
+    async def _read_forever(self, thread: WorkerThread) -> None:
         """Serve catch-up reads in a thread, so that a page fault does not block the event loop."""
-        limiter = trio.CapacityLimiter(1)
         while True:
             await self._has_slot_reads.wait()
             self._has_slot_reads = trio.Event()
             while self._slot_reads:
                 request = self._slot_reads.popleft()
-                slots = await in_thread(self._read, request, limiter=limiter)
+                slots = await thread.run(self._read, request)
                 self._put(SlotsRead(request.target, slots))
 
     def _read(self, request: ReadSlots) -> list[AcceptedSlot]:
@@ -246,9 +253,8 @@ class LogWorker:
             self._soon(SlotDamaged(request.from_slot))
             return []
 
-    async def _scrub_forever(self) -> None:
+    async def _scrub_forever(self, thread: WorkerThread) -> None:
         """Verify the chosen log in small steps, so that corruption is found while peers still have the slots."""
-        limiter = trio.CapacityLimiter(1)
         next_slot = Slot(1)
 
         def scrub(first: Slot) -> tuple[Slot, list[Slot]]:
@@ -256,7 +262,7 @@ class LogWorker:
 
         while True:
             await trio.sleep(self._options.scrub_interval_s)
-            next_slot, damaged = await in_thread(scrub, next_slot, limiter=limiter)
+            next_slot, damaged = await thread.run(scrub, next_slot)
             for slot in damaged:
                 self._log.warning("slot_damaged", slot=slot, reason="found by the scrub")
                 self._put(SlotDamaged(slot))

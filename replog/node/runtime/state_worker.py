@@ -10,7 +10,7 @@ from replog.node.interface.events import Event, StateJobDone
 from replog.node.interface.state_store_jobs import Job
 from replog.storage.state.interface import StateStore
 
-from .threads import in_thread
+from .threads import WorkerThread, worker_thread
 
 
 class StateWorker:
@@ -30,14 +30,17 @@ class StateWorker:
 
     async def run(self) -> None:
         """Run jobs until cancelled. A job that is in flight at cancellation runs to completion."""
-        limiter = trio.CapacityLimiter(1)
+        with worker_thread() as thread:
+            await self._run_jobs(thread)
+
+    async def _run_jobs(self, thread: WorkerThread) -> None:
         while True:
             await self._has_job.wait()
             self._has_job = trio.Event()
             job = self._job
             assert job is not None
             try:
-                result = await in_thread(job.perform, self._store, limiter=limiter)
+                result = await thread.run(job.perform, self._store)
                 done = StateJobDone(job, result, None)
             except Exception as error:
                 done = StateJobDone(job, None, error)

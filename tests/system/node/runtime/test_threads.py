@@ -16,12 +16,13 @@ PROGRAM = """
 import os, threading
 import trio
 import trio.testing
-from replog.node.runtime.threads import in_thread
+from replog.node.runtime.threads import worker_thread
 
 may_end = threading.Event()
 
 async def work():
-    await in_thread(may_end.wait, limiter=trio.CapacityLimiter(1))
+    with worker_thread() as worker:
+        await worker.run(may_end.wait)
     print("waited for", os.getpid(), flush=True)
 
 async def main():

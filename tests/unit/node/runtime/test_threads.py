@@ -8,17 +8,20 @@ import pytest
 import trio
 import trio.testing
 
+from replog.apply.execution.fixed_stack import start_thread
 from replog.node.runtime import threads
-from replog.node.runtime.threads import in_thread
+from replog.node.runtime.threads import worker_thread
+from replog.process import resource_limits
 
 
-async def test_in_thread_returns_the_result_or_raises_the_exception() -> None:
-    """``in_thread`` runs the function on another thread, and returns its result or raises its exception."""
-    limiter = trio.CapacityLimiter(1)
-    assert await in_thread(threading.get_ident, limiter=limiter) != threading.get_ident()
-    with pytest.raises(ZeroDivisionError):
-        await in_thread(lambda: 1 // 0, limiter=limiter)
-    assert limiter.borrowed_tokens == 0
+async def test_a_worker_returns_the_result_or_raises_the_exception_and_ends_with_its_block() -> None:
+    with worker_thread() as worker:
+        thread = await worker.run(threading.current_thread)
+        with pytest.raises(ZeroDivisionError):
+            await worker.run(lambda: 1 // 0)
+        assert await worker.run(threading.current_thread) is thread is not threading.current_thread()
+    thread.join(60)
+    assert not thread.is_alive()
 
 
 async def test_a_cancelled_caller_waits_for_the_thread_to_finish() -> None:
@@ -29,26 +32,32 @@ async def test_a_cancelled_caller_waits_for_the_thread_to_finish() -> None:
         may_end.wait()
         has_ended.set()
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(lambda: in_thread(work, limiter=trio.CapacityLimiter(1)))
-        await trio.testing.wait_all_tasks_blocked()
-        nursery.cancel_scope.cancel()
-        trio.lowlevel.current_trio_token().run_sync_soon(may_end.set)
+    with worker_thread() as worker:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(worker.run, work)
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+            trio.lowlevel.current_trio_token().run_sync_soon(may_end.set)
     assert has_ended.is_set()
 
 
-async def test_in_thread_retries_if_a_thread_cannot_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
-    """``in_thread`` retries if the system cannot start a thread, and raises any other error unchanged."""
-    start, errors = trio.lowlevel.start_thread_soon, [RuntimeError("can't start new thread")] * 2
+async def test_a_lack_of_memory_delays_a_result_and_repeats_no_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    deliver, errors, calls = trio.lowlevel.TrioToken.run_sync_soon, [MemoryError()] * 2, []
 
-    def start_later(*arguments: object, **options: object) -> None:
-        if errors:
+    def deliver_later(*arguments, **options) -> None:
+        if errors and threading.current_thread().name == "replog-work":
             raise errors.pop()
-        start(*arguments, **options)  # type: ignore[arg-type]
+        deliver(*arguments, **options)
 
-    monkeypatch.setattr(threads, "_NO_THREAD_PAUSE_S", 0.0)
-    monkeypatch.setattr(trio.lowlevel, "start_thread_soon", start_later)
-    assert await in_thread(lambda: 1, limiter=trio.CapacityLimiter(1)) == 1
-    errors.append(RuntimeError("something else"))
-    with pytest.raises(RuntimeError, match="something else"):
-        await in_thread(lambda: 1, limiter=trio.CapacityLimiter(1))
+    monkeypatch.setattr(threads, "_NO_MEMORY_PAUSE_S", 0.0)
+    monkeypatch.setattr(trio.lowlevel.TrioToken, "run_sync_soon", deliver_later)
+    with worker_thread() as worker:
+        await worker.run(calls.append, 1)
+    assert (calls, errors) == ([1], [])
+
+
+def test_no_other_thread_is_started_without_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resource_limits, "has_memory", lambda _size: False)
+    with pytest.raises(RuntimeError) as caught:
+        start_thread("query", print)
+    assert resource_limits.exhaustion_errno(caught.value)

@@ -121,3 +121,50 @@ def test_only_other_code_than_the_last_is_refused_for_a_stale_index(last, now, c
         sandbox.call(Signed.put, key, None)
     with nullcontext() if starts else pytest.raises(replog.SchemaChanged, match="by_value"):
         Applier(cls(), sandbox._store, code=now)
+
+
+def lookup_service(value_of):
+    class Numbers(replog.Service):
+        numbers = replog.Table[int, int]()
+        first = numbers.index(value_of)
+        sound = numbers.index(abs)
+        second = numbers.index(value_of)
+
+        @replog.command
+        def put(self, key: int, number: int) -> int:
+            self.numbers[key] = number
+            return self.first.count()
+
+        @replog.query
+        def look_up(self, name: str, how: int) -> int:
+            index = getattr(self, name)
+            ways = [lambda: list(index.find(1)), lambda: list(index.scan()), lambda: index.page(5), index.count]
+            return int(bool(ways[how]()))
+
+    return Numbers
+
+
+@pytest.mark.parametrize("how", range(4))
+def test_queries_of_each_mismatched_index_fail_until_a_reindex_has_ended_and_commands_do_not(how):
+    old, new = lookup_service(abs), lookup_service(int)
+    sandbox = Sandbox(old())
+    for key in range(31):
+        sandbox.call(old.put, key, -key if key == 30 else key)
+    with mock.patch.object(deploy_check, "check_indexes"):
+        sandbox.restart(new())
+    for _ in range(3):
+        scrub(sandbox)
+
+    def check_refusals():
+        for name in ("first", "second"):
+            with pytest.raises(Exception, match=f"the index {name} does not match its rows"):
+                sandbox.call(new.look_up, name, how)
+        assert sandbox.call(new.look_up, "sound", how) == 1
+        assert sandbox.call(new.put, 1, 1) > 0
+        assert not sandbox._applier.upkeep.are_indexes_checked
+
+    check_refusals()
+    for _ in reindex_steps(sandbox):
+        sandbox._applier.upkeep.scrub_indexes()
+        check_refusals()
+    assert [sandbox.call(new.look_up, name, how) for name in ("first", "second")] == [1, 1]

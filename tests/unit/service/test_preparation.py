@@ -8,7 +8,7 @@ import pytest
 
 import replog
 from replog import testing
-from replog.apply.machine_hooks import ScrubCursor
+from replog.apply.machine_hooks import ScrubCursor, ScrubStep
 from replog.apply.submission_format import (
     AbortActivation,
     ActivateCluster,
@@ -215,7 +215,7 @@ def test_a_step_converts_few_rows_so_that_heartbeats_go_on(monkeypatch, cluster_
 
 def test_the_background_comparison_of_indexes_waits_while_steps_run():
     sandbox = deployed(numbers(), 1, 2, 3, "x")
-    with mock.patch.object(index_repair, "scrub_step", return_value=(ScrubCursor(), "")):
+    with mock.patch.object(index_repair, "scrub_step", return_value=ScrubStep(ScrubCursor())):
         assert {sandbox._applier.upkeep.scrub_indexes() for _ in steps(sandbox)} == {None}
         assert versions(sandbox).migration.error
         assert sandbox._applier.upkeep.scrub_indexes() == ""

@@ -1,0 +1,21 @@
+"""The admin port shows no text that may name a row."""
+
+import attrs
+
+from replog.node.monitoring.public_status import without_data
+from replog.wire.status import NodeStatus, ToldEvent, encode_status
+
+
+def test_every_text_that_may_name_a_row_is_hidden_and_the_others_stay() -> None:
+    secret = "users['ann'] differs"
+    reasons = {"results_differ": secret, "migration_paused": secret, "index_mismatch": secret, "link_dial": "refused"}
+    events = [ToldEvent(at_ms=1, level="info", event=name, facts={"reason": text}) for name, text in reasons.items()]
+    status = NodeStatus(node="n1", cluster_id="ab", problem=f"{secret}; its clock is ahead", events=events)
+    versions = attrs.evolve(status.versions, migration_error=secret, code_problem=secret, index_problem=secret)
+    shown = encode_status(without_data(attrs.evolve(status, versions=versions))).decode()
+    assert ("'ann'" in shown, "refused" in shown, "its clock is ahead" in shown) == (False, True, True)
+
+
+def test_a_healthy_status_is_unchanged() -> None:
+    status = NodeStatus(node="n1", cluster_id="ab")
+    assert without_data(status) == status

@@ -215,7 +215,7 @@ class Store(replog.Service):
             self.keys.write(m.KeyValue(key, mod_revision=revision))
         return m.Response(self.keys.header())
 
-    @replog.command  # it writes nothing, but a query has no log time
+    @replog.command  # it writes nothing, but its place in the log orders it after the expiry of a lease
     def time_to_live(self, request: m.LeaseRequest) -> m.LeaseResponse:
         if (lease := self.leases.get(request.id)) is None:
             return m.LeaseResponse(self.keys.header(), request.id, ttl=-1)

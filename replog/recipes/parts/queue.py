@@ -113,7 +113,6 @@ BATCH_BYTES_MAX: Final = 2**20
 """A step also ends after this many writes or bytes, so that each handler has nearly all of a command's limits."""
 BATCH_PAUSE: Final = timedelta(milliseconds=1)
 """The pause between two steps. Without it, one slot would run up to 1,000 steps before any other command."""
-_SCAN_LIMIT: Final = DefaultLimit(100)
 _MOVED_BACK: Final = "moved back"
 """The index by state lists a ready job under this value if the job was put behind the others, as by ``release``."""
 _EARLIER_RESULT: Final = 1
@@ -472,7 +471,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return {"delayed": 0, "ready": 0, "taken": 0, "dead": 0, **self._counts}
 
     @query
-    def dead(self, limit: int = _SCAN_LIMIT) -> list[Job[T]]:
+    def dead(self, limit: int = DefaultLimit(100)) -> list[Job[T]]:
         """Return the oldest ``limit`` jobs of the dead-letter list.
 
         Raises:
@@ -485,7 +484,9 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     @query
     @added_in(JOB_ADMINISTRATION)
-    def scan(self, state: JobState | None = None, after: int | None = None, limit: int = _SCAN_LIMIT) -> list[Job[T]]:
+    def scan(
+        self, state: JobState | None = None, after: int | None = None, limit: int = DefaultLimit(100)
+    ) -> list[Job[T]]:
         """Return jobs in the order of their ids.
 
         Args:

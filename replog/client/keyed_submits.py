@@ -1,7 +1,7 @@
 """Submit an encoded call with an idempotency key, and turn the cluster's refusals into exceptions.
 
 Before its first such call, a client asks whether the cluster version in force has idempotency keys. That version never
-decreases, so the client asks no more after a yes. The role ``write`` is enough to ask, except on a node of release 0.2.
+decreases, so the client asks no more after a yes. The role ``write`` is enough to ask.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ from starlette.requests import Request
 
 from replog.errors import ConfigError
 from replog.process.logger import Logger
-from replog.text_file_decoding import read_text
+from replog.support.text_file_decoding import read_text
 
 from .callers import Caller
 

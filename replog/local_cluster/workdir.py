@@ -21,7 +21,7 @@ from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.ports import free_ports, held, is_free
 from replog.storage.datadir.layout import IDENTITY_FILE, LOCK_FILE, REJOIN_FILE, DirectoryLock, read_identity
-from replog.text_file_decoding import TextError, read_text
+from replog.support.text_file_decoding import TextError, read_text
 from replog.wire.addresses import split_address
 
 CLUSTER_ID_FILE = "cluster-id"

@@ -1,1 +1,1 @@
-"""Small utilities that several layers share. They import nothing else from replog."""
+"""Small utilities that several layers share. They import only ``errors`` from replog."""

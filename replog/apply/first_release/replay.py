@@ -23,7 +23,8 @@ from typing import ClassVar, Final, overload
 import msgspec
 import xxhash
 
-from replog.apply.execution.command_loop import CommandLoop, SlotRun
+from replog.apply.execution.command_loop import COMMAND_FRAMES, CommandLoop, SlotRun
+from replog.apply.execution.fixed_stack import depth, get_limit, set_limit
 from replog.apply.execution.state_access import StagedState
 from replog.apply.execution.time_slice import TimeSlice
 from replog.apply.limits import FAILURE_BYTES_MAX
@@ -38,6 +39,8 @@ from .submissions import decode_first_release
 
 SWITCH_KEY: Final = b"replog migration"
 """The key that makes a ``SessionSettings`` submission the switch entry. Only a leader can propose settings."""
+_OLD_COMMAND_FRAMES: Final = COMMAND_FRAMES - 1
+"""The stack of a replayed command. It decides which ones fail with ``RecursionError``, so it must never change."""
 
 
 class _OldCommand(Command, frozen=True, gc=False):
@@ -156,6 +159,8 @@ class FirstReleaseReplay:
         state.begin()
         session.last_sequence += 1
         command = _OldCommand(payload, run.slot, run.offset, session.number, time_ms)
+        callers_limit = get_limit()
+        set_limit(depth() + _OLD_COMMAND_FRAMES)
         try:
             reply = self._machine.apply(state, command)
             if type(reply) is not bytes:
@@ -173,6 +178,7 @@ class FirstReleaseReplay:
                 self._loop.observer(command, state.staged, False)
             self._store.write(state.staged)
             self._loop.unflushed_bytes += sum(len(value) for value in state.staged.values() if value)
+        set_limit(callers_limit)
         state.forget()
         state.end()
         if state.failure is not None:

@@ -13,7 +13,7 @@ from typing import Any, Final, Literal
 
 from replog.service.tools.json.csv_cells import Spelling, spelled
 from replog.service.tools.json.json_form import dumps
-from replog.spreadsheet_cells import FORMULA_START
+from replog.support.spreadsheet_cells import FORMULA_START
 
 Format = Literal["jsonl", "csv"]
 

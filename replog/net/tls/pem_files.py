@@ -8,7 +8,7 @@ from pathlib import Path
 
 from replog.errors import ConfigError
 from replog.process.operating_system import create_memory_file
-from replog.text_file_decoding import TextError, read_text
+from replog.support.text_file_decoding import TextError, read_text
 
 
 def pem_in(path: str | Path) -> bytes:

@@ -3,8 +3,7 @@
 Every client that holds or waits for a lock has a *claim* with a ticket and a lease. The claim with the lowest ticket
 holds the lock, and its ticket is the fencing token. ZooKeeper's lock recipe works the same way.
 
-A waiter watches its own claim, so a handover wakes one client, which needs no further command. Below cluster version
-11, and in earlier releases, all waiters watch the lock's holder.
+A waiter watches its own claim, so a handover wakes one client, which needs no further command.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.submission_format import ActivateMachine, FoundCluster, Tick
 from replog.state_machine import StateMachine
 
+from .test_first_release_commands import replayed
 from .test_versions import Replica
 
 EXTRA = 1 if sys.version_info >= (3, 12) else 0
@@ -72,3 +73,9 @@ def test_a_service_keeps_its_stack() -> None:
     replica.slot(replica.commands(Typed._replog_layout.methods["begin"].encode_call((), {})))
     replica.slot(Tick())
     assert {"command": 994 + EXTRA, "timer": 993 + EXTRA} == FRAMES
+
+
+def test_a_command_of_the_first_release_keeps_its_stack() -> None:
+    frames = []
+    replayed(lambda _state: frames.append(frames_left()) or b"")
+    assert frames == [994 + EXTRA]

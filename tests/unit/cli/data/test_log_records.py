@@ -28,8 +28,8 @@ from replog.client.data.json_log import JsonLogReader, ReadRejected
 from replog.gateway.events import LogEvents
 from replog.gateway.problems import Problem
 from replog.recipes import Log
+from replog.support.text_file_decoding import TextError
 from replog.testing.async_client import AsyncSandboxClient
-from replog.text_file_decoding import TextError
 from tests.unit.recipes.log_fixtures import FastSandbox, Journal, Journal2, Note
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from replog.cli_kit import TextError, read_lines, read_text
-from replog.text_file_decoding import READ_CHUNK_BYTES, LineDecoder
+from replog.support.text_file_decoding import READ_CHUNK_BYTES, LineDecoder
 
 LINES = ["first", "", "zwölf 上 \u2028 😀", " ", "last"]
 ENCODINGS = [("", "utf-8"), ("\ufeff", "utf-8"), ("\ufeff", "utf-16-le"), ("\ufeff", "utf-16-be")]

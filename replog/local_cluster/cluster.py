@@ -12,7 +12,7 @@ import shutil
 import signal as signals
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -104,8 +104,12 @@ async def spawned_cluster(
     base_port: int | None,
     settings: Mapping[str, object],
     tls: bool,
+    settings_of: Callable[[str], Mapping[str, object]] = lambda _name: {},
 ) -> AsyncIterator[LocalCluster]:
-    """Start replica processes like ``local_cluster``, but leave it to the caller to wait for them."""
+    """Start replica processes like ``local_cluster``, but leave it to the caller to wait for them.
+
+    ``settings_of`` returns further sections of settings for the node with a given name.
+    """
     if _INSIDE in os.environ:
         raise RuntimeError(
             "a replica tried to start another cluster, because importing the state machine's module calls "
@@ -126,6 +130,7 @@ async def spawned_cluster(
         folder = data_dir.resolve()
         certificates = Certificates(folder, settings) if tls else None
         cluster = LocalCluster(folder, members, state_machine, settings, base_port, certificates)
+        cluster._settings_of = settings_of
         cleanup.callback(cluster._end_all)
         for address in cluster.endpoints:
             cluster._ports.enter_context(hold_address(address, is_kept=is_kept))
@@ -171,6 +176,7 @@ class LocalCluster:
         self._members = members
         self._state_machine = state_machine
         self._settings = settings
+        self._settings_of: Callable[[str], Mapping[str, object]] = lambda _name: {}
         self._base_port = base_port
         self._ports = ExitStack()
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -429,7 +435,7 @@ class LocalCluster:
         members = {node_name(node): address for node, address in self._members.items()}
         top = {"data_dir": str(self.data_dir(name)), "state_machine": self._state_machine}
         others = self._settings if self._certificates is None else self._certificates.added_to(self._settings, name)
-        return toml({**top, **others, "members": members})
+        return toml({**top, **others, **self._settings_of(name), "members": members})
 
     def _command(self, name: str) -> list[str]:
         flags = [f"{flag}={value}" for flag, value in self._flags.get(name, {}).items()]

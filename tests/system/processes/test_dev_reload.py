@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 import subprocess
 import sys
+import urllib.request
 from pathlib import Path
 
 import pytest
@@ -74,6 +76,7 @@ def test_an_editing_session(tmp_path: Path) -> None:
     ):
         try:
             expect("HEALTHY")
+            page = re.findall(r"http://127\.0\.0\.1:\d+/", screen.read_text())[0]
             call("nap")
             expect("NondeterminismWarning: app.py:15 calls time.sleep() in a command", "slow command: nap took")
             assert call("add") == 1
@@ -97,6 +100,8 @@ def test_an_editing_session(tmp_path: Path) -> None:
             press(b"e")
             expect("previous-1", "HEALTHY")
             assert call("add") == 5
+            with urllib.request.urlopen(page, timeout=60) as status_page:  # its address has survived every restart
+                assert status_page.status == 200
             process.send_signal(signal.SIGTERM)
             assert process.wait(60) == 0
         finally:

@@ -142,8 +142,8 @@ class OrdersQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=18
 
     Attributes:
         status: List only the orders with this status.
-        search: List only the orders that contain this text, in any letter case, in their ID, their customer's ID or
-            name, their address, or a line's SKU or name.
+        search: List only the orders that contain this text in their ID, their customer's ID or name, their address, or
+            a line's SKU or name. Letter case, accents, commas and line breaks are ignored.
     """
 
     status: Status | None = None
@@ -166,7 +166,9 @@ class SpellingsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
 
 class ProductSearchQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=21):
-    """List the products whose name or SKU contains each word of ``search`` in any letter case, in SKU order.
+    """List the products whose name or SKU contains each word of ``search``, in SKU order.
+
+    Letter case and accents are ignored.
 
     ``is_on_sale`` leaves out withdrawn products. A page may hold few or no products even though more pages follow.
     """

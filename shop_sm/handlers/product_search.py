@@ -1,8 +1,4 @@
-"""Search the catalogue by words.
-
-``str.casefold`` depends on the Unicode tables of the Python version. That is harmless in a query, but no command may
-use this module.
-"""
+"""Search the catalogue by words."""
 
 from __future__ import annotations
 
@@ -12,13 +8,15 @@ from shop_sm.answers import ProductAnswer
 from shop_sm.model.records import Product
 from shop_sm.queries import ProductSearchQuery
 
+from .search_text import folded, folded_search
+
 
 def matcher(query: ProductSearchQuery) -> Callable[[str, Product | ProductAnswer], bool]:
     """Return a function that tells whether a SKU and its product match the query."""
-    words = tuple(dict.fromkeys(query.search.casefold().split()))
+    words = tuple(dict.fromkeys(folded_search(query.search).split()))
 
     def matches(sku: str, product: Product | ProductAnswer) -> bool:
-        text = f"{product.name} {sku}".casefold()
+        text = folded(f"{product.name} {sku}")
         for word in words:
             if word not in text:
                 return False

@@ -34,6 +34,8 @@ def parse_address(text: str) -> str:
 
 
 def parse_quantity(text: str) -> int:
+    if not text.strip():
+        raise Problem(422, "InvalidField", f"A quantity is missing; write 0 to {QUANTITY_MAX:,}.")
     if WHOLE.fullmatch(text.strip()) is None or int(text) > QUANTITY_MAX:
         raise Problem(422, "InvalidField", f"{text[:20]!r} is not a valid quantity; write 0 to {QUANTITY_MAX:,}.")
     return int(text)

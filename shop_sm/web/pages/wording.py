@@ -8,7 +8,7 @@ from markupsafe import Markup
 
 from shop_sm import results
 from shop_sm.answers import NotFound, OrderAnswer, ProductAnswer
-from shop_sm.limits import ADJUSTMENT_MAX
+from shop_sm.limits import ADJUSTMENT_MAX, QUANTITY_MAX
 from shop_sm.model.money import format_money
 from shop_sm.model.validation import normalize_name
 from shop_sm.order_status import Action, Status
@@ -33,6 +33,7 @@ INVALID_FIELDS = {
     "shipping_minor": "The shipping rate is too high.",
     "free_from_minor": "The free shipping threshold is too high.",
     "delta": f"The quantity must not be 0, and at most {ADJUSTMENT_MAX:,}.",
+    "quantity": f"A cart holds at most {QUANTITY_MAX:,} of one product.",
     "reason": "The reason is too long.",
     "cart": "Your cart is full. Remove an item first.",
     "reference": "The form is incomplete. Reload the page and try again.",
@@ -104,7 +105,7 @@ def explain(refusal: results.Refusal | NotFound) -> str:
             return "Someone else has changed this product, so nothing was saved. Review it and try again."
         case results.TermsDiffer(currency=currency):
             return f"The {currency} settings differ from those on your page, so nothing was saved. Review them below."
-        case results.AdjustmentDiffers() | results.CancellationDiffers():
+        case results.AdjustmentDiffers() | results.CancellationDiffers() | results.KeyReused():
             return "This form was already submitted with other values, so nothing was saved. Please enter them again."
         case results.NothingOwed():
             return "There is nothing left to refund."

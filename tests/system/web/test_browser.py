@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 SHOTS = os.environ.get("SHOP_SCREENSHOTS")
 """If set, the directory in which to save a screenshot of each page for manual review."""
+QUICK_RATE = 20
+"""A new page ignores the pointer for the length of an animation. This speed spares the tests most of that wait."""
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
 
@@ -60,6 +62,7 @@ class BrowserShop:
         visit = self.browser.new_context(**context)
         page = visit.new_page()
         page.set_default_timeout(60_000)
+        set_animation_rate(page, QUICK_RATE)
         page.on("pageerror", lambda error: self.complaints.append(str(error)))
         page.goto(f"{self.address}/products/sencha")
         self.shot(page, f"{name}-product")
@@ -79,6 +82,10 @@ class BrowserShop:
     def shot(self, page: Page, name: str) -> None:
         if SHOTS:
             page.screenshot(path=Path(SHOTS) / f"{name.replace(LONG_WORD, '')}.png", full_page=True)
+
+
+def set_animation_rate(page: Page, rate: float) -> None:
+    page.context.new_cdp_session(page).send("Animation.setPlaybackRate", {"playbackRate": rate})
 
 
 def pay(page: Page) -> None:

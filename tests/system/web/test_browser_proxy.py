@@ -109,6 +109,19 @@ def the_page_survives_a_lasting_failure(shop: BrowserShop, proxy: Proxy) -> None
     page.wait_for_url("**/leaf.svg")
 
 
+def a_503_after_a_lost_reply_is_not_shown(shop: BrowserShop, proxy: Proxy) -> None:
+    _, page = shop.customer("unknown")
+    page.evaluate("() => { let now = 0; Date.now = () => now += 60000; }")
+    not_done = b'<script src="/static/shop.js"></script><main id="main"><h1>Nothing was done</h1></main>'
+    for reply in (BAD_GATEWAY, (503, [], not_done)):
+        proxy.faults.append(lambda _, reply=reply: reply)
+        pay(page)
+        page.locator("[data-sent]").wait_for(state="detached")
+        assert "may or may not" in page.locator("main").inner_text()
+    pay(page)
+    wait_for_confirmation(page)
+
+
 def the_web_process_stops_before_the_next_page(shop: BrowserShop, proxy: Proxy) -> None:
     def restart(forward: Callable[[], Reply]) -> Reply:
         reply = forward()
@@ -128,6 +141,7 @@ STORIES = [
     each_page_loads_once,
     failures_are_retried,
     the_page_survives_a_lasting_failure,
+    a_503_after_a_lost_reply_is_not_shown,
     the_web_process_stops_before_the_next_page,
 ]
 

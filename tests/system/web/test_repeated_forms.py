@@ -71,7 +71,6 @@ async def test_a_repeated_form_changes_neither_the_shop_nor_the_payments(tmp_pat
         again = await unanswered.post(action, **form)
         assert before != after == effects(), route
         assert (first.status, again.status) == (303, 303), route
-        if route != "/account":  # the new password has ended the session, so the repeat leads to the login page
-            assert again.location == first.location
+        assert again.location == first.location
         if route == "/checkout":
             names["order"] = form["order"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from urllib.parse import urlencode
 
 import pytest
 import trio
@@ -96,3 +97,48 @@ async def test_two_searches_run_at_once_and_other_reads_pass_them(
         assert (len(begun), statuses) == (2, [503])
         release.set()
     assert statuses == [503, 200, 200, 200]
+
+
+@pytest.mark.parametrize(
+    ("name", "typed"),
+    [
+        ("Crème", "creme"),
+        ("Creme", "CRÈME"),
+        ("Cre\u0300me", "crème"),
+        ("Smørrebrød", "smorrebrod"),
+        ("Zoë\u2019s", "zoe's"),
+    ],
+)
+async def test_a_product_search_ignores_accents(site: ShopSite, name: str, typed: str) -> None:
+    site.log.shop.do(c.Batch([c.PutProduct("zz-1", name, 1, "EUR"), c.PutProduct("zz-2", "Cream", 1, "EUR")]))
+    assert set(re.findall(r"zz-\d", (await site.visit().get("/?" + urlencode({"q": typed}))).text)) == {"zz-1"}
+
+
+@pytest.mark.slow
+async def test_an_order_search_finds_a_copied_address_and_keeps_the_customer(site: ShopSite) -> None:
+    merchant, shop, tea = await site.merchant(), site.log.shop, [c.Wanted("sencha", 1)]
+    shop.do(c.RegisterCustomer("zoe", "Zoë"))
+    for order, customer, street in [("o-1", "zoe", "Mill"), ("o-2", "zoe", "Elm"), ("o-3", "m-1", "Elm")]:
+        shop.do(c.CheckOut(order, customer, tea, ship_to=f"Zoë\r\n12  {street} Lane,\r\nTotnes"))
+    shop.do(c.Batch([c.CancelOrder("o-1"), c.CancelOrder("o-3")]))
+
+    async def found(**query: str) -> set[str]:
+        return set(re.findall(r"o-\d", (await merchant.get("/desk/orders?" + urlencode(query))).words))
+
+    for copied in ("Zoë 12 Mill Lane, Totnes", "Zoë, 12 Mill Lane,, Totnes", "zoe  12\xa0mill lane\ntotnes "):
+        assert await found(q=copied) == {"o-1"}
+    assert 'name="customer" value="zoe"' in (await merchant.get("/desk/orders?customer=zoe")).text
+    assert await found(customer="zoe", status="cancelled") == {"o-1"}
+    assert await found(customer="zoe", q="elm") == {"o-2"}
+    assert await found(customer="zoe", q="o-3") == set()
+
+
+@pytest.mark.parametrize(
+    ("stock", "shown"), [((0, 1, 1), "from €6.00"), ((0, 0, 1), "€7.00"), ((0, 0, 0), "from €5.00")]
+)
+async def test_the_catalogue_shows_a_price_that_can_be_had(site: ShopSite, stock: tuple[int, ...], shown: str) -> None:
+    for number, units in enumerate(stock):
+        site.log.shop.do(c.PutProduct(f"apron~{number}", f"Apron, {number}", 500 + 100 * number, "EUR"))
+        if units:
+            site.log.shop.do(c.AdjustStock(f"apron~{number}", units, "d"))
+    assert f"Apron {shown}" in (await site.visit().get("/")).words

@@ -68,6 +68,13 @@ def releases(workload: Workload, deployed: Behaviour | None, *, may_change_behav
     return codes
 
 
+def environments(workload: Workload) -> list[Code]:
+    """Return what a state machine that is not deterministic does in three environments, under one fingerprint."""
+    codes = releases(workload, None, may_change_behaviour=True)
+    behaviours = dict.fromkeys(code.behaviour for code in codes)
+    return [Code(codes[0].fingerprint, behaviour) for behaviour in behaviours]
+
+
 def _changed(behaviour: Behaviour, change: Callable[[State, Command, bytes], bytes]) -> StateMachine:
     """Return a state machine that passes some of its results through ``change``."""
     machine = behaviour()

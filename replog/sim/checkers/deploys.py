@@ -156,9 +156,18 @@ class DeployChecker:
 
     def certified_history(self) -> dict[Slot, tuple[bytes, Behaviour]]:
         """Return each slot's digest up to the newest one logged as correct, with the code that computed it."""
+        return self._history_to(self._newest.certified_slot, self._newest.certified_digest)
+
+    def surviving_history(self) -> dict[Slot, tuple[bytes, Behaviour]]:
+        """Return ``certified_history``, continued up to the newest digest that a node has verified."""
+        slot = max(self._verified, default=BEFORE_LOG)
+        if slot <= self._newest.certified_slot:
+            return self.certified_history()
+        return self._history_to(slot, self._verified[slot][0])
+
+    def _history_to(self, last: Slot, digest: bytes) -> dict[Slot, tuple[bytes, Behaviour]]:
         history: dict[Slot, tuple[bytes, Behaviour]] = {}
-        digest = self._newest.certified_digest
-        for number in range(self._newest.certified_slot, 0, -1):
+        for number in range(last, 0, -1):
             origin = self._origins[Slot(number)][digest]
             history[Slot(number)] = (digest, origin.behaviour)
             digest = origin.digest_before

@@ -11,7 +11,6 @@ import trio
 
 import replog
 from replog.config import NodeOptions
-from replog.errors import Unavailable
 from replog.state_machine import Command, State
 from replog.storage.datadir.create import format_directory
 from tests.polling import eventually
@@ -50,6 +49,5 @@ async def test_a_stale_read_does_not_show_a_write_that_has_no_certificate(
             nursery.start_soon(lambda: replicas[0].submit(b"a", timeout=10 * DEADLINE_S))
             await eventually(lambda: all(machine.has_applied for machine in machines.values()))
             for replica in 5 * replicas:  # a read that finds the node busy goes through the driver instead
-                with pytest.raises(Unavailable):
-                    await replica.query(b"a", consistency="stale", timeout=0.02)
+                assert await replica.query(b"a", consistency="stale", timeout=DEADLINE_S) == b"0"
             nursery.cancel_scope.cancel()

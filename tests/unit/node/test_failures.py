@@ -13,7 +13,15 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from replog.errors import AddressSpaceFull, ReplogError, StateDiverged, StorageError, StorageFull
+from replog.errors import (
+    AddressSpaceFull,
+    OutcomeUnknown,
+    ReplogError,
+    StateDiverged,
+    StorageError,
+    StorageFull,
+    Unavailable,
+)
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.storage.log.space import LogLimits
@@ -289,11 +297,27 @@ async def test_a_node_whose_state_diverges_from_the_majority_stops(tmp_path: Pat
 
 
 @pytest.mark.slow
+async def test_a_tie_halts_the_cluster_and_every_caller_hears_which_slot_caused_it(tmp_path: Path) -> None:
+    async with (
+        running_cluster(tmp_path, machine=AllDivergeLedger, node={"stop_timeout_s": 0.1}) as cluster,
+        cluster.client() as client,
+    ):
+        with pytest.raises(OutcomeUnknown, match=r"halted: a command in slot \d+ gave different results"):
+            await client.submit(b"a", timeout=4)
+        with pytest.raises(Unavailable, match=r"halted: a command in slot \d+ gave different results"):
+            await client.query(b"a", timeout=2)
+        assert await client.query(b"a", consistency="stale") == b"0"
+        assert any(member.node.status().versions.tied_slot for member in cluster.running)
+
+
+@pytest.mark.slow
 async def test_all_nodes_keep_running_and_report_when_all_digests_differ(tmp_path: Path) -> None:
     """If all digests differ, no majority is right. Every node keeps running and reports it in its status and log."""
     with capture_logs() as logs:
         async with (
-            running_cluster(tmp_path, machine=AllDivergeLedger, sessions={"digest_interval_slots": 1}) as cluster,
+            running_cluster(
+                tmp_path, machine=AllDivergeLedger, node={"verify_always": False}, sessions={"digest_interval_slots": 1}
+            ) as cluster,
             cluster.client() as client,
         ):
             await client.submit(b"a")

@@ -412,6 +412,7 @@ WITHOUT_APPLICATION_DATA = {
     "activation_problem", "slowest_methods", "take_method_counts",
     "checkpoint", "code", "code_state", "command_hashes", "counts", "digest", "digest_chain", "genesis", "hold_results",
     "command_method", "local_versions", "membership", "refutation", "restored", "settings_to_propose",
+    "digest_after", "methods_of", "newest_verified", "vouched",
 }  # fmt: skip
 """The members whose bytes and strings are digests, ids, names or settings."""
 

@@ -1,4 +1,4 @@
-"""The instances of docs/tla/Members.tla that TLC checks: correct ones, and seeded faults that it must find.
+"""The instances of the models in docs/tla that TLC checks: correct ones, and seeded faults that it must find.
 
 Instances are small, because TLC explores every state. Each starts in a reachable state (``Init`` in the model) that is
 close to the interesting part of a history.
@@ -6,12 +6,14 @@ close to the interesting part of a history.
 
 from __future__ import annotations
 
+from typing import ClassVar
+
 import attrs
 
 
 @attrs.frozen(kw_only=True)
 class Instance:
-    """One run of TLC.
+    """One run of TLC on Members.tla.
 
     Attributes:
         name: A unique name.
@@ -24,6 +26,8 @@ class Instance:
         fault: The rules that are left out. If there are any, TLC must find a violation.
         is_small: Whether every test run checks the instance, and not only ``make model``.
     """
+
+    model: ClassVar[str] = "Members.tla"
 
     name: str
     start: str
@@ -59,8 +63,34 @@ class Instance:
             "Start": f'"{self.start}"',
             "Faults": _names(self.fault),
         }
-        lines = [f"  {name} = {value}" for name, value in constants.items()]
-        return "\n".join(["SPECIFICATION Spec", "CONSTANTS", *lines, *(f"INVARIANT {one}" for one in INVARIANTS), ""])
+        return _config(constants, INVARIANTS)
+
+
+@attrs.frozen(kw_only=True)
+class VoteInstance:
+    """One run of TLC on LeaderVote.tla. ``Instance`` describes the attributes."""
+
+    model: ClassVar[str] = "LeaderVote.tla"
+
+    name: str
+    ballots: tuple[int, ...] = (11, 12)
+    nodes: int = 3
+    fault: tuple[str, ...] = ()
+    is_small: bool = False
+
+    def config(self) -> str:
+        """Return the content of TLC's configuration file."""
+        nodes = range(1, self.nodes + 1)
+        constants = {"Nodes": _set(nodes), "Ballots": _set(self.ballots), "Faults": _names(self.fault)}
+        return _config(constants, ("ReleasedIsChosen", "Agree", "ReadSafe"))
+
+
+AnyInstance = Instance | VoteInstance
+
+
+def _config(constants: dict[str, str], invariants: tuple[str, ...]) -> str:
+    lines = [f"  {name} = {value}" for name, value in constants.items()]
+    return "\n".join(["SPECIFICATION Spec", "CONSTANTS", *lines, *(f"INVARIANT {one}" for one in invariants), ""])
 
 
 def _set(numbers: tuple[int, ...] | range) -> str:
@@ -83,7 +113,7 @@ INVARIANTS = (
     "Held",
 )
 
-HOLD = (
+HOLD: tuple[AnyInstance, ...] = (
     Instance(name="released by one", start="era", ballots=(11, 12, 113), is_small=True),
     Instance(name="accepted by one", start="one", ballots=(11, 12, 113)),
     Instance(name="no common voter", start="one", ballots=(11, 114), nodes=6, set_a=(4, 5, 6)),
@@ -112,8 +142,15 @@ HOLD = (
         is_small=True,
     ),
     Instance(name="a lost disk is replaced", start="one", ballots=(11, 12, 112), set_a=(1, 2, 4), may_lose=(3,)),
+    VoteInstance(name="announced votes", is_small=True),
+    VoteInstance(name="announced votes of four ballots", ballots=(11, 12, 13, 21)),
+    VoteInstance(name="announced votes of five", nodes=5),
 )
-FAULTS = (
+FAULTS: tuple[AnyInstance, ...] = (
+    VoteInstance(name="P12 write", fault=("announces before its write",)),
+    VoteInstance(name="P12 ballot", fault=("a vote of another ballot counts",)),
+    VoteInstance(name="P12 quorum", nodes=5, fault=("any two votes are a quorum",)),
+    VoteInstance(name="P12 read index", fault=("the read index omits the vote",), is_small=True),
     Instance(
         name="M2",
         start="one",

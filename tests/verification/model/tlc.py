@@ -11,9 +11,9 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from .instances import Instance
+from .instances import AnyInstance
 
-MODEL = Path(__file__).parents[3] / "docs/tla/Members.tla"
+MODELS = Path(__file__).parents[3] / "docs/tla"
 RUN_S_MAX = 3600.0
 
 
@@ -52,14 +52,14 @@ def missing() -> str:
     return ""
 
 
-def check(instance: Instance) -> Verdict:
+def check(instance: AnyInstance) -> Verdict:
     """Explore every state, with one worker and 512 MB of memory."""
     with tempfile.TemporaryDirectory() as folder:
-        shutil.copy(MODEL, folder)
+        shutil.copy(MODELS / instance.model, folder)
         (Path(folder) / "Instance.cfg").write_text(instance.config())
         command = ["java", "-XX:+UseSerialGC", "-Xmx512m", "-cp", str(jar()), "tlc2.TLC", "-workers", "1", "-deadlock"]
         done = subprocess.run(
-            [*command, "-metadir", folder, "-config", "Instance.cfg", MODEL.name],
+            [*command, "-metadir", folder, "-config", "Instance.cfg", instance.model],
             cwd=folder,
             capture_output=True,
             text=True,

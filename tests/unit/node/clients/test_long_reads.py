@@ -52,10 +52,10 @@ def running(node: DrivenNode) -> int:
     return len(node.driver.applier._loop.snapshots.opened)
 
 
-def suspended_query(node: DrivenNode) -> FakeClientLink:
+def suspended_query(node: DrivenNode, min_slot: int = 0) -> FakeClientLink:
     """Start a long query for a new client, which then stops reading. The query pauses until ``resume``."""
     link = node.connect_client("")
-    node.driver.put(ClientMessages(link.number, [Query(1, True, [TOTAL])]))
+    node.driver.put(ClientMessages(link.number, [Query(1, True, [TOTAL], min_slot)]))
     turn_until(node, lambda: running(node))
     link.unsent_bytes = ANSWERS_BYTES_MAX
     return link
@@ -190,6 +190,9 @@ def test_a_long_answer_waits_for_the_certificate_of_its_slot(is_certified: bool)
     leader.submit(request(Accounts.fill, 2))
     cluster.until(lambda: leader.driver.applier.commands_applied == 2)
     link = suspended_query(leader)
+    resume(cluster, leader, link)
+    assert (running(leader), answers(link)) == (0, [(1, ROWS)])  # a stale read skips the slot
+    link = suspended_query(leader, min_slot=leader.driver.applied_through)
     resume(cluster, leader, link)
     assert (running(leader), answers(link)) == (0, [])
     for node in cluster.nodes if is_certified else ():

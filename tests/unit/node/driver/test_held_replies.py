@@ -68,7 +68,7 @@ def test_a_snapshot_discards_the_results_that_wait_for_a_certificate() -> None:
     last_slot = leader.driver.applied_through
     cluster.until(lambda: all(node.log.compacted_through >= last_slot for node in others))
 
-    changed.request(Query(1, True, [b"odd"]))
+    changed.request(Query(1, True, [b"odd"], min_slot=changed.driver.applied_through))
     changed.is_partitioned = False
     cluster.until(lambda: changed.snapshots_installed)
     commit(cluster, leader, b"c")

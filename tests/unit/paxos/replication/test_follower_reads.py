@@ -95,11 +95,12 @@ def leader() -> tuple[ReadIndex, Outbox]:
     return reads, outbox
 
 
-def confirm(reads: ReadIndex, outbox: Outbox, round_: int) -> list[Outbound]:
+def confirm(reads: ReadIndex, outbox: Outbox, round_: int, chosen_through: int = 8) -> list[Outbound]:
     """Deliver a quorum's confirmations, and return the messages that they cause."""
     outbox.clear()
     for voter in (N1, N3):
         reads.on_confirmed(voter, Confirmed(ballot(1), round_))
+    reads.answer_followers(Slot(chosen_through))
     return outbox.sends
 
 
@@ -122,6 +123,15 @@ def test_a_follower_gets_no_index_that_is_not_chosen_yet() -> None:
     assert confirm(reads, outbox, 1) == []
     reads.begin_round(Slot(7), 0.0)
     assert confirm(reads, outbox, 2) == [Outbound(N2, ReadIndexReply(20, ballot(1), Slot(7)))]
+
+
+def test_an_index_that_covers_an_announced_vote_is_sent_once_it_is_chosen() -> None:
+    reads, outbox = leader()
+    reads.on_request(N2, ReadIndexRequest(20))
+    reads.begin_round(Slot(7), 0.0)
+    assert confirm(reads, outbox, 1, chosen_through=6) == []
+    reads.answer_followers(Slot(7))
+    assert outbox.sends == [Outbound(N2, ReadIndexReply(20, ballot(1), Slot(7)))]
 
 
 def test_a_deposed_leader_drops_the_requests() -> None:

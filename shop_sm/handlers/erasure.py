@@ -90,7 +90,8 @@ def erase_orders(state: State, customer: str, new_id: str, cursor: bytes) -> Cus
             state.delete(key)
             state.put(keys.customer_orders(new_id) + order.position, value)
             state.put(keys.ORDER + value, records.encode(order))
-        if order.status in NOT_SHIPPED:
+        needs_address = records.awaits_shipping(order) if tracks_orders(state) else order.status in NOT_SHIPPED
+        if needs_address:
             kept += bool(records.address_of(order))
         else:
             removed += erase_address(state, value, order)
@@ -121,7 +122,7 @@ def forget_address(state: State, command: ForgetAddress) -> SingleResult:
     order = orders.find_order(state, command.order)
     if order is None:
         return UnknownOrder(short(command.order))
-    if order.status in NOT_SHIPPED and records.address_of(order):
+    if records.awaits_shipping(order) and records.address_of(order):
         return TransitionRefused(command.order, order.status, Action.FORGET_ADDRESS)
     erase_address(state, command.order.encode(), order)
     return AddressSet(command.order)

@@ -280,6 +280,14 @@ def test_a_guests_address_is_erased_once_the_parcel_has_left_and_stays_erased() 
     assert [shop.ask(q.OrderQuery(name)).ship_to for name in ("#1", "#2")] == [OPEN.ship_to, ""]
 
 
+@pytest.mark.parametrize(("cluster", "ship_to"), [(TRACKED_ORDERS - 1, OPEN.ship_to), (TRACKED_ORDERS, "")])
+def test_forgetting_erases_the_address_of_an_order_that_has_left_unpaid(cluster: int, ship_to: str) -> None:
+    shop = ShopUnderTest(version=NEWEST_VERSION, cluster=cluster)
+    shop.do(replace(OPEN, customer="bea", status=Status.PLACED, is_delivery_assumed=True).simplified())
+    shop.do(c.ForgetCustomer("bea"))
+    assert shop.ask(q.OrderQuery("#1")).ship_to == ship_to
+
+
 def test_a_login_remembers_a_bounded_number_of_ended_sessions() -> None:
     shop = ShopUnderTest(version=NEWEST_VERSION)
     shop.do(c.Batch([c.SignUp("bea", "Bea", HASH), c.EndSession("bea", "old", 10)]))

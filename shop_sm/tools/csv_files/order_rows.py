@@ -68,10 +68,11 @@ def _has_only_total(row: Row) -> bool:
     return "total" in row and "line_total" not in row and not row.get("price")
 
 
-def check_repeats(name: str, rows: OrderRows, reader: Reader) -> None:
-    """Refuse an order that overlapping exports may contain twice.
+def check_repeats(name: str, rows: OrderRows, quantity_header: str, reader: Reader) -> None:
+    """Refuse the rows of an order that overlapping exports may contain twice.
 
-    If only some of an order's rows are repeated, they are no copy, but a product that was scanned twice.
+    If only some rows are repeated, a product may also have been scanned twice. Choosing the quantity's column says so.
+    Rows that differ in an ignored column are distinct, and so are the further rows of a Shopify order.
     """
     if len(rows) == 1:
         return
@@ -79,7 +80,9 @@ def check_repeats(name: str, rows: OrderRows, reader: Reader) -> None:
     contents = [tuple((row | {"other_cells": ""}).values()) for _, row in rows]
     half = len(rows) // 2
     is_copy_apart = lines[half] > lines[half - 1] + 1 and contents[:half] == contents[half:]
-    is_each_repeated = min(Counter(tuple(row.values()) for _, row in rows).values()) > 1
+    copies = Counter(tuple(row.values()) for _, row in rows)
+    is_each_repeated = min(copies.values()) > 1
+    may_repeat = "payment" in rows[0][1] or "quantity" in reader.options.columns
     seen = set()
     for (reader.line, row), cells in zip(rows, contents, strict=True):
         if cells in seen:
@@ -87,6 +90,11 @@ def check_repeats(name: str, rows: OrderRows, reader: Reader) -> None:
                 raise ValueError(
                     f"order {name} is in the file twice, first on line {lines[0]}; "
                     "delete one copy, or add up the quantities if all rows are real"
+                )
+            if copies[tuple(row.values())] > 1 and not may_repeat:
+                raise ValueError(
+                    f"order {name} has this row twice; delete the copy, "
+                    f"or pass {column_option('quantity', quantity_header)} to add up such rows"
                 )
             reader.note("repeats an earlier row of its order, and the quantities are added up")
         seen.add(cells)

@@ -71,6 +71,8 @@ def on_sale(shop: Shop) -> str:
     ("content", "field", "outcomes"),
     [
         (orders("Discount,Refund Amount", "20,0", "0,30"), "net_minor", [15_000, 20_000]),
+        (orders("Promo Discount,Returns", "20,0", "0,-30"), "net_minor", [15_000, 20_000]),
+        (orders("status,Sent", "paid,yes", "paid,no"), "status", ["paid shipped", "paid paid"]),
         (orders("Order Total", "105"), "net_minor", [10_500, 10_000]),
         (orders("Shipping Cost (EUR)", "5"), "net_minor", [10_500, 10_000]),
         (orders("MwSt.", "19"), "tax_minor", [1_900, 0, 1_900]),
@@ -82,6 +84,9 @@ def on_sale(shop: Shop) -> str:
         (orders("customer", "007", "7"), "customer", ["7 007"]),
         (orders("customer", "123456789012345000"), "customer", ["'123456789012345000"]),
         (orders("customer", "").replace("\n1,", '\n"1,001",'), "order", ["1,001"]),
+        (orders("customer", "").replace("\n1,", "\n1.001,"), "order", ["1.001"]),
+        (orders("Billing Email", "a@x.org"), "customer", ["a@x.org", ""]),
+        (orders("x", "", "").replace("\n2,", "\n1,") + "1,2023-03-02,cup,1,5,\n", "net_minor", [20_500]),
         (orders("customer", "03-Mar"), "customer", ["'03-Mar"]),
         (orders("x", "").replace("2023-03-02", "11/12/13"), "date", ["2013-12-11", "2013-11-12", "2011-12-13"]),
     ],
@@ -107,6 +112,8 @@ def test_each_way_out_of_a_doubtful_order_file_works(
         ("sku,Counted,Count 2\nmug,10,7\n", COUNT, ["10", "7"]),
         ("sku,Stock,Qty\nmug,10,7\n", COUNT, ["10", "7"]),
         ("sku,Stock,Counted\nmug,10,\n", COUNT, ["10"]),
+        ("sku,On hand (current),On hand (new)\nmug,20,\ncup,20,3\n", COUNT, ["9", "20"]),
+        ("sku,name,price,Available\nmug,Mug,10,7\n", ("--update",), ["7"]),
         ("sku,Stock,Reserved\nmug,10,some\n", COUNT, ["10"]),
         ("sku,name,price,Sale price,On hand,Reserved\nmug,Mug,10,8,7,2\n", ("--update",), ["7"]),
         (WOO + "1,variable,t,Tee,,8,\n2,variation,mug,S,5,parent,t\n3,variation,m,M,5,,t\n", ("--update",), ["9"]),
@@ -137,6 +144,10 @@ def test_a_sale_that_ends_is_refused_until_the_regular_price_is_chosen(log: Memo
         (orders("status", "paid", ""), "line 3: the status is empty"),
         (orders("status,Payment Status", "completed,paid", "completed,refunded"), "line 3: the order would be revenue"),
         (orders("Cancelled at", "", "2023-03-03"), "line 3: the order would be revenue"),
+        (orders("Voided", "yes").replace(",1,100", ",-1,100"), "line 2: the order would be revenue"),
+        (orders("Type", "Sale", "Refund"), "line 3: the order would be revenue"),
+        (orders("Paid", "yes", "no"), "line 3: the order would be revenue"),
+        (orders("Qty returned", "0", "1"), "line 3: the order would be revenue"),
         (orders("status,Shipped", "paid,soon"), "'soon' is not a date"),
         (orders("order_discount", "5", "-5"), "some may be surcharges"),
         (orders("order_discount", "5").replace(",1,100", ",-1,100"), "credit note"),
@@ -158,6 +169,8 @@ def test_an_ambiguous_order_is_refused(log: MemoryLog, run_import: Import, conte
         (orders("Discount,Tax,Discount Code", "0.00,-,10"), "delivered"),
         (orders("VAT number,Taxonomy,Shipping Zip,State", "1,2,3,CA"), "delivered"),
         (orders("Order State", "completed"), "delivered"),
+        (orders("customer,Customer Name,Paid", "7,Ann,100.00"), "delivered"),
+        (orders("Returned,Paid", "yes,0").replace(",1,100", ",-1,100"), "delivered"),
         (orders("status,Tracking,Cancelled", "completed,Z1,no", "paid,,"), "paid delivered"),
         (orders("status,Fulfillment Status,Payment Status", "paid,pending,paid"), "paid"),
         (orders("status,Shipped Date", "paid,2023-03-03", "paid,", "cancelled,?"), "cancelled paid shipped"),
@@ -170,6 +183,62 @@ def test_an_ambiguous_order_is_refused(log: MemoryLog, run_import: Import, conte
 def test_a_harmless_column_needs_no_option(shop: Shop, run_import: Import, content: str, statuses: str) -> None:
     assert run_import("order", content).code == 0
     assert exported(shop, "order", "status") == statuses.split()
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
+def test_a_file_that_is_cut_inside_its_last_row_is_refused(log: MemoryLog, run_import: Import, newline: str) -> None:
+    content = f"sku,name,price,stock,note{newline}jug,Jug,12.50,34,{newline}pan,Pan,12.50,34,"
+    for cut in range(1, len("pan,Pan,12.50,34,")):
+        done = run_import("product", content[:-cut].encode())
+        assert (done.code, "cut off" in done.err, log.submitted) == (ExitCode.USAGE, True, 0)
+    for complete in (content, content[:-1] + newline, content + newline + " "):
+        assert (run_import("product", complete.encode()).code, log.shop.stock("pan")[0]) == (0, 34)
+
+
+@pytest.mark.parametrize(
+    ("content", "price_minor"),
+    [
+        ("sku,name,price\njug,Jug,0.004\n", None),
+        ("sku,name,price,currency\njug,Jug,120.50,JPY\n", None),
+        ("sku,name,price\njug,Jug,12.300000000000001\n", 1_230),
+        (WOO + "1,simple,jug,Jug,8.403361,1,\n", 840),
+        (WOO + "1,simple,jug,Jug,0.0350,1,\n", None),
+    ],
+)
+def test_only_a_net_price_of_woocommerce_is_rounded(
+    log: MemoryLog, run_import: Import, content: str, price_minor: int | None
+) -> None:
+    done = run_import("product", content)
+    if price_minor is None:
+        assert (done.code, "more decimals" in done.err, log.submitted) == (ExitCode.USAGE, True, 0)
+    else:
+        assert log.shop.product("jug").price_minor == price_minor
+
+
+def test_an_order_line_is_rounded_once_and_half_up(shop: Shop, run_import: Import) -> None:
+    run_import("order", orders("x", "").replace(",1,100", ",5,0.025"))
+    assert sales(shop) == 13
+
+
+def test_the_address_of_an_order_that_has_left_unpaid_stays_erased(
+    log: MemoryLog, shop: Shop, run_import: Import
+) -> None:
+    content = orders("status,shipped,ship_to", "pending,yes,1 Secret Street")
+    run_import("order", content)
+    assert shop("order", "forget", "1").code == 0
+    for again, options in ((content, ()), (content.replace(",100,", ",90,"), ("--update",))):
+        assert (run_import("order", again, *options).code, log.shop.ask(OrderQuery("1")).ship_to) == (0, "")
+
+
+@pytest.mark.parametrize("cluster", [15, 16])
+def test_an_import_does_not_ask_for_a_forgotten_customers_address(
+    log: MemoryLog, shop: Shop, run_import: Import, cluster: int
+) -> None:
+    log.shop = euro_shop(cluster)
+    log.shop.do(c.Batch([c.RegisterCustomer("ann", "Ann"), c.ForgetCustomer("ann")]))
+    content = orders("customer,status,ship_to", "ann,paid,1 Secret Street")
+    assert [run_import("order", content).code for _ in range(2)] == [0, 0]
+    assert log.shop.ask(OrderQuery("1")).ship_to == ""
 
 
 def test_customer_0_is_a_guest_unless_the_ids_are_kept(shop: Shop, run_import: Import) -> None:
@@ -229,6 +298,7 @@ def test_an_order_that_another_system_has_charged_keeps_its_total(shop: Shop, ru
         ["partially_refunded,unfulfilled,0,20,10,0,mug,Mug,2,10,pending"],
         ["paid,unfulfilled,0,20,0,10,mug,Mug,2,10,pending"],
         ["paid,unfulfilled,0,20,0,0,cup-blue,Mug,2,10,pending"],
+        ["paid,unfulfilled,0,20,0,0,MUG,Beaker,2,10,pending"],
     ],
 )
 def test_an_unclear_line_refuses_only_its_products_count_until_it_is_shipped(

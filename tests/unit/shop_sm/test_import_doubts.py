@@ -339,6 +339,14 @@ def test_an_exports_stock_is_no_count_while_orders_are_open(log: MemoryLog, run_
     assert (run_import("product", sheet, *COUNT, *options).code, log.shop.stock("mug")[0]) == (0, 4)
 
 
+def test_a_second_count_replaces_the_shortage_of_the_first(log: MemoryLog, run_import: Import) -> None:
+    run_import("order", orders("status", "paid", "paid", "paid"))
+    for number, (units, on_hand, shortage) in enumerate([(1, 0, 2), (2, 0, 1), (5, 2, 0)]):
+        assert run_import("product", f"sku,counted\nmug,{units}\n", f"--counted-as=count-{number}").code == 0
+        mug = log.shop.product("mug")
+        assert (mug.on_hand, mug.shortage) == (on_hand, shortage)
+
+
 def test_unavailable_units_are_not_for_sale(log: MemoryLog, run_import: Import) -> None:
     run_import("product", "SKU,Unavailable,Committed,Available,On hand\nmug,1,2,3,6\n", *COUNT)
     assert log.shop.stock("mug")[0] == 3

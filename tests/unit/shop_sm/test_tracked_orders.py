@@ -105,6 +105,7 @@ def test_goods_that_have_left_come_back_only_with_a_return() -> None:
     for command, stock in [
         (c.CancelLines("#1", "one", TEA), (11, 10)),
         (c.CancelOrder("#1"), (11, 10)),
+        (c.CancelLines("#2", "may-have-left", [c.Wanted("pot", 1)]), (11, 10)),
         (c.ShipOrder("#2"), (11, 10)),
         (c.ReturnLines("#2", "back", [c.Wanted("tea", 2), c.Wanted("pot", 1), c.Wanted("gone", 1)]), (13, 11)),
     ]:
@@ -214,6 +215,20 @@ def test_a_failed_refund_is_owed_again_but_only_once(part: str, by_hand: c.Singl
     for command, is_owed in [(done, False), (failed, True), (done, True), (by_hand, False), (failed, False)]:
         shop.do(command)
         assert (part in shop.ask(q.OrderQuery("o")).refunds_due, shop.violations()) == (is_owed, [])
+
+
+def test_a_card_refund_that_fails_after_one_by_hand_is_not_owed_again() -> None:
+    shop = paid_by_card()
+    shop.do(c.Batch([c.RecordPayment("card", Step.CAPTURED), c.CancelOrder("o")]))
+    shop.do(c.Batch([c.RecordPayment("card", Step.REFUND_STARTED), c.RefundOrder("o")]))
+    shop.do(c.RecordPayment("card", Step.REFUND_FAILED))
+    assert (shop.ask(q.OrderQuery("o")).status, shop.violations()) == (Status.REFUNDED, [])
+
+
+def test_a_capture_that_is_reported_after_a_cancellation_allows_no_refund_by_hand() -> None:
+    shop = paid_by_card()
+    shop.do(c.Batch([c.CancelOrder("o"), c.RecordPayment("card", Step.CAPTURED)]))
+    assert isinstance(shop.do(c.RefundOrder("o")), r.TransitionRefused)
 
 
 def test_a_refund_is_not_retried_once_the_provider_may_have_forgotten_it() -> None:

@@ -181,7 +181,7 @@ MUTANTS = (
     _mutant(
         "a node does not scrub its indexes again after a reindex",
         "apply/upkeep.py",
-        "if self._scrubbed_versions != (versions.machine, versions.reindexes):",
+        "if not self._is_scrub_current():",
         "if False:",
         ("tests/unit/service/test_index_repair.py",),
     ),

@@ -79,9 +79,11 @@ async def test_a_rolling_deploy_reports_differing_results_and_reverts_no_reply(t
 
         async def names_the_command() -> bool:
             code, text = await readiness(cluster, "n1")
-            return code == 503 and f"command {overdraft.offset} of slot {overdraft.slot}" in text and "balance" in text
+            return code == 503 and f"command {overdraft.offset} of slot {overdraft.slot}" in text
 
         await until(names_the_command)
+        assert "balance" not in (await readiness(cluster, "n1"))[1]
+        assert "balance" in (await ask_status(cluster.endpoint("n1"), timeout=30)).problem
         await wait_for_log_event(cluster, "n1", "results_differ", "")
         assert (await client.submit(b"50")).reply == b"10"
 

@@ -41,7 +41,6 @@ from replog.paxos.messages import (
     SnapshotChunk,
     TransferLeadership,
 )
-from replog.paxos.replica import Replica
 from replog.paxos.values import NO_OP
 from replog.state_machine import Command, State, StateView
 from replog.storage.state.interface import GENESIS_KEY
@@ -416,10 +415,10 @@ def test_a_leader_with_an_apply_backlog_still_proposes_its_session_settings(monk
     with monkeypatch.context() as patch:
         patch.setattr(Applier, "settings_to_propose", lambda _applier: b"")
         leader = cluster.leader()
-        patch.setattr(Replica, "established_at", None)  # as after another election
         for _ in range(3):
             leader.submit(b"slow", b"slow", b"slow")
             leader.turn()
+    leader.driver.apply_queue._settings_proposed_at = None  # as after another election
     assert leader.driver.applier.settings_to_propose()
     for _ in range(40):
         leader.submit(b"slow", b"slow", b"slow")

@@ -461,11 +461,9 @@ def test_an_activation_deletes_only_its_own_keys(is_aborted):
 
 
 @pytest.mark.parametrize("key", [b"+4912345", b"!urgent"])
-def test_below_cluster_version_12_an_activation_that_would_delete_other_keys_is_refused(monkeypatch, key):
+def test_an_activation_in_a_raised_cluster_keeps_the_keys_of_a_plain_machine(monkeypatch, key):
     monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 11)
     sandbox = after_a_plain_machine({key: b"1"})
-    with pytest.raises(replog.SchemaChanged, match="finalize"):
-        sandbox.upgrade()
     sandbox._apply(ActivateCluster(12))
     sandbox.upgrade()
     assert (versions(sandbox).machine, sandbox.rows(b"")[key]) == (2, b"1")

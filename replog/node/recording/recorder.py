@@ -234,7 +234,8 @@ class Recorder:
         return now_s
 
     def concerns(self, outcome: Outcome) -> bool:
-        return self._driver.clients.is_awaited(outcome[0])
+        # A leader holds all outcomes for a quorum, and their clients may connect meanwhile.
+        return self._driver.replica.is_leading or self._driver.clients.is_awaited(outcome[0])
 
 
 def _recorded(event: Event, redactor: Redactor) -> RecordedEvent:

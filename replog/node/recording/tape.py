@@ -63,4 +63,4 @@ class Tape(Protocol):
         """Return a real or replayed clock reading."""
 
     def concerns(self, outcome: Outcome) -> bool:
-        """Return whether a connected client is waiting for ``outcome``."""
+        """Return whether a client may be sent ``outcome``."""

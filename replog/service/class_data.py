@@ -1,4 +1,4 @@
-"""Makes the lists, dicts and sets in the body of a service's class read-only for commands.
+"""Makes the lists, dicts and sets in the body of a service's class, and in its parts, read-only for commands.
 
 Such a value is not replicated, so a restart would lose what a command has put there. A descriptor takes its place in
 the class, and gives commands a copy whose changing methods raise. They raise even if they would change nothing, because
@@ -18,6 +18,8 @@ from .values.ordered_sets import BUILT_IN
 
 _ORIGIN: Final = "_replog_origin"
 """A read-only value has its own ``id`` and its attribute's name here. ``copy.copy`` passes both on unchanged."""
+_PART_DATA: Final = "_replog_data_"
+"""With the name of an attribute, this is where a part keeps its ``ClassData``."""
 _CHANGING_METHODS: Final = """
     __delitem__ __iadd__ __iand__ __imul__ __ior__ __isub__ __ixor__ __setitem__ add append appendleft clear
     difference_update discard extend extendleft insert intersection_update move_to_end pop popitem popleft remove
@@ -35,7 +37,7 @@ def _guarded(method: Callable[..., Any]) -> Callable[..., Any]:
     def guarded(value: Any, /, *args: Any, **kwargs: Any) -> Any:
         if name := _protected_name(value):
             raise TypeError(
-                f"a command cannot change {name}: a class attribute is not replicated, and is lost on restart. Keep "
+                f"a command cannot change {name}: an attribute is not replicated, and is lost on restart. Keep "
                 "state in a replog.Table. If the attribute is only a cache, put `cache` in its name"
             )
         return method(value, *args, **kwargs)
@@ -106,11 +108,44 @@ class ClassData:
         return copy
 
 
+class _PartData:
+    """Stands for an attribute that a part's ``__init__`` sets. It reads that part's ``ClassData``, if there is one."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __get__(self, part: object, owner: type | None = None) -> Any:
+        own = getattr(part, "__dict__", {})
+        if self._name not in own:
+            raise AttributeError(self._name)
+        data = own.get(_PART_DATA + self._name)
+        return own[self._name] if data is None else data.__get__(part)
+
+    def __set__(self, part: object, value: object) -> None:
+        vars(part)[self._name] = value
+
+
+def _needs_protection(name: str, value: object) -> bool:
+    return type(value) in _READ_ONLY and not name.startswith(("__", "_replog")) and "cache" not in name.lower()
+
+
 def protect_class_data(cls: type) -> None:
     """Replace the containers of a service's or part's class and of its bases, except those that are called a cache."""
     for owner in cls.__mro__:
         for name, member in vars(owner).copy().items():
             value = member._replog_value if type(member) is ClassData else member
-            is_exempt = name.startswith(("__", "_replog")) or "cache" in name.lower()
-            if type(value) in _READ_ONLY and not is_exempt:
+            if _needs_protection(name, value):
                 setattr(owner, name, ClassData(f"{owner.__name__}.{name}", value))
+
+
+def protect_part_data(part: object) -> None:
+    """Protect the containers of a part's class, and those that its ``__init__`` has stored under other names.
+
+    A name of the class is skipped, because a ``cached_property`` has a value only on the replicas that have read it.
+    """
+    cls = type(part)
+    protect_class_data(cls)
+    for name, value in vars(part).copy().items():
+        if _needs_protection(name, value) and not hasattr(cls, name):
+            vars(part)[_PART_DATA + name] = ClassData(f"{cls.__name__}.{name}", value)
+            setattr(cls, name, _PartData(name))

@@ -263,6 +263,29 @@ def test_the_timers_of_a_hidden_part_show_neither_arguments_nor_errors() -> None
     assert (len(page.rows), "secret" in page.html) == (4, False)  # the failed one is also parked
 
 
+def test_a_parked_timer_of_a_hidden_method_stays_hidden_once_the_method_is_gone() -> None:
+    class Before(replog.Service):
+        @replog.command
+        def log_in(self, token: str) -> None:
+            self.after(timedelta(0), self._audit, token)
+
+        @replog.command(name="audit", internal=True)
+        def _audit(self, token: str) -> None:
+            raise KeyError(token)
+
+    class After(replog.Service, version=2, min_version=1, previous=Before):
+        pass
+
+    site = Site()
+    site.sandbox = Sandbox(Before())
+    site.sandbox.call(Before.log_in, "secret")
+    site.sandbox.advance(timedelta(seconds=1))
+    assert "secret" not in site.get("timers").html
+    site.sandbox.upgrade(After())
+    page = site.get("timers")
+    assert (len(page.rows), "secret" in page.html) == (2, False)
+
+
 @pytest.mark.slow
 def test_the_logs_have_their_positions_and_lead_to_their_newest_records(site: Site) -> None:
     page = site.get("logs")

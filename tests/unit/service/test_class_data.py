@@ -22,6 +22,9 @@ def service() -> Any:
     class Helper(replog.Part):
         seen = {1}
 
+        def __init__(self, own: Any) -> None:
+            self.own = own
+
     class App(Mixin, replog.Service):
         notes = {"a": [1], "b": ({"c": 2},)}
         lists = defaultdict(list, a=[1])
@@ -31,7 +34,8 @@ def service() -> Any:
         name_cache = {}
         cycle = []
         cycle.append(cycle)
-        part = Helper()
+        part = Helper({"a": [1]})
+        other_part = Helper(7)
         rows = replog.Table[int, Any]()
 
         @replog.command
@@ -59,6 +63,7 @@ def service() -> Any:
         "items = self.inherited; items += []",
         "self.inherited.sort()",
         "self.part.seen.add(1)",
+        "self.part.own['a'].append(self.other_part.own)",
         "self.lists['new'].append(1)",
         "self.counts['a'] += 1",
         "self.ordered.move_to_end('a')",
@@ -69,6 +74,12 @@ def test_every_change_fails_even_if_it_would_change_nothing(code):
     app = service()
     with pytest.raises(replog.CommandFailed, match="a command cannot change"):
         Sandbox(app()).call(app.run, code)
+
+
+def test_each_part_reads_its_own_settings():
+    app = service()
+    assert Sandbox(app()).call(app.run, "result = [self.part.own, self.other_part.own]") == [{"a": [1]}, 7]
+    assert type(app.part)([2]).own == [2]
 
 
 def test_every_method_that_changes_a_container_is_refused():

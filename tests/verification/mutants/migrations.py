@@ -109,8 +109,8 @@ MUTANTS = (
     _mutant(
         "a scan of a second copy has the wrong bounds",
         INDEX,
-        "start = source + start\n            if stop:\n                stop = source + stop",
-        "pass",
+        "prefix, start, stop = with_prefix(source, prefix, start, stop)",
+        "prefix = source + prefix",
     ),
     _mutant("a preparation continues with other indexes", STEPS, ' if cursor.startswith(checksum) else b"")', ")"),
     _mutant(

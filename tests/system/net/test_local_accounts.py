@@ -72,7 +72,8 @@ async def test_the_own_user_and_the_members_of_the_own_group_are_served(monkeypa
         assert not await account_refusal(*ends)
 
 
-async def test_a_user_that_the_namespace_does_not_map_is_served(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_hidden_user_is_refused_even_if_nobody_is_in_the_group(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Path, "read_text", lambda _path: "0 0 1\n997 997 1\n")
+    monkeypatch.setattr(os, "getgrouplist", lambda _name, _group: [os.getegid()])
     with caller(NOBODY) as ends:
-        assert not await account_refusal(*ends)
+        assert "PrivateUsers=" in await account_refusal(*ends)

@@ -95,6 +95,15 @@ def test_every_way_to_read_many_rows_is_suspended_and_sees_one_state(node: Drive
     assert result(applier.query(asked)) == (ROWS - 6) * (1 if way in ("len", "count") else 6)
 
 
+def test_a_long_query_reads_no_mismatched_index(node: DrivenNode) -> None:
+    applier = node.driver.applier
+    applier.upkeep._mismatches[Accounts.by_balance.name] = "a row lacks its entry"
+    applier.long_queries.begin(1, request(Accounts.total, "index"))
+    reply, is_failed = finish(node)
+    assert is_failed
+    assert b"replog upgrade reindex" in reply
+
+
 @pytest.mark.parametrize("method", [Accounts.listed, Accounts.mapped])
 def test_the_encoding_of_a_large_result_is_suspended(node: DrivenNode, method: object) -> None:
     applier = node.driver.applier

@@ -1,11 +1,14 @@
 """Each later term has a larger fence, also across two restores of one backup."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from replog.apply import metadata
 from replog.apply.deploys.versions import RESTORED_FENCES
 from replog.apply.metadata import begin_new_timeline
-from replog.node.driver.fences import fence_of
+from replog.embedding.bridge import Bridge
+from replog.node.driver.driver import Driver
 from tests.unit.node.drivers import Drivers
 from tests.unit.node.machines import Ledger
 
@@ -18,11 +21,21 @@ def small_gap(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metadata, "GAP_SLOTS", GAP_SLOTS)
 
 
+def fence_for_program(driver: Driver) -> int:
+    """Return the fence that an embedding program gets, which must not depend on when it connects to the node."""
+    node = Mock(driver=driver, replica=driver.replica, config=Mock(members={}), failure=None)
+    bridge = Bridge(node, Mock(), Mock())
+    fence = bridge.fence
+    node.on_changed()
+    assert bridge.fence == fence
+    return fence
+
+
 def next_fence(cluster: Drivers) -> int:
     """Start the stopped node, wait for its term without a client's command, and stop it again."""
     driver = cluster.start(1, Ledger(), "").driver
-    cluster.until(lambda: fence_of(driver.replica.fence, driver.applier))
-    fence = fence_of(driver.replica.fence, driver.applier)
+    cluster.until(lambda: fence_for_program(driver))
+    fence = fence_for_program(driver)
     cluster.stop(1)
     return fence
 
@@ -31,7 +44,7 @@ def fences_after_restore(version: int, after_s: float) -> list[int]:
     """Return the fences of a new cluster's term, and of two terms after a restore of its state."""
     cluster = Drivers(1, founding_version=version)
     node = cluster.leader()
-    original = fence_of(node.driver.replica.fence, node.driver.applier)
+    original = fence_for_program(node.driver)
     assert node.driver.applier.begin_flush()
     node.driver.applier.flush()
     node.driver.applier.end_flush()
@@ -43,12 +56,12 @@ def fences_after_restore(version: int, after_s: float) -> list[int]:
 
 
 @pytest.mark.parametrize("later_s", [60.0, 100 * 365 * 86_400.0])
-def test_a_later_restore_of_the_same_state_has_larger_fences(later_s: float) -> None:
+async def test_a_later_restore_of_the_same_state_has_larger_fences(later_s: float) -> None:
     fences = fences_after_restore(RESTORED_FENCES, 1.0) + fences_after_restore(RESTORED_FENCES, later_s)[1:]
     assert fences == sorted(set(fences))
     assert fences[-1] < 2**53
 
 
-def test_fences_stay_slots_while_a_member_may_run_release_0_12() -> None:
+async def test_fences_stay_slots_while_a_member_may_run_release_0_12() -> None:
     original, first, second = fences_after_restore(RESTORED_FENCES - 1, 1.0)
     assert original < GAP_SLOTS < first < second < 2 * GAP_SLOTS

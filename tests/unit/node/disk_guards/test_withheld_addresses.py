@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import attrs
 import pytest
+import trio
 
 from replog.client.admin.status_poll import poll_cluster
+from replog.client.admin.upgrade import _LeaderFinder
 from replog.client.core.endpoints import Endpoints
+from replog.paxos.ballot import NodeId
+from replog.wire.upgrade_messages import ProceedRequest
 from tests.polling import eventually
 from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
 
@@ -37,3 +42,15 @@ async def test_status_finds_every_member_through_a_node_that_has_met_no_peer(tmp
         await cluster[1].start()
         observation = await poll_cluster([cluster[1].address], timeout_s=DEADLINE_S)
         assert [member.address for member in observation.report.members] == cluster.endpoints
+
+
+async def test_an_upgrade_command_does_not_follow_a_copy_to_its_originals_address(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, starts=False) as cluster:
+        copy = cluster[1]
+        original = f"127.0.0.2:{copy.port}"
+        copy.config = attrs.evolve(copy.config, members=copy.config.members | {copy.number: original})
+        await copy.start()
+        finder = _LeaderFinder([copy.address], cluster.tls, b"")
+        assert await finder.ask(ProceedRequest(1, (NodeId(2),)), trio.current_time() + DEADLINE_S) is None
+        assert finder.problem == "the cluster has no leader"
+        assert finder._addresses == [copy.address]

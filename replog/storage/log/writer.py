@@ -220,11 +220,8 @@ class LogWriter:
         Returns True if the thread must stop.
         """
         group_commit = self._group_commit
-        if job is None:
-            self._store.check_journal()
-            work = None
-        else:
-            work = group_commit.begin(job)
+        self._store.check_journal()  # a node that writes nothing must notice the loss too
+        work = group_commit.begin(job) if job is not None else None
         if isinstance(work, Group | InstallFloor | Abstention):
             if not self._write(work):
                 return True

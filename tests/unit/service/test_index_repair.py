@@ -8,9 +8,11 @@ import pytest
 import replog
 from replog.apply.applier import Applier
 from replog.apply.submission_format import MigrateStep, Reindex
+from replog.client.data.data_reader import RowFilter
 from replog.service.schema import deploy_check
 from replog.service.versions import index_repair, migration
 from replog.testing import Sandbox
+from tests.unit.service.billing import operator
 
 
 @pytest.fixture(autouse=True)
@@ -168,3 +170,12 @@ def test_queries_of_each_mismatched_index_fail_until_a_reindex_has_ended_and_com
         sandbox._applier.upkeep.scrub_indexes()
         check_refusals()
     assert [sandbox.call(new.look_up, name, how) for name in ("first", "second")] == [1, 1]
+
+
+async def test_an_operators_scan_of_a_mismatched_index_fails_and_one_of_its_table_does_not():
+    sandbox = started_with(Signed)
+    scrub(sandbox)
+    reader, _ = operator(sandbox)
+    with pytest.raises(Exception, match="does not match its rows"):
+        await reader.scan("numbers", RowFilter(index="by_value", value="-30"))
+    assert len((await reader.scan("numbers", RowFilter(), limit=50)).rows) == 31

@@ -139,9 +139,9 @@ def protect_class_data(cls: type) -> None:
 
 
 def protect_part_data(part: object) -> None:
-    """Protect the containers of a part's class, and those that its ``__init__`` has stored under other names.
+    """Protect the containers of a part's class, and those that its ``__init__`` has stored.
 
-    A name of the class is skipped, because a ``cached_property`` has a value only on the replicas that have read it.
+    A name that the class defines too is skipped, because other parts may rely on that default or property.
     """
     cls = type(part)
     protect_class_data(cls)

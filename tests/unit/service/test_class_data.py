@@ -82,6 +82,20 @@ def test_each_part_reads_its_own_settings():
     assert type(app.part)([2]).own == [2]
 
 
+def test_a_part_keeps_the_default_that_another_part_overrides():
+    class Tagged(replog.Part):
+        tags = ()
+
+    overriding = Tagged()
+    overriding.tags = ["a"]
+
+    class App(replog.Service):
+        one = overriding
+        other = Tagged()
+
+    assert (App().one.tags, App.other.tags) == (["a"], ())
+
+
 def test_every_method_that_changes_a_container_is_refused():
     app = service()
     sandbox = Sandbox(app())

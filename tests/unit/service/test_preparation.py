@@ -255,6 +255,24 @@ def test_every_timer_of_a_changed_command_is_checked(monkeypatch):
         assert versions(sandbox).machine == (1 if error else 2)
 
 
+def test_a_suspect_timer_that_is_parked_meanwhile_does_not_stop_the_activation():
+    class Failing(Texts):
+        @replog.command
+        def _fire(self, key: int | None) -> None:
+            raise KeyError(key)
+
+    class Numbers(replog.Service, version=2, previous=Failing):
+        rows = replog.Table[int, int]()
+        rows.migrate(to=2, old=str, up=int)
+
+    sandbox = deployed(Numbers, *range(9))
+    for progress in steps(sandbox):
+        if progress.steps == 1:
+            sandbox.call(Texts.remind, 1)
+            sandbox._time_ms += 2 * 3600 * 1000  # the next step's slot fires the timer
+    assert (versions(sandbox).machine, len(sandbox.parked_timers)) == (2, 1)
+
+
 def test_the_steps_count_their_rows_and_leave_appended_ones_to_the_commands():
     sandbox, counts = deployed(numbers(value_of=abs), *range(9)), []
     for progress in steps(sandbox):

@@ -13,7 +13,7 @@ from replog.errors import CommandFailed, Lacking
 from replog.recipes.parts.isolation import run_isolated
 from replog.testing import Sandbox
 
-WAYS = ["raised", "import", "wrapped", "handler"]
+WAYS = ["raised", "import", "wrapped", "rejected", "handler"]
 
 
 def no_descriptor(*_arguments: object) -> int:

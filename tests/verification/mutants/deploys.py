@@ -25,11 +25,7 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = (
 
 AGREEMENT = "node/deploys/result_agreement.py"
 VOTE_TESTS = ("tests/unit/paxos/replication/test_leader_vote.py",)
-
-
-def _scenario(name: str) -> tuple[str, ...]:
-    return (f"tests/verification/scenarios/test_scenarios.py::test_each_scenario_produces_its_recorded_output[{name}]",)
-
+SCENARIOS = ("tests/verification/scenarios/test_scenarios.py",)
 
 MUTANTS = (
     _mutant(
@@ -37,49 +33,49 @@ MUTANTS = (
         AGREEMENT,
         "if applier.digest_after(slot) == digest:",
         "if True:",
-        _scenario("agreement_fails_and_the_cluster_halts"),
+        SCENARIOS,
     ),
     _mutant(
         "V12: two voters of five are enough",
         AGREEMENT,
         "[-replica.membership.quorum_count]",
         "[-2]",
-        _scenario("agreement_of_five_outvotes_the_leader"),
+        SCENARIOS,
     ),
     _mutant(
         "V12: a stale read sees an unverified slot",
         READS,
         "partial(answer, is_verified=True)",
         "partial(answer)",
-        _scenario("agreement_is_lost_and_a_certificate_decides"),
+        SCENARIOS,
     ),
     _mutant(
         "V13: a digest is not recorded before it is sent",
         RECORD,
         "        if fields := self._read_part(_VOUCHED_AT):",
         "        if fields := None:",
-        _scenario("agreement_by_chance_is_not_taken_back"),
+        SCENARIOS,
     ),
     _mutant(
         "V13: a voter in doubt counts",
         CERTIFIER,
         "voters - census.in_doubt",
         "voters",
-        _scenario("agreement_by_chance_is_not_taken_back"),
+        SCENARIOS,
     ),
     _mutant(
         "V14: a sole voter replies before the flush",
         AGREEMENT,
         "if self._jobs.is_full else BEFORE_LOG",
         "if True else BEFORE_LOG",
-        _scenario("sole_voter_flushes_before_it_replies"),
+        SCENARIOS,
     ),
     _mutant(
         "V14: a sole voter certifies before the flush",
         CERTIFIER,
         "if self.is_flushing_first else",
         "if False else",
-        _scenario("sole_voter_flushes_before_it_replies"),
+        SCENARIOS,
     ),
     _mutant(
         "P12: the read index omits the announced vote",

@@ -67,6 +67,29 @@ def test_a_wait_names_the_member_and_both_ways_to_end_it():
     assert not any("before a deploy" in step for step in report.next_steps)
 
 
+def test_a_tie_names_the_slot_and_the_methods_and_first_advises_the_absent_voter():
+    tied = attrs.evolve(OLD, tied_slot=1234, tied_methods=("book", "place"))
+    report = report_of(up(1, versions=tied), up(2, versions=OLD), down(3))
+    assert (report.verdict, report.can_write) == ("halted", False)
+    assert "a call of book or place in slot 1234" in report.summary
+    assert report.next_steps[0].startswith("start n3")
+    assert "`replog log tail --from 1234`" in report.next_steps[1]
+
+
+def test_a_wait_for_lost_records_does_not_advise_starting_members_that_run():
+    waiting = attrs.evolve(NEW, awaited_members=("n1", "n2"))
+    report = report_of(up(1, versions=waiting), up(2, versions=NEW), up(3, versions=NEW))
+    assert report.next_steps[0] == "restart n1 with the previous code, which has the fingerprint aaa."
+    assert "`replog upgrade proceed --without n1 --without n2`" in report.next_steps[1]
+
+
+def test_a_wait_under_an_unchanged_fingerprint_does_not_advise_the_code_that_already_runs():
+    waiting = attrs.evolve(OLD, awaited_members=("n3",))
+    report = report_of(up(1, versions=waiting), up(2, versions=OLD), down(3))
+    assert report.verdict == "halted"
+    assert "previous code" not in report.next_steps[0]
+
+
 def test_an_absent_member_is_reported_before_it_can_halt_a_deploy():
     running = up(1, versions=OLD), up(2, versions=OLD)
     assert "start or remove n3 before a deploy" in report_of(*running, down(3)).next_steps[-1]

@@ -61,3 +61,14 @@ def test_a_read_includes_a_slot_that_a_follower_may_have_applied_first() -> None
     trio.deliver()
     assert leader.chosen_through < voted_through
     assert [ready.slot for _, effects in trio.effects for ready in effects.reads] == [voted_through]
+
+
+def test_a_leader_announces_no_vote_for_a_change_of_members() -> None:
+    trio = ThreeReplicas()
+    trio.run(1.0)
+    leader = trio.replicas[trio.leader()]
+    other = next(node for node in THREE.voters if node != leader.node)
+    assert leader.change_members([leader.node, other]) is None
+    trio.take(leader.node)
+    assert leader.accepted_through > leader.chosen_through
+    assert leader.announce_vote() == BEFORE_LOG

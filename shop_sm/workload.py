@@ -272,7 +272,7 @@ def counted_goods(random: random_module.Random, client: int, number: int) -> lis
         ForgetAddress(order),
     ]
     return [
-        CountStock("cup", random.randint(-6, 3), f"count-{client}-{number}"),
+        CountStock("cup", random.randint(-6, 3), f"count-{client}-{number}", committed=number % 3),
         ImportDetailedOrder(
             order,
             "",

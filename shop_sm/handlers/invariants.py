@@ -153,6 +153,11 @@ def check_adjustment(view: StateView, key: bytes, value: bytes, books: Books) ->
         yield f"stock of an unknown product in {key!r}"
 
 
+def check_last_count(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
+    if records.decode_last_count(value).committed < 0 or view.get(keys.PRODUCT + key[1:]) is None:  # S1
+        yield f"the count in {key!r} has negative committed units, or is of an unknown product"
+
+
 def check_customer(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     customer = records.decode_customer(value)
     books.book("customer count", b"", 1)  # S9
@@ -356,6 +361,7 @@ def check_terms(view: StateView, key: bytes, value: bytes, books: Books) -> Iter
 CHECKS: dict[bytes, Callable[[StateView, bytes, bytes, Books], Iterator[str]]] = {
     keys.PRODUCT: check_product,
     keys.ADJUSTMENT: check_adjustment,
+    keys.LAST_COUNT: check_last_count,
     keys.CUSTOMER: check_customer,
     keys.FORMER_ID: check_former_id,
     keys.PAYMENT: check_payment,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shop_sm.commands import IfUnchanged, SetAddress
+from shop_sm.commands import IfUnchanged, PayOrder, SetAddress
 from shop_sm.order_status import NOT_SHIPPED, Status
 
 
@@ -10,9 +10,12 @@ def is_outdated(seen: IfUnchanged, status: Status, total_minor: int, ship_to: st
     """Return whether an order with this status, total and address is not as the caller saw it.
 
     A retry finds the change of its own first attempt, and must not count as outdated. So an order that is no longer
-    open is left to the command, which names the status, and so is an address that is already the new one.
+    open is left to the command, which names the status, and so is an address that is already the new one. A payment's
+    conditions apply only while the order is unpaid.
     """
     if status not in NOT_SHIPPED:
+        return False
+    if isinstance(seen.command, PayOrder) and status is not Status.PLACED:
         return False
     if isinstance(seen.command, SetAddress) and seen.command.ship_to == ship_to:
         return False

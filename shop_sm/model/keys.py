@@ -2,6 +2,7 @@
 
     p <sku>                          Product            includes stock, so an order touches one key per line
     a <sku> 00 <reference>           Adjustment         a product's stock ledger shares one prefix
+    q <sku>                          LastCount          the product's stock rests on a count of the shelves
     c <customer>                     Customer
     g <digest of a customer id>      customer id        the opaque ID that replaces a forgotten personal one
     n <name>                         customer id        keeps names unique
@@ -35,6 +36,7 @@ import hashlib
 
 PRODUCT = b"p"
 ADJUSTMENT = b"a"
+LAST_COUNT = b"q"
 CUSTOMER = b"c"
 FORMER_ID = b"g"
 NAME = b"n"
@@ -117,6 +119,20 @@ def former_id(customer: str) -> bytes:
 def adjustments(sku: str) -> bytes:
     """Return the key prefix of a product's stock ledger."""
     return ADJUSTMENT + sku.encode() + SEPARATOR
+
+
+def last_count(sku: str) -> bytes:
+    return LAST_COUNT + sku.encode()
+
+
+def imported_stock(number: int) -> str:
+    """Return the reference of a product's stock figure from an import. The first has the number 1."""
+    return f"{IMPORTED_STOCK}{number:06})"
+
+
+def order_import(order: str) -> str:
+    """Return the start of the references under which the imports of one order change the stock."""
+    return f"{RESTOCKED}{hashlib.sha256(order.encode()).hexdigest()[:32]} "
 
 
 def reply(customer: str, key: str) -> bytes:

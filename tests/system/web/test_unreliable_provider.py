@@ -215,3 +215,22 @@ async def test_payments_settle_before_finalizing(tmp_path: Path, autojump_clock:
         await Feed(client, bank).follow(anyio.sleep_forever)
     order = shop.ask(OrderQuery("o"))
     assert (order.status, order.owed_minor, ledger.read_text().count('"refunded"')) == (Status.REFUNDED, 0, 2)
+
+
+async def test_an_address_that_changes_during_the_authorisation_stops_the_payment(tmp_path: Path) -> None:
+    class Bank(TestProvider):
+        async def authorise(self, reference: str, amount_minor: int, currency: str, card: str) -> str:
+            site.log.shop.do(c.SetAddress("o", "2 Hill"))
+            return await super().authorise(reference, amount_minor, currency, card)
+
+    site = await open_site(tmp_path, provider=Bank(), version=NEWEST_VERSION)
+    customer, shop = await site.merchant(), site.log.shop
+    shop.do(c.CheckOut("o", "m-1", [c.Wanted("sencha", 1)], ship_to="1 Quay"))
+    for status in (Status.PLACED, Status.PAID):  # the second time, another tab uses the same payment reference
+        seen_address = shop.ask(OrderQuery("o")).ship_to.replace(" ", "%20")
+        await customer.post("/orders/o/pay", card=CARD, attempt="1", seen_address=seen_address)
+        assert shop.ask(OrderQuery("o")).status is status
+    shop.do(c.SetAddress("o", "3 Lane"))
+    order = shop.ask(OrderQuery("o"))
+    retry = c.IfUnchanged(c.PayByCard("o", order.total_minor, order.currency, order.payment), ship_to="2 Hill")
+    assert shop.do(retry).status is Status.PAID

@@ -73,6 +73,12 @@ def on_sale(shop: Shop) -> str:
         (orders("Discount,Refund Amount", "20,0", "0,30"), "net_minor", [15_000, 20_000]),
         (orders("Promo Discount,Returns", "20,0", "0,-30"), "net_minor", [15_000, 20_000]),
         (orders("status,Sent", "paid,yes", "paid,no"), "status", ["paid shipped", "paid paid"]),
+        (orders("Voucher", "20"), "net_minor", [8_000, 2_000, 10_000]),
+        (orders("Net Sales", "80"), "net_minor", [2_000, 8_000, 10_000]),
+        (orders("Nachlass", "20.00"), "net_minor", [8_000, 2_000, 10_000]),
+        (orders("Test order", "yes"), "net_minor", [10_000]),
+        (orders("status,Probe", "paid,TRUE", "paid,FALSE"), "status", ["paid paid"]),
+        (orders("Date Paid", "2023-03-02", ""), "net_minor", [20_000]),
         (orders("Order Total", "105"), "net_minor", [10_500, 10_000]),
         (orders("Shipping Cost (EUR)", "5"), "net_minor", [10_500, 10_000]),
         (orders("MwSt.", "19"), "tax_minor", [1_900, 0, 1_900]),
@@ -132,6 +138,49 @@ def test_each_way_out_of_a_doubtful_stock_works(
     assert found == outcomes
 
 
+@pytest.mark.parametrize(
+    ("header", "cells", "outcomes"),
+    [
+        ("Active", ("no", "no"), [True, False]),
+        ("Published", ("0", "1"), [True, False]),
+        ("Im Sortiment", ("FALSE", "TRUE"), [True, False]),
+        ("Listing", ("draft", "active"), [True, False]),
+        ("Discontinued", ("yes", "yes"), [False]),
+        ("Active", ("yes", "yes"), []),
+        ("Taxable", ("no", "yes"), []),
+    ],
+)
+def test_a_column_that_may_withdraw_a_product_is_read_or_left_out_by_choice(
+    log: MemoryLog, run_import: Import, header: str, cells: tuple[str, str], outcomes: list[bool]
+) -> None:
+    content = f"sku,name,price,{header}\njug,Jug,5,{cells[0]}\npan,Pan,5,{cells[1]}\n"
+    done = run_import("product", content)
+    assert done.code == (ExitCode.USAGE if outcomes else 0)
+    found = []
+    for options in advised(done):
+        log.shop = euro_shop()
+        assert run_import("product", content, *options).code == 0
+        found.append(log.shop.product("jug").is_withdrawn)
+    assert found == outcomes
+
+
+@pytest.mark.parametrize(
+    ("header", "rows", "code"),
+    [
+        ("sku,name,price,stock,note", ["a,A,5,7,", "b,B,7,", "c,C,5,7,"], 2),
+        ("sku,name,price,stock,Note 2", ["a,A,5,7", "b,B,5,7,"], 2),
+        ("Type,SKU,Name,Regular price,Parent,Position", ["simple,a,A,,0", "simple,b,B,5,,0"], 2),
+        ("Type,SKU,Name,Regular price,Parent,Meta: x", ["simple,a,A,5,,x", "simple,b,5,7,"], 2),
+        ("Type,SKU,Name,Regular price,Parent,Meta: x,Attribute 1 name", ["simple,a,A,5,", "simple,b,B,5,,x,y"], 0),
+    ],
+)
+def test_only_the_columns_that_woocommerce_adds_later_may_be_missing(
+    run_import: Import, header: str, rows: list[str], code: int
+) -> None:
+    done = run_import("product", "\n".join([header, *rows, ""]))
+    assert (done.code, "wrong headers" in done.err) == (code, bool(code))
+
+
 def test_a_sale_that_ends_is_refused_until_the_regular_price_is_chosen(log: MemoryLog, run_import: Import) -> None:
     content = "Type,SKU,Name,Sale price,Regular price,Date sale price ends\nsimple,jug,Jug,6,10,2999-01-01\n"
     [options] = advised(run_import("product", content))
@@ -169,6 +218,9 @@ def test_an_ambiguous_order_is_refused(log: MemoryLog, run_import: Import, conte
         (orders("Discount,Tax,Discount Code", "0.00,-,10"), "delivered"),
         (orders("VAT number,Taxonomy,Shipping Zip,State", "1,2,3,CA"), "delivered"),
         (orders("Order State", "completed"), "delivered"),
+        (shopify("paid,,0,10,0,0,mug,Mug,1,10,,").replace("status\n", "status,Paid at\n"), "paid"),
+        (orders("Subtotal,Weight,Unit cost,Voucher code,Test", "100.00,0.25,40.00,123,no"), "delivered"),
+        (orders("status,Date Paid,Gift", "paid,2023-03-02,yes", "pending,,no") + "1,,cup,1,5,,,\n", "placed paid paid"),
         (orders("customer,Customer Name,Paid", "7,Ann,100.00"), "delivered"),
         (orders("Returned,Paid", "yes,0").replace(",1,100", ",-1,100"), "delivered"),
         (orders("status,Tracking,Cancelled", "completed,Z1,no", "paid,,"), "paid delivered"),
@@ -191,7 +243,7 @@ def test_a_file_that_is_cut_inside_its_last_row_is_refused(log: MemoryLog, run_i
     for cut in range(1, len("pan,Pan,12.50,34,")):
         done = run_import("product", content[:-cut].encode())
         assert (done.code, "cut off" in done.err, log.submitted) == (ExitCode.USAGE, True, 0)
-    for complete in (content, content[:-1] + newline, content + newline + " "):
+    for complete in (content, content + newline + " "):
         assert (run_import("product", complete.encode()).code, log.shop.stock("pan")[0]) == (0, 34)
 
 

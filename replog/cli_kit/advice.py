@@ -14,13 +14,15 @@ named_endpoints: ContextVar[tuple[str, ...]] = ContextVar("named_endpoints", def
 """The endpoints that the running command got from ``--endpoints`` or the environment; empty for the default ones."""
 
 _CHANGING = (
-    r"replog (join|rejoin|submit|leader|call [^`]+|compact(?! [^-])|log append|timer cancel|table (import|set|delete))",
+    r"replog (join|rejoin|submit|leader|call [^`]+|compact(?! [^-])|log append|table (import|set|delete))",
+    r"replog timer (cancel|retry)",
     r"replog (member (add|promote|remove|replace|set-address)|upgrade (finalize|activate|abort|reindex|proceed))",
     r"shop (customer|order|product|stock) (?!list|show|export)\w+",
 )
 _QUOTED = re.compile(rf"`(?![^`]*--endpoints)(({'|'.join(_CHANGING)})( [^`]*)?)`")
 _WITHOUT_ARGUMENTS = re.compile(
-    r"(replog ((re)?join|submit|(log|member|table|timer) [\w-]+|upgrade proceed$)|shop \w+ (?!expire)\w+)( --.*)?"
+    r"(replog ((re)?join|submit|(log|member|table|timer) [\w-]+|upgrade proceed$)|shop \w+ (?!expire)\w+)"
+    r"( --(?!all\b).*)?"
 )
 """Matches a command that needs arguments, if the advice gives at most its flags."""
 

@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
-from datetime import timedelta
+from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
@@ -22,6 +22,7 @@ import replog
 import replog.blocking
 from replog.cli_kit.exit_codes import ExitCode
 from replog.recipes import KV, LeaseLost, Locks, Queue
+from tests.polling import wait_until
 from tests.unit.service.flags import Conflict, Flag, Flags
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -46,6 +47,14 @@ class App(Flags):
     def echo(self, lines: list[Line], wait: timedelta | None = None) -> tuple[list[Line], timedelta | None]:
         """Return the arguments."""
         return lines, wait
+
+    @replog.query
+    def clock(self) -> datetime:
+        return self.now
+
+    @replog.command
+    def stamp(self) -> datetime:
+        return self.now
 
     @replog.command
     def bill_soon(self, card: str) -> None:
@@ -294,6 +303,14 @@ def test_log_tail_decodes_and_filters_calls(endpoints: tuple[str, ...], client: 
     assert [call["arguments"]["value"] for entry in entries for call in entry["calls"]][-2:] == ["first", "\x1b[2J"]
     unknown = tail("--method", "expier")
     assert (unknown.returncode, "did you mean expire?" in unknown.stderr) == (2, True)
+
+
+@pytest.mark.parametrize("consistency", ["linearizable", "stale"])
+def test_the_time_of_a_query_advances_in_an_idle_cluster(client: replog.blocking.Client, consistency: Any) -> None:
+    reader = client.with_options(consistency=consistency)
+    stamp = client.call(App.stamp)
+    assert client.call(App.clock) >= stamp
+    wait_until(lambda: reader.call(App.clock) > stamp + timedelta(milliseconds=200))
 
 
 def test_timer_list_shows_a_failed_timer(endpoints: tuple[str, ...], client: replog.blocking.Client) -> None:

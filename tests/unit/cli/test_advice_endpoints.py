@@ -109,6 +109,7 @@ def test_a_command_that_lacks_required_arguments_shows_a_placeholder(named):
             assert ("..." in advice) == bool(arguments), advice
     assert "--replace ... --endpoints" in with_endpoints("`replog join --replace`")
     assert "..." not in with_endpoints("`replog upgrade proceed --without n3`, `replog compact --erase`")
+    assert "--all --endpoints" in with_endpoints("`replog timer retry --all`")
 
 
 @pytest.mark.parametrize("flags", [[], ["--json"]])

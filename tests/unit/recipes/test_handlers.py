@@ -246,7 +246,7 @@ def test_the_exception_of_a_handler_lasts_as_long_as_its_marker(action: str, mon
     app.call(service.discard_and_undo)
     app.restart(service())
     assert app.call(service.jobs.get, 1).error == "on_done raised OSError: closed"
-    with closing(_SnapshotReader(Snapshot(app._store), lambda: None, 1)) as view:
+    with closing(_SnapshotReader(Snapshot(app._store, app._applier.versions), lambda: None, 1)) as view:
         assert view.row_error(next(app._store.scan_records(PREFIX))[0].removeprefix(PREFIX)) == "OSError: closed"
     app.call(service.copy_errors)  # the handlers succeed from now on
     app.call(getattr(service.jobs, f"{action}_dead"))

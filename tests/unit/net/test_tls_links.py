@@ -95,11 +95,12 @@ async def test_unsent_bytes_are_buffered_and_count_towards_the_budget(certificat
             assert node.write(LARGE)
         assert 2 * len(LARGE) < node.unsent_bytes < 3 * len(LARGE)
         assert budget.held_bytes == node.unsent_bytes
-        node.write(encode_frame(Kind.NODE, [Pong(1)]))
+        small = encode_frame(Kind.NODE, [Pong(1)])
+        node.write(small)
         frames: list[tuple[Kind, bytes]] = []
         while len(frames) < 4:
             frames += await client.receive()
-        assert [len(payload) for _, payload in frames] == [len(LARGE) - 13] * 3 + [4]
+        assert [len(payload) for _, payload in frames] == [len(LARGE) - 13] * 3 + [len(small) - 13]
         await node.wait_drained()
         assert (node.unsent_bytes, budget.held_bytes) == (0, 0)
 

@@ -289,7 +289,8 @@ def test_a_submit_that_a_checkpoint_overtakes_reports_its_position(backend: str)
                 await other.checkpoint(trim=True)
             may_go_on.set()
 
-        async with NOTES.replicate(client, store := Slow()) as replicated, anyio.create_task_group() as tasks:
+        store = Slow()
+        async with NOTES.replicate(client, store, kind="ListStore") as replicated, anyio.create_task_group() as tasks:
             await client.call(NOTES.append, Note("a"))
             await anyio.wait_all_tasks_blocked()
             tasks.start_soon(overtake)

@@ -331,10 +331,10 @@ async def test_status_requests_reuse_the_memory_probe(tmp_path: Path, monkeypatc
     async with open_replica(config, Ledger()) as replica:
         for _ in range(3):
             replica.status()
-        assert len(probes) == 1
+        assert probes.count(resource_limits.COMMAND_MEMORY_BYTES) == 1  # a new thread probes for its own size
         monkeypatch.setattr(status, "MEMORY_PROBE_INTERVAL_S", 0.0)
         replica.status()
-        assert len(probes) == 2
+        assert probes.count(resource_limits.COMMAND_MEMORY_BYTES) == 2
 
 
 def test_a_reader_waits_for_a_free_lmdb_reader_slot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -98,10 +98,12 @@ async def check(cluster: LocalCluster, *loads: Load) -> None:
     """Check that every running replica applied each acknowledged command, and no command twice."""
     acknowledged = [payload for the_load in loads for payload in the_load.acknowledged]
     assert acknowledged
-    await settled(cluster)
+    slot = (await settled(cluster))[0].applied_through
     for name in cluster.pids:
         async with connect([cluster.endpoint(name)], tls=cluster.tls) as client:
-            assert await client.query(b"doubled", consistency="stale") == b"0", name
+            # A stale read skips the applied slots until the node has learnt that a quorum agrees on them.
+            doubled = await client.query(b"doubled", consistency="stale", min_slot=slot, timeout=DEADLINE_S)
+            assert doubled == b"0", name
             total = int(await client.query(b"total", consistency="stale"))
             assert total >= len(acknowledged), name
             for first in range(0, len(acknowledged), ASKED_AT_ONCE):

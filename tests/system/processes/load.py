@@ -88,8 +88,9 @@ async def settled(cluster: LocalCluster, *names: str) -> list[NodeStatus]:
             digests: dict[int, set[str]] = {}
             for status in found:
                 digests.setdefault(status.applied_through, set()).add(status.digest)
-            assert all(len(equal) == 1 for equal in digests.values()), found
-            if len(digests) == 1:
+            # A node withholds its digest until it has learnt that a quorum agrees.
+            assert all(len(equal - {""}) <= 1 for equal in digests.values()), found
+            if len({(status.applied_through, status.digest) for status in found}) == 1:
                 return found
             await trio.sleep(0.05)
 

@@ -48,12 +48,11 @@ class FollowerReads:
     def step(self, leader: NodeId | None, now_s: float) -> None:
         """Request a read index for the queued reads, or repeat an unanswered request.
 
-        If no other node is known to lead and to serve such requests, refuse all reads. Their clients retry at the
-        leader.
+        If no other node is known to lead, refuse all reads. Their clients retry at the leader.
         """
         rounds = self._rounds
         peer = None if leader is None else self._peers.get(leader)
-        if peer is None or peer.reply is None or not peer.reply.serves_read_index:
+        if peer is None or peer.reply is None:
             self._outbox.reads_refused += rounds.clear()
         elif rounds.waiting and now_s >= rounds.next_at_s:
             rounds.number = rounds.number or self._random.getrandbits(62)

@@ -29,7 +29,7 @@ class LinkQuality:
         """The newest round whose heartbeat the peer has answered."""
         self.heard_round = -math.inf
         """The round in which the peer last answered a heartbeat or an Accept."""
-        self.reaches: tuple[NodeId, ...] | None = None
+        self.reaches: tuple[NodeId, ...] = ()
         """The voters that the peer reaches, according to its newest reply."""
         self._period_end_s = 0.0
         self._chosen_through = BEFORE_LOG
@@ -48,7 +48,7 @@ class LinkQuality:
     def on_reply(self, reply: HeartbeatReply, round_heard: int, round_trip_s: float) -> None:
         self.answered_round = reply.round
         self.heard_round = round_heard
-        self.reaches = reply.reaches
+        self.reaches = reply.reaches or ()
         self.round_trips_s.append(round_trip_s)
         self.shortest_s = min(self.shortest_s, round_trip_s)
 

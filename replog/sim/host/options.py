@@ -64,8 +64,6 @@ class HostOptions:
     """The version to which a leader raises an older cluster. The default adds no slot to a scripted scenario."""
     rollback_rate: float = 0.0
     """The probability that a restart uses the oldest code. If it is 0, even the first start uses the newest."""
-    has_local_reads: bool = True
-    """If False, the node acts like a release that has no read index requests, streams or reach."""
     awaits_commits: bool = False
     """Whether the node starts like one whose local readers wait for new slots."""
     flush_s: float = 0.001

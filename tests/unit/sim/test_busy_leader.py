@@ -53,7 +53,7 @@ def test_the_elections_end_only_because_the_timeout_grows(kind, monkeypatch):
 
 @pytest.mark.long
 @each_seed
-@pytest.mark.parametrize("options", [{}, {"voters": 5}, {"witnesses": [3]}, {"old": [3]}], ids=str)
+@pytest.mark.parametrize("options", [{}, {"voters": 5}, {"witnesses": [3]}], ids=str)
 @pytest.mark.parametrize("kind", WORK)
 def test_two_minutes_of_slow_work_cost_few_elections(kind, options, seed):
     assert sum(elections(kind, 0.05, 1.0, seed, **options)) <= 5
@@ -68,19 +68,6 @@ def test_a_covered_pause_changes_nothing(paused):
         for status in (cluster[node].status() for node in cluster.hosts):
             assert (status.leader, status.is_quorum_heard) == (1, True)
             assert all(peer.is_connected for peer in status.peers.values())
-
-
-@each_seed
-def test_a_follower_of_an_older_release_waits_as_long_as_its_peer(seed):
-    cluster = BusyCluster(seed, old=[3])
-    cluster.pause(1.6, *cluster.hosts)
-    cluster.hosts[1].pause()
-    assert 2.9 < cluster.time_to_replace(1) < 3.3
-
-
-@pytest.mark.parametrize("seed", [0, 2, 6])  # together, they need each rule that protects against the older node
-def test_slow_commands_cost_few_elections_with_a_node_of_an_older_release(seed):
-    assert sum(elections("commands", 0.05, 1.0, seed, old=[3])) <= 5
 
 
 def test_a_pause_is_not_taken_for_a_stalled_disk():

@@ -67,9 +67,9 @@ def test_a_flapping_link_moves_the_leader_once_at_most(cut_s: float, healed_s: f
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("middle", ["witness", "old", "full"])
+@pytest.mark.parametrize("middle", ["witness", "full"])
 def test_the_node_that_is_cut_off_names_the_leader_if_no_transfer_helps(middle: str) -> None:
-    cluster = WideArea(witnesses=[2] * (middle == "witness"), old=[2] * (middle == "old"))
+    cluster = WideArea(witnesses=[2] * (middle == "witness"))
     cluster.hosts[N2].faults = DiskFaultParameters(is_full=middle == "full")
     cluster.start_load(2)
     cluster.cut(1, 3)
@@ -80,8 +80,8 @@ def test_the_node_that_is_cut_off_names_the_leader_if_no_transfer_helps(middle: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("is_cut", "leader"), [(True, 1), (False, 2)])
-def test_the_other_voters_tell_whom_a_preferred_voter_of_an_older_release_reaches(is_cut: bool, leader: int) -> None:
-    cluster = WideArea(priorities={2: 1}, old=[2])
+def test_a_preferred_voter_leads_only_if_it_reaches_every_voter(is_cut: bool, leader: int) -> None:
+    cluster = WideArea(priorities={2: 1})
     if is_cut:
         cluster.cut(2, 3)
     cluster.run(5.0)

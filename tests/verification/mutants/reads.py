@@ -114,12 +114,6 @@ MUTANTS = (
         tests=ROLE_TESTS,
     ),
     Mutant(
-        "a follower asks a leader of an older release for a read index",
-        0,
-        (Change(FOLLOWER, " or not peer.reply.serves_read_index", ""),),
-        tests=ROLE_TESTS,
-    ),
-    Mutant(
         "a node ignores min_slot",
         0,
         (Change(NODE_READS, "if read.message.min_slot > self._position.applied_through:", "if False:"),),

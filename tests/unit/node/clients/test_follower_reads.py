@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 
 from replog.apply.outcomes import Replies
 from replog.node.clients.reads import WAIT_S_MAX
 from replog.node.interface.events import PeerMessages
-from replog.paxos.ballot import NodeId
-from replog.paxos.messages import HeartbeatReply, Message, ReadIndexReply, ReadIndexRequest
+from replog.paxos.messages import ReadIndexReply, ReadIndexRequest
 from replog.wire.client_messages import BEHIND, NotLeader, Query, QueryAnswers, QueryRefused
 from tests.unit.node.drivers import DrivenNode, Drivers
 
@@ -75,22 +73,6 @@ def test_a_leader_without_a_quorum_gives_no_read_index() -> None:
     cluster.current_leader.driver.put(PeerMessages(cluster.follower.number, [ReadIndexRequest(5)]))
     cluster.until(lambda: not cluster.current_leader.is_leading)
     assert not [message for _, message in cluster.current_leader.sent if isinstance(message, ReadIndexReply)]
-
-
-def test_a_leader_of_an_older_release_gets_no_new_message(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Cluster()
-    deliver = cluster.follower.driver.replica.on_message
-
-    def deliver_as_old(sender: NodeId, message: Message) -> None:
-        is_reply = isinstance(message, HeartbeatReply)
-        deliver(sender, msgspec.structs.replace(message, serves_read_index=False) if is_reply else message)
-
-    monkeypatch.setattr(cluster.follower.driver.replica, "on_message", deliver_as_old)
-    cluster.wait(0.3)
-    cluster.follower.request(LOCAL_READ)
-    cluster.settle()
-    assert [message.leader for message in cluster.follower.received(NotLeader)] == [cluster.current_leader.number]
-    assert not [message for _, message in cluster.follower.sent if isinstance(message, ReadIndexRequest)]
 
 
 @pytest.mark.parametrize("is_stale", [True, False])

@@ -59,8 +59,8 @@ def link(left: timedelta, host: str = "a") -> Link:
     return Mock(principal="client/web", peer_address=f"{host}:1", chain=chain(left))
 
 
-def links_of(credentials: Mock, *, peers: dict[int, Link], clients: tuple[Mock, ...] = ()) -> Mock:
-    return Mock(trust=Mock(credentials=credentials), peer_links=peers, limiter=Mock(clients=clients))
+def links_of(credentials: Mock, *, clients: tuple[Mock, ...] = ()) -> Mock:
+    return Mock(trust=Mock(credentials=credentials), limiter=Mock(clients=clients))
 
 
 @pytest.mark.parametrize(("own_left", "is_closed"), [(DAY, True), (2 * MINUTE, False), (-DAY, False)])
@@ -69,7 +69,7 @@ async def test_an_expired_client_is_closed_unless_the_nodes_certificate_ends_too
 ) -> None:
     expired, valid, plain = Mock(chain=chain(MINUTE)), Mock(chain=chain(DAY)), Mock(chain=None)
     credentials = Mock(chain=chain(own_left), key_warning="", reload=lambda: "same")
-    links = links_of(credentials, peers={}, clients=(expired, valid, plain))
+    links = links_of(credentials, clients=(expired, valid, plain))
     with trio.move_on_after(300):
         await CertificateReloader(links, Mock(), Mock()).run()
     assert [one.close.called for one in (expired, valid, plain)] == [is_closed, False, False]
@@ -77,18 +77,18 @@ async def test_an_expired_client_is_closed_unless_the_nodes_certificate_ends_too
 
 async def test_a_node_ranks_last_before_it_hands_over_and_recovers_after_a_renewal(wall_clock: MockClock) -> None:
     credentials = Mock(chain=chain(timedelta(seconds=130)), key_warning="", reload=lambda: "same")
-    links = links_of(credentials, peers={2: link(DAY), 3: Mock(chain=None)})
+    links = links_of(credentials)
     told: list[tuple[float, CertificatesEnding]] = []
     async with trio.open_nursery() as nursery:
         nursery.start_soon(CertificateReloader(links, Mock(), lambda one: told.append((trio.current_time(), one))).run)
         await trio.sleep(200)
-        credentials.chain, links.peer_links[2] = chain(DAY), link(MINUTE)
+        credentials.chain = chain(DAY)
         await trio.sleep(30)
         nursery.cancel_scope.cancel()
-    assert [(at_s, one.is_own_ending, one.is_imminent, one.peers) for at_s, one in told] == [
-        (60, True, False, ()),
-        (90, True, True, ()),
-        (210, False, False, (2,)),
+    assert [(at_s, one.is_own_ending, one.is_imminent) for at_s, one in told] == [
+        (60, True, False),
+        (90, True, True),
+        (210, False, False),
     ]
 
 
@@ -97,7 +97,7 @@ async def test_a_node_ranks_last_first_even_if_its_clock_steps_past_the_expiry(w
     credentials = Mock(chain=chain(DAY), key_warning="", reload=lambda: "same")
     log, told = Mock(), list[CertificatesEnding]()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(CertificateReloader(links_of(credentials, peers={}), log, told.append).run)
+        nursery.start_soon(CertificateReloader(links_of(credentials), log, told.append).run)
         await trio.sleep(1)
         wall_clock.jump(2 * 86_400)
         await trio.sleep(100)

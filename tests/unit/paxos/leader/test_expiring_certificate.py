@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from msgspec.structs import replace
 
 from replog.node.interface.events import CertificatesEnding
@@ -13,9 +12,9 @@ from .test_apply_lag import each_ending, started, successor
 from .test_priority import WAIT_S
 
 
-def expire(*nodes, is_imminent=True, peers=()):
+def expire(*nodes, is_imminent=True):
     for node in nodes:
-        node.driver.put(CertificatesEnding(True, is_imminent, tuple(peer.number for peer in peers)))
+        node.driver.put(CertificatesEnding(True, is_imminent))
 
 
 def change_replies(node, **fields):
@@ -74,33 +73,12 @@ def test_a_voter_that_reaches_no_quorum_is_passed_over():
     assert connected.is_leading
 
 
-@pytest.mark.parametrize("is_one_good", [False, True])
-def test_a_voter_of_an_older_release_is_judged_by_the_certificate_of_its_connection(is_one_good):
-    cluster, leader, first, second = started()
-    for node in (first, second):
-        change_replies(node, is_expiring=None)
-    cluster.wait(0.3)
-    expire(leader, peers=[second] if is_one_good else [first, second])
-    cluster.wait(0.5)
-    assert (first if is_one_good else leader).is_leading
-
-
-def test_an_expiring_voter_reports_no_priority_to_a_leader_of_an_older_release():
+def test_an_expiring_voter_reports_no_priority():
     cluster, _, _, preferred = started(0, 0, 1)
     expire(preferred)
     cluster.wait(0.3)
     priorities = [message.priority for _, message in preferred.sent if isinstance(message, HeartbeatReply)]
     assert (max(priorities), priorities[-1]) == (1, 0)
-
-
-def test_a_preferred_voter_of_an_older_release_gets_no_lead_while_its_certificate_is_expiring():
-    cluster, leader, _, preferred = started(0, 0, 1)
-    change_replies(preferred, is_expiring=None)
-    leader.driver.put(CertificatesEnding(False, False, (preferred.number,)))
-    cluster.wait(WAIT_S + 0.5)
-    assert cluster.transfers == 0
-    leader.driver.put(CertificatesEnding(False, False))
-    cluster.until(lambda: preferred.is_leading)
 
 
 def test_a_leader_with_a_wrong_clock_stays_if_every_certificate_has_expired():

@@ -17,12 +17,10 @@ from replog.paxos.shared.peers import Peers
 from tests.unit.paxos.build import N1, N2, N3, THREE, ballot, local_state, sent
 
 
-def follower(*, seed: int = 1, is_served: bool = True, **options: int) -> tuple[FollowerReads, Outbox]:
+def follower(*, seed: int = 1, **options: int) -> tuple[FollowerReads, Outbox]:
     """Return the reads of n2, which has heard from n1."""
     outbox, peers, zero = Outbox(N2), Peers(N2, THREE), Slot(0)
-    peers[N1].reply = HeartbeatReply(
-        1, ballot(1), True, True, True, zero, zero, zero, zero, serves_read_index=is_served
-    )
+    peers[N1].reply = HeartbeatReply(1, ballot(1), True, True, True, zero, zero, zero, zero)
     return FollowerReads(PaxosOptions(**options), outbox, peers, Random(seed)), outbox
 
 
@@ -75,9 +73,9 @@ def test_a_reply_to_an_earlier_process_is_ignored() -> None:
     assert outbox.reads == old_outbox.reads == []
 
 
-@pytest.mark.parametrize(("leader", "is_served"), [(None, True), (N2, True), (N3, True), (N1, False)])
-def test_reads_are_refused_without_a_leader_that_serves_read_indexes(leader: NodeId | None, is_served: bool) -> None:
-    reads, outbox = follower(is_served=is_served)
+@pytest.mark.parametrize("leader", [None, N2, N3])
+def test_reads_are_refused_unless_another_node_is_known_to_lead(leader: NodeId | None) -> None:
+    reads, outbox = follower()
     reads.read(1)
     reads.step(leader, 0.0)
     assert (outbox.reads_refused, outbox.sends, reads.is_busy) == ([1], [], False)

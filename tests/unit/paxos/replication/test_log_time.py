@@ -171,14 +171,6 @@ def test_a_single_voter_trusts_its_clock_at_startup() -> None:
     assert harness.ahead_ms() == 0
 
 
-def test_an_older_peer_that_reports_no_clock_counts_as_agreeing() -> None:
-    """A peer of an older release reports no clock. During a rolling upgrade, it counts as agreeing with the leader."""
-    harness = LogTimeHarness(offsets={N1: HOUR_MS})
-    for node in (N2, N3):
-        harness.role.on_clock(harness.peers[node], 0)
-    assert harness.ahead_ms() == HOUR_MS
-
-
 @pytest.mark.parametrize("wrong_ms", [-YEARS_MS, YEARS_MS])
 def test_a_node_that_becomes_the_only_voter_continues_from_the_quorum_clock(wrong_ms: int) -> None:
     """A node that becomes the only voter does not use its startup clock, which was wrong and has been corrected."""

@@ -5,6 +5,7 @@ The check needs a cluster in which nothing else can decide the election. So it r
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -48,6 +49,7 @@ def fail_over_beside_slow_follower(scheduler: Scheduler, voters: Sequence[Host],
         if slow in leaders():
             raise violation("takeover", f"n{slow.node} became the leader while it was applying its backlog")
         old.resume()
+        scheduler.run(math.inf, lambda: not old.is_shutting_down)  # a late restart would disturb the next check
         if not old.is_up:
             old.start()
     slow.options.slot_s = 0.0

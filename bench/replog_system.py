@@ -15,7 +15,7 @@ from .child_process import free_ports, python_command, run_replog, started
 from .errors import ChildFailed
 from .load.burst_runner import GeneratorCommand
 from .load.generator_events import During, follow_window
-from .load.plan import APP_WORKS, GROWN_WORK, LOG_WORKS, STORE_WORKS, WORKS, LoadPlan
+from .load.plan import APP_WORKS, GROWN_WORK, LOG_WORKS, STORE_WORKS, TYPED_ORDER_WORK, WORKS, LoadPlan
 from .load.window_results import Measurement
 from .report.system_info import git_commit
 from .systems import LOOPBACK, REPLICAS_FOLDER, Cluster, Host, System
@@ -27,6 +27,7 @@ _CLIENT = "admin"
 _APP_GENERATORS = (
     dict.fromkeys(APP_WORKS, "bench.apps.replog_load")
     | dict.fromkeys(("shop_order", GROWN_WORK), "bench.apps.shop_load")
+    | {TYPED_ORDER_WORK: "bench.apps.typed_order_load"}
     | dict.fromkeys(LOG_WORKS, "bench.apps.replog_log_load")
     | dict.fromkeys(STORE_WORKS, "bench.apps.store_load")
 )

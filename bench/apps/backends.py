@@ -30,6 +30,8 @@ class OrderBackend(Protocol):
     async def shop_totals(self) -> ShopTotals:
         """Read the number of orders and the reserved stock."""
 
+
+class GrownOrderBackend(OrderBackend, Protocol):
     async def settle(self) -> None:
         """Wait until every server has finished the background work that the orders so far have caused."""
 

@@ -19,11 +19,12 @@ from bench.load.plan import LoadPlan
 from bench.load.slices import Slice, run_open_slice
 from bench.load.workloads import grown_customers
 
-from .backends import DataBackend, LockBackend, OrderBackend
+from .backends import DataBackend, GrownOrderBackend, LockBackend, OrderBackend
 from .order_ledger import GrownOrderLedger, OrderLedger, ShopTotals, check_total
 from .service import OPENING_BALANCE, PAGE_ROWS, make_user
 
 _Backend = TypeVar("_Backend")
+_Shop = TypeVar("_Shop", bound=OrderBackend)
 
 WORKERS = 16
 JOBS_AHEAD = 1
@@ -57,10 +58,10 @@ class Workload(abc.ABC, Generic[_Backend]):
         """Raise ``WrongResult`` unless the system did what all the operations asked for."""
 
 
-class Orders(Workload[OrderBackend]):
-    """Places shop orders of three random products."""
+class Orders(Workload[_Shop]):
+    """Places orders of three random products."""
 
-    async def start(self, connect: Callable[[], Awaitable[OrderBackend]]) -> None:
+    async def start(self, connect: Callable[[], Awaitable[_Shop]]) -> None:
         await super().start(connect)
         await self._backends[0].open_shop()
         self._ledger = self._new_ledger(await self._backends[0].shop_totals())
@@ -68,7 +69,7 @@ class Orders(Workload[OrderBackend]):
     def _new_ledger(self, before: ShopTotals) -> OrderLedger:
         return OrderLedger(before)
 
-    async def _operate(self, backend: OrderBackend, caller: int) -> None:
+    async def _operate(self, backend: _Shop, caller: int) -> None:
         order, basket = self._ledger.next_order()
         check_total(order, basket, await backend.place(order, basket))
 
@@ -76,10 +77,10 @@ class Orders(Workload[OrderBackend]):
         self._ledger.verify(await self._backends[0].shop_totals())
 
 
-class GrownOrders(Orders):
+class GrownOrders(Orders[GrownOrderBackend]):
     """Places orders with random ids in a grown shop. It leaves no background work for another system's slice."""
 
-    async def start(self, connect: Callable[[], Awaitable[OrderBackend]]) -> None:
+    async def start(self, connect: Callable[[], Awaitable[GrownOrderBackend]]) -> None:
         await super().start(connect)
         await self._backends[0].settle()
 

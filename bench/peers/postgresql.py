@@ -19,7 +19,7 @@ from bench.child_process import Child, free_ports, python_command, started
 from bench.errors import BenchError, ChildFailed
 from bench.load.burst_runner import GeneratorCommand
 from bench.load.generator_events import During
-from bench.load.plan import APP_WORKS, LoadPlan
+from bench.load.plan import APP_WORKS, TYPED_ORDER_WORK, LoadPlan
 from bench.load.window_results import Measurement
 from bench.systems import Cluster, Host, System
 
@@ -95,7 +95,7 @@ class Postgresql(System):
     name = "postgresql"
     durability = "fsync on the primary and on one standby before the answer"
     asked = "the primary only"
-    works = tuple(work for work in APP_WORKS if work != "lock")
+    works = tuple(work for work in APP_WORKS if work not in ("lock", TYPED_ORDER_WORK))
 
     def __init__(self, home: Path, tree: Path, user: pwd.struct_passwd | None) -> None:
         self._home = home

@@ -129,9 +129,10 @@ def _log_cells(result: Result, name: str) -> list[str]:
 
 def _writes(orders: Result, grown: Result, puts: Result, appends: Result) -> Rows:
     yield "Work", "Compared with", "Load", "replog's rate", "The other's", "Ratio"
-    for name, titles in _ORDERS.items():
-        yield "Shop orders", *titles, *_application_cells(_find(orders["ratios"], row=name))
-    yield "Orders after a million earlier ones", _BATCHED, _callers(256), *_application_cells(grown["ratios"][0])
+    for work, prefix in (("Typed orders", "typed-"), ("Shop orders", "")):
+        for name, titles in _ORDERS.items():
+            yield work, *titles, *_application_cells(_find(orders["ratios"], row=prefix + name))
+    yield "Shop orders after a million earlier ones", _BATCHED, _callers(256), *_application_cells(grown["ratios"][0])
     for row in _compared(puts):
         yield "Raw 175-byte writes", *row
     for count in (256, 1):

@@ -1,4 +1,4 @@
-"""The chart of ``bench quick``: what batching gains, and what a leader kill costs."""
+"""The chart of ``bench quick``: the rates of orders, what batching gains, and what a leader kill costs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-_BAR_WIDTH = 0.38
+_BAR_WIDTH = 0.3
 
 
 def charts(result: Result) -> list[Chart]:
@@ -27,7 +27,7 @@ def _draw(result: Result, theme: Theme) -> Figure:
         f"{result['machine']['cpu']}, {machine_line(result)}"
     )
     runs = result["facts"][0].get("runs", 1)
-    title = "Shop orders on three nodes" + (f": medians and ranges of {runs} runs" if runs > 1 else "")
+    title = "Orders on three nodes" + (f": medians and ranges of {runs} runs" if runs > 1 else "")
     figure, ((left, right),) = new_figure(theme, title, caption, size=(9.0, 4.0), columns=2)
     _draw_rates(left, result["facts"], theme)
     _draw_kill(right, result["facts"][-1], theme)
@@ -39,8 +39,9 @@ def _draw(result: Result, theme: Theme) -> Figure:
 
 def _draw_rates(axes: Axes, facts: list[dict[str, Any]], theme: Theme) -> None:
     for load, label, colour, side in (
-        ("orders", "batched slots (default)", theme.shades[0], -0.5),
-        ("unbatched", "one order in each slot", theme.quiet, 0.5),
+        ("typed", "typed service", theme.shades[1], -1),
+        ("orders", "shop", theme.shades[0], 0),
+        ("unbatched", "shop, one order in each slot", theme.quiet, 1),
     ):
         rows = [fact for fact in facts if fact["load"] == load]
         places = [place + side * _BAR_WIDTH for place in range(len(rows))]
@@ -51,7 +52,7 @@ def _draw_rates(axes: Axes, facts: list[dict[str, Any]], theme: Theme) -> None:
             above = [abs(row["rate_range_per_s"][1] - row["rate_per_s"]) for row in rows]
             ranges = [below, above]
         bars = axes.bar(places, rates, _BAR_WIDTH, color=colour, label=label, yerr=ranges, ecolor=theme.shades[1])
-        axes.bar_label(bars, fmt="{:,.0f}", padding=2, fontsize=9)
+        axes.bar_label(bars, fmt="{:,.0f}", padding=2, fontsize=8)
         axes.set_xticks(range(len(rows)), [str(row["callers"]) for row in rows])
     axes.margins(y=0.12)
     axes.set(xlabel="concurrent callers", ylabel="orders a second")
@@ -71,4 +72,4 @@ def _draw_kill(axes: Axes, fact: dict[str, Any], theme: Theme) -> None:
         color=theme.shades[1],
         fontsize=9,
     )
-    axes.set(xlabel="seconds since the kill", ylabel=f"orders placed by {fact['callers']} callers", ylim=(0, None))
+    axes.set(xlabel="seconds since the kill", ylabel=f"shop orders placed by {fact['callers']} callers", ylim=(0, None))

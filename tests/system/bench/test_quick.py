@@ -18,9 +18,10 @@ def test_bench_quick_prints_one_narrow_table_and_draws_a_chart(tmp_path: Path) -
     result = json.loads(path.read_text())
     assert_reproducible(result, "quick")
     per_slot = {(fact["load"], fact["callers"]): fact["commands_per_slot"] for fact in result["facts"]}
-    loads = [(load, callers) for load in ("orders", "unbatched", "puts") for callers in (1, 16, 256)]
+    loads = [(load, callers) for load in ("typed", "orders", "unbatched", "puts") for callers in (1, 16, 256)]
     assert list(per_slot) == [*loads, ("kill", 16)]
     assert per_slot["unbatched", 256] <= 1 < per_slot["orders", 256]
+    assert per_slot["typed", 256] > 1
     for line, fact in zip(lines[1:-2], result["facts"], strict=True):
         assert f" {fact['rate_per_s']:,.0f} " in line
     assert max(map(len, lines)) <= 100

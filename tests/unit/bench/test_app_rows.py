@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fnmatch
 import re
+from functools import cache
 from unittest import mock
 
 import pytest
@@ -20,9 +21,27 @@ from bench.replog_system import Replog
 )
 def test_connections(name: str, ours: int, theirs: list[int]) -> None:
     row, replog, peer = _ROWS[name], Setup(Replog()), Setup(mock.Mock())
-    (cells,) = _groups({name: row}, replog, replog, {row.peer: peer}, pools=(16, 32))
+    (cells,) = _groups({name: row}, lambda _: replog, {row.peer: peer}, pools=(16, 32))
     assert [cell.plan.connections for cell in cells] == [ours, *theirs]
     assert {cell.plan.outstanding for cell in cells} == {row.callers}
+
+
+@pytest.mark.parametrize(
+    ("names", "loads"),
+    [
+        ("typed-orders-256-batched", {"typed-orders-256": "typed_order", "orders-256-batched": "shop_order_batched"}),
+        (
+            "orders-256 orders-256-batched typed-orders-256 typed-orders-256-batched",
+            {"orders-256": "shop_order", "typed-orders-256": "typed_order", "orders-256-batched": "shop_order_batched"},
+        ),
+    ],
+)
+def test_rows_share_their_equal_loads(names: str, loads: dict[str, str]) -> None:
+    rows = {name: _ROWS[name] for name in names.split()}
+    setup_for = cache(lambda machine: Setup(Replog(machine)))
+    (cells,) = _groups(rows, setup_for, {"postgresql": Setup(mock.Mock())}, pools=(16,))
+    assert {cell.label: cell.plan.work for cell in cells} == loads
+    assert len(cells) == max(2, len(rows))
 
 
 def test_the_help_describes_every_row(capsys: pytest.CaptureFixture[str]) -> None:

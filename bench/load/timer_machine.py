@@ -22,7 +22,7 @@ class TimerMachine(StateMachine):
     """Schedules and cancels timers. Each timer writes its ``at_ms`` to ``FIRED_KEY``."""
 
     def apply(self, state: TimerState, command: Command) -> bytes:
-        if not command.session:
+        if command.is_timer:
             state.put(FIRED_KEY, command.payload)
             return b""
         for name, at_ms in _decode(command.payload):

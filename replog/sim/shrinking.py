@@ -253,7 +253,7 @@ class _Replay(MachineWrapper):
                 self.steps.append(timedelta(milliseconds=command.time_ms - self._time_ms))
             self.start_ms = self.start_ms or command.time_ms
             self._time_ms = command.time_ms
-            self.steps += [command.payload] if command.session else []
+            self.steps += [] if command.is_timer else [command.payload]
         reply = self.machine.apply(state, command)
         self.violation = self.violation or "; ".join(self.machine.violations(state))
         return reply

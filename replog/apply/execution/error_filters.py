@@ -27,18 +27,19 @@ class ErrorFilters:
     def __init__(self) -> None:
         self._filters: list[_Filter] = []
         """The list in which the filters are disabled."""
-        self._seen: list[_Filter] = []
+        self._filters_seen: list[_Filter] = []
+        """A copy of the filters from which ``_raising`` was computed."""
         self._raising: list[_Filter] = []
-        """The error filters among ``_seen``. They are cached, because ``disable`` runs for every slot."""
+        """The error filters among ``_filters_seen``. They are cached, because ``disable`` runs for every slot."""
         self.disabled: list[tuple[_Filter, _Filter]] = []
         """Each placeholder, with the filter that it stands for."""
 
     def disable(self) -> None:
         """Replace each error filter with a placeholder."""
         self._filters = warnings.filters  # type: ignore[assignment]  # It is a list.
-        if self._filters != self._seen:
-            self._seen = list(self._filters)
-            self._raising = [rule for rule in self._seen if rule[0] == "error"]
+        if self._filters != self._filters_seen:
+            self._filters_seen = list(self._filters)
+            self._raising = [rule for rule in self._filters_seen if rule[0] == "error"]
         for rule in self._raising:
             placeholder = ("ignore", None, _NeverIssued, None, len(self.disabled))
             self.disabled.append((placeholder, rule))

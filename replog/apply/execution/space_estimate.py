@@ -47,6 +47,7 @@ class SlicedEstimate:
 
     def __init__(self) -> None:
         self._unfinished: tuple[object, _Steps] | None = None
+        """The subject and the remaining steps of the estimate that the last time slice did not finish."""
 
     def run(self, subject: object, steps: _Steps, is_late: Callable[[], bool]) -> SpaceEstimate | None:
         """Continue the unfinished estimate of ``subject``, or else begin ``steps``. Return None if time ends."""

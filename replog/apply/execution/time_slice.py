@@ -31,6 +31,7 @@ class TimeSlice:
         """The caller's check for the end of its time slice."""
         self.step_max = STEP_MAX
         self._single_steps_left = 0
+        """While this is positive, the clock is checked after every unit of work."""
         self.step = self.left = 1
         """The units of work left in this step. It can be negative, because a submission's first command always runs."""
 

@@ -116,7 +116,9 @@ class _RateLimit:
         self._clock = clock
         self._window_ends_s = -math.inf
         self._admitted: list[Trace] = []
-        self._suppressed = 0
+        """The distinct tracebacks that were logged in the current window."""
+        self._suppressed_count = 0
+        """The number of tracebacks that were not logged since the last one that was."""
 
     def admit(self, trace: Trace) -> int | None:
         """Return None to suppress this traceback; otherwise how many were suppressed since the last logged one."""
@@ -124,10 +126,10 @@ class _RateLimit:
             self._window_ends_s = now_s + TRACEBACK_WINDOW_S
             self._admitted.clear()
         if not trace or len(self._admitted) >= TRACEBACKS_PER_WINDOW_MAX or trace in self._admitted:
-            self._suppressed += 1
+            self._suppressed_count += 1
             return None
         self._admitted.append(trace)
-        suppressed, self._suppressed = self._suppressed, 0
+        suppressed, self._suppressed_count = self._suppressed_count, 0
         return suppressed
 
 

@@ -52,12 +52,16 @@ class StateReader:
         self.snapshot = b""
         """The id of the snapshot that is being downloaded."""
         self._position = 0
+        """The offset in the snapshot stream at which the next piece must begin."""
         self.terms: dict[str, str] = {}
         """The node's compatibility parameters."""
         self._asked: dict[int, tuple[int, float]] = {}
         """For the position of each requested chunk: how many requests were in flight with it, and when it was sent."""
         self._unread: deque[object] = deque()
-        self._began_s = self._received_at_s = self._pong_at_s = -math.inf
+        """The decoded messages that have not been handled yet."""
+        self._download_start_s = -math.inf
+        """When ``pieces`` began."""
+        self._received_at_s = self._pong_at_s = -math.inf
 
     async def pieces(self) -> AsyncGenerator[StatePiece, None]:
         """Yield the snapshot's chunks in order. A chunk at position 0 starts a new snapshot; discard all earlier
@@ -68,7 +72,7 @@ class StateReader:
             Unavailable: The node was silent for ``timeout_s``. Or it took more than ``NEWER_S`` to send a chunk, or to
                 reach ``at_least``.
         """
-        self._began_s = self._received_at_s = anyio.current_time()
+        self._download_start_s = self._received_at_s = anyio.current_time()
         while True:
             try:
                 link, welcome = await dial(self._address, b"", ONE_SHOT_CLIENT_NAME, credentials=self._credentials)
@@ -144,7 +148,7 @@ class StateReader:
             self._request_next(link)
 
     async def _request_newer(self, link: Link, piece: StatePiece) -> None:
-        if anyio.current_time() > self._began_s + NEWER_S:
+        if anyio.current_time() > self._download_start_s + NEWER_S:
             raise overdue(self._address, piece.applied_through, self._at_least)
         self._received_at_s = anyio.current_time()
         await anyio.sleep(_PAUSE_S)

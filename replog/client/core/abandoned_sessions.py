@@ -30,12 +30,14 @@ class AbandonedSessions:
         retry: A backoff separate from that of commands, so that a session that cannot be closed delays no command.
     """
 
-    __slots__ = ("_closings", "_first", "_foreign", "_is_sent", "_retry")
+    __slots__ = ("_close_requests", "_first_commands", "_foreign", "_is_sent", "_retry")
 
     def __init__(self, retry: Retry) -> None:
         self._retry = retry
-        self._closings: dict[int, Submit] = {}
-        self._first: dict[int, CommandPosition] = {}
+        self._close_requests: dict[int, Submit] = {}
+        """The request that closes each abandoned session, by session id, oldest first."""
+        self._first_commands: dict[int, CommandPosition] = {}
+        """The position that ``add`` was given for each session. It has the same keys as ``_close_requests``."""
         self._is_sent = False
         """Whether all close requests were sent to the connected node and none was refused."""
         self._foreign: set[int] = set()
@@ -44,7 +46,7 @@ class AbandonedSessions:
     @property
     def first(self) -> CommandPosition | None:
         """The position (session, sequence number) of the oldest abandoned command that may still run, or None."""
-        return next(iter(self._first.values()), None)
+        return next(iter(self._first_commands.values()), None)
 
     @property
     def is_blocked(self) -> bool:
@@ -52,28 +54,28 @@ class AbandonedSessions:
 
         Only the identity that opened a session may close it, and the client now authenticates under a different one.
         """
-        return bool(self._foreign) and next(iter(self._first), 0) in self._foreign
+        return bool(self._foreign) and next(iter(self._first_commands), 0) in self._foreign
 
     @property
     def deadline_s(self) -> float:
         """When ``take`` must be called next if no event arrives; infinity if no retry is scheduled."""
-        return self._retry.at_s if self._closings else math.inf
+        return self._retry.at_s if self._close_requests else math.inf
 
     def add(self, identity: Identity, first: CommandPosition) -> None:
         """Track a session that the client has stopped using until the log closes it. Its commands from ``first`` on may
         still run.
         """
         closing = identity.closing()  # Set the session id on the message, so that a refusal identifies the session.
-        self._closings[identity.number] = msgspec.structs.replace(closing, session=identity.number)
-        self._first[identity.number] = first
+        self._close_requests[identity.number] = msgspec.structs.replace(closing, session=identity.number)
+        self._first_commands[identity.number] = first
         self._is_sent = False
 
     def take(self, now_s: float) -> list[Submit]:
         """Return the close requests to send now."""
-        if self._is_sent or not self._closings or not self._retry.may_send(now_s):
+        if self._is_sent or not self._close_requests or not self._retry.may_send(now_s):
             return []
         self._is_sent = True
-        return list(self._closings.values())
+        return list(self._close_requests.values())
 
     def on_connected(self) -> None:
         """Schedule all close requests for immediate sending on a new connection."""
@@ -85,12 +87,12 @@ class AbandonedSessions:
         """Back off and resend the close requests, because the node refused one or is not the leader."""
         if refusal is not None and refusal.code == "not_yours":
             self._foreign.add(refusal.session)
-        if self._closings:
+        if self._close_requests:
             self._is_sent = False
             self._retry.pause(now_s)
 
     def on_gone(self, number: int) -> None:
         """Stop tracking a session that the log has closed. Its remaining commands can never run."""
-        if self._closings.pop(number, None) is not None:
-            del self._first[number]
+        if self._close_requests.pop(number, None) is not None:
+            del self._first_commands[number]
             self._retry.succeed()

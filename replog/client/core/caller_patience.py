@@ -43,8 +43,14 @@ class CallerPatience:
         """How long each call that was cancelled in this window had waited."""
         self._timeout_s_max = 0.0
         """The longest timeout of a cancelled call."""
-        self._began_s = self._measured_at_s = -inf
-        self._replies = self._wasteful_windows = 0
+        self._window_start_s = -inf
+        """When the current window began."""
+        self._measured_at_s = -inf
+        """When ``_measured_s`` was last set."""
+        self._window_replies = 0
+        """The number of replies in the current window."""
+        self._wasteful_windows = 0
+        """The number of wasteful windows since the last one that was neither wasteful nor shedding."""
 
     def on_cancelled(self, waited_s: float, timeout_s: float) -> None:
         """Record how long a cancelled call has waited, and the timeout that it had."""
@@ -57,10 +63,10 @@ class CallerPatience:
 
     def update(self, now_s: float, replies: int, *, is_shedding: bool) -> None:
         """Count the replies since the last update, and revise the estimate at the end of a window."""
-        self._replies += replies
-        if now_s < self._began_s + _WINDOW_S:
+        self._window_replies += replies
+        if now_s < self._window_start_s + _WINDOW_S:
             return
-        if len(self.waits_s) > _WASTE * self._replies:
+        if len(self.waits_s) > _WASTE * self._window_replies:
             self._wasteful_windows += 1
             if self._wasteful_windows >= _WINDOWS_MIN or self.patience_s < inf:
                 self._measured_s = sum(self.waits_s) / len(self.waits_s)
@@ -70,6 +76,6 @@ class CallerPatience:
         age_s = now_s - self._measured_at_s
         growth = 2 ** max(0, (age_s - _KEPT_S) / _DOUBLING_S) if age_s < _FORGOTTEN_S else inf
         self.patience_s = growth * self._measured_s
-        self._began_s = now_s
-        self._replies = 0
+        self._window_start_s = now_s
+        self._window_replies = 0
         self.waits_s = []

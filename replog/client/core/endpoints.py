@@ -27,14 +27,20 @@ class Endpoints:
             raise ValueError("endpoints is empty: specify at least one host:port")
         self.given = tuple(self.addresses)
         """The configured endpoints."""
-        self._version = 0
+        self._membership_version = 0
+        """The newest membership version whose addresses were learned. It only rises."""
         self._options = options
         self._next = random.randrange(len(self.addresses))
         self._preferred = ""
+        """The address that ``choose`` returns next, once; empty if there is none."""
         self._problems: dict[str, str] = {}
+        """The last problem of each address, until that address answers."""
         self._answered: set[str] = set()
+        """The addresses that have answered and have not failed since."""
         self._failed_at_s: dict[str, float] = {}
+        """When each address last failed."""
         self._failed_in_a_row: set[str] = set()
+        """The addresses that have failed since any address last answered."""
         self._follower = self._leader = ""
         """The last node to name a leader, and that leader until the client reaches it or the node takes it back."""
 
@@ -64,10 +70,10 @@ class Endpoints:
         A newer version replaces all previously learned addresses, and an older one is ignored. Configured endpoints are
         always kept.
         """
-        if version < self._version:
+        if version < self._membership_version:
             return
-        known = self.addresses if version == self._version else self.given
-        self._version = version
+        known = self.addresses if version == self._membership_version else self.given
+        self._membership_version = version
         new = [address for address in addresses if address not in known and _is_address(address)]
         self.addresses = list(dict.fromkeys([*known, *new]))
         self._problems = {address: problem for address, problem in self._problems.items() if address in self.addresses}

@@ -42,14 +42,16 @@ class AdaptiveTimeout:
     def __init__(self, options: ClientOptions) -> None:
         self._ping_after_s = options.ping_after_s
         self._hung_after_s = options.hung_after_s
-        self._times = 1
-        self._until_s = -math.inf
-        self._left: set[str] = set()
+        self._factor = 1
+        """The multiplier of the timeout, from 1 to ``SLOWEST_TIMES``. It applies only before ``_raised_until_s``."""
+        self._raised_until_s = -math.inf
+        """When the timeout returns to normal."""
+        self._timed_out: set[str] = set()
         """Addresses that timed out and have not completed a handshake since."""
 
     def on_left(self, address: str) -> None:
         """Record that the client disconnected from ``address`` because the node did not respond."""
-        self._left.add(address)
+        self._timed_out.add(address)
 
     def on_dialled(self, address: str, took_s: float) -> None:
         """Count a late handshake as a timeout, because the replies may be as late. Call before ``on_greeted``."""
@@ -58,21 +60,21 @@ class AdaptiveTimeout:
 
     def on_greeted(self, address: str, now_s: float) -> None:
         """Record a handshake. If this node timed out earlier, it was only slow, so increase the timeout."""
-        if address in self._left:
-            self._left.discard(address)
-            self._times = min(SLOWER_TIMES * self.times(now_s), SLOWEST_TIMES)
-            self._until_s = now_s + PATIENT_S
+        if address in self._timed_out:
+            self._timed_out.discard(address)
+            self._factor = min(SLOWER_TIMES * self.times(now_s), SLOWEST_TIMES)
+            self._raised_until_s = now_s + PATIENT_S
 
     def on_needed(self, now_s: float) -> None:
         """Keep the raised ping timeout in force for longer, because a node just took more than the normal timeout to
         reply.
         """
-        if now_s < self._until_s:
-            self._until_s = now_s + PATIENT_S
+        if now_s < self._raised_until_s:
+            self._raised_until_s = now_s + PATIENT_S
 
     def times(self, now_s: float) -> int:
         """Return the factor by which the ping timeout is currently increased for slow nodes; normally 1."""
-        return self._times if now_s < self._until_s else 1
+        return self._factor if now_s < self._raised_until_s else 1
 
     def answer_s(self, times: int) -> float:
         """Return how many seconds a node has to answer a ping when the normal timeout is multiplied by ``times``."""
@@ -91,23 +93,25 @@ class _Ping:
         """When the ping was sent, or when delivery last made progress."""
         self.times = 1
         """The minimum timeout multiplier that the delivery state calls for."""
-        self._end = -1
+        self._end_offset = -1
         """The stream offset at the end of the ping. It is set at the first check, when the ping has been written."""
-        self._delivered = 0
-        self._steps = 0
+        self._delivered_offset = 0
+        """The stream offset that TCP had acknowledged when delivery last made progress."""
+        self._progress_count = 0
+        """The number of checks that have seen delivery make progress."""
 
     def follow(self, flow: ConnectionByteCounters, now_s: float) -> None:
-        if self._end < 0:
-            self._end = flow.delivered + flow.waiting
-            self._delivered = flow.delivered
+        if self._end_offset < 0:
+            self._end_offset = flow.delivered + flow.waiting
+            self._delivered_offset = flow.delivered
             self.times = RESENT_TIMES
-        elif self._delivered < min(self._end, flow.delivered):
-            self._delivered = flow.delivered
+        elif self._delivered_offset < min(self._end_offset, flow.delivered):
+            self._delivered_offset = flow.delivered
             self.since_s = now_s
-            self._steps += 1
-            if self._steps >= STEPS_OF_A_SLOW_WAY:
+            self._progress_count += 1
+            if self._progress_count >= STEPS_OF_A_SLOW_WAY:
                 self.times = SLOWEST_TIMES  # Retransmitting a lost packet takes long on a slow network.
-        if not flow.waiting or self._delivered >= self._end:
+        if not flow.waiting or self._delivered_offset >= self._end_offset:
             self.times = 1
 
 
@@ -122,13 +126,16 @@ class IdleDetector:
         self._ping_after_s = options.ping_after_s
         self._patience = patience
         self._bytes_seen = -1
-        self._since_s = -math.inf
+        """The number of bytes that the connection had received at ``_silent_since_s``."""
+        self._silent_since_s = -math.inf
+        """When the idle timer was last restarted."""
         self._ping: _Ping | None = None
+        """The ping that was sent during this silence, if any."""
 
     def on_heard(self, bytes_received: int, now_s: float) -> None:
         """Restart the idle timer, because data has arrived or no reply is outstanding."""
         self._bytes_seen = bytes_received
-        self._since_s = now_s
+        self._silent_since_s = now_s
         self._ping = None
 
     def is_overdue(self, now_s: float) -> bool:
@@ -150,7 +157,7 @@ class IdleDetector:
             ping.follow(flow, now_s)
             is_hung = now_s - ping.since_s >= patience.answer_s(max(ping.times, patience.times(now_s)))
             return Verdict.LEAVE if is_hung else Verdict.WAIT
-        if now_s - self._since_s < self._ping_after_s:
+        if now_s - self._silent_since_s < self._ping_after_s:
             return Verdict.WAIT
         self._ping = _Ping(now_s)
         return Verdict.PING

@@ -18,14 +18,17 @@ class KnownCluster:
     def __init__(self, first: Welcome) -> None:
         self.cluster = first.cluster
         self._genesis = b""
-        self._version = 0
+        """The first genesis id that a handshake has shown. Once set, it never changes."""
+        self._membership_version = 0
+        """The highest membership version that a handshake has shown. It only rises."""
         self._incarnations: dict[int, bytes] = {}
+        """The id of each node's data directory, as of that node's last accepted handshake."""
         self.note(first)
 
     def note(self, welcome: Welcome) -> None:
         """Record the handshake of a node that belongs to this cluster."""
         self._genesis = self._genesis or welcome.lineage.genesis
-        self._version = max(self._version, welcome.version)
+        self._membership_version = max(self._membership_version, welcome.version)
         self._incarnations[welcome.node] = welcome.incarnation
 
     def includes(self, welcome: Welcome) -> bool:
@@ -41,7 +44,7 @@ class KnownCluster:
             return welcome.lineage.genesis == self._genesis
         if welcome.node in self._incarnations:
             return welcome.incarnation == self._incarnations[welcome.node]
-        return not welcome.version == 1 < self._version
+        return not welcome.version == 1 < self._membership_version
 
 
 class EndpointSurvey:
@@ -61,6 +64,7 @@ class EndpointSurvey:
         self._first = first
         self._own = {address, *(member for _, member in first.members)}
         self._foreign: list[str] = []
+        """The endpoints at which a node of another cluster has answered."""
 
     @property
     def unknown(self) -> list[str]:

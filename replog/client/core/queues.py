@@ -32,7 +32,9 @@ class Pending:
         self.calls: dict[int, Call | CallGroup] = {}
         """The call or group of each sequence number, in ascending order."""
         self.bytes = 0
+        """The total size of the payloads in flight."""
         self.next_sequence = 1
+        """The sequence number of the next new command. Every command in flight has a lower one."""
         self._first = 1
         """Caches the lowest key of ``calls``. Asking the dict would rescan all deleted entries at its front each time.
         """

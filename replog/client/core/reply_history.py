@@ -25,11 +25,14 @@ class ReplyHistory:
     """Derives the waits in a FIFO queue from its length and its replies, so that no call needs a timestamp."""
 
     def __init__(self) -> None:
-        self._arrived = 0
+        self._arrived_count = 0
+        """The number of calls that have ever joined the queue. It only rises."""
         self._arrivals = deque[tuple[float, int]]()
-        """The time and the value of ``_arrived`` at each update whose new calls are not all answered yet."""
-        self._queued = 0
+        """The time and the value of ``_arrived_count`` at each update whose new calls are not all answered yet."""
+        self._queue_length = 0
+        """The length of the queue at the last update."""
         self.updated_s = -inf
+        """The time of the last update."""
         self._rate_per_s = self._wait_s = 0.0
         """The long-term rate of replies, and the wait of the oldest call among the latest replies."""
         self._round_trip_s = inf
@@ -40,15 +43,15 @@ class ReplyHistory:
         arrivals = self._arrivals
         self._rate_per_s = self._rate_per_s * exp(-elapsed_s / _SLOWDOWN_S) + answered / _SLOWDOWN_S
         self._round_trip_s += _DRIFT * elapsed_s
-        if (new := queued + answered - self._queued) > 0:  # it is negative if calls left without a reply
-            self._arrived += new
-            arrivals.append((now_s, self._arrived))
+        if (new := queued + answered - self._queue_length) > 0:  # it is negative if calls left without a reply
+            self._arrived_count += new
+            arrivals.append((now_s, self._arrived_count))
         if answered:
             self._wait_s = now_s - arrivals[0][0]
             self._round_trip_s = min(self._round_trip_s, self._wait_s)
-        while arrivals and arrivals[0][1] <= self._arrived - queued:
+        while arrivals and arrivals[0][1] <= self._arrived_count - queued:
             arrivals.popleft()
-        self._queued = queued
+        self._queue_length = queued
         self.updated_s = now_s
 
     @property
@@ -58,7 +61,9 @@ class ReplyHistory:
 
     def waited_s(self, ahead: int) -> float:
         """Return how long the call behind ``ahead`` others had waited at the last update, or 0 if it came later."""
-        index = bisect_right(self._arrivals, self._arrived - self._queued + ahead, key=lambda arrival: arrival[1])
+        index = bisect_right(
+            self._arrivals, self._arrived_count - self._queue_length + ahead, key=lambda arrival: arrival[1]
+        )
         return self.updated_s - self._arrivals[index][0] if index < len(self._arrivals) else 0.0
 
     def confirms_overload(self, queued: int, timeout_s: float) -> bool:

@@ -97,16 +97,18 @@ class Resending:
     SIGCOMM 1988).
     """
 
-    __slots__ = ("_acknowledged_below", "_before", "_began", "_window", "due_from", "held_from")
+    __slots__ = ("_acknowledged_below", "_last_resend_from", "_previous_resend", "_window", "due_from", "held_from")
 
     def __init__(self) -> None:
         self.due_from = 0
         """The first sequence number to resend; 0 if nothing is due."""
         self.held_from = 0
         """The first pending command that the connected node has refused or has not been sent; 0 if there is none."""
-        self._began = self._acknowledged_below = 0
-        """The first sequence number of the last resend, and the acknowledgement that was sent with it."""
-        self._before = (0, 0)
+        self._last_resend_from = 0
+        """The first sequence number of the last resend; 0 before the first resend."""
+        self._acknowledged_below = 0
+        """The acknowledgement that the last resend carried. A gap report with a lower one is about an earlier send."""
+        self._previous_resend = (0, 0)
         """The previous values of these two fields, for ``withdraw``."""
         self._window = math.inf
         """The window: the number of commands to resend at a time."""
@@ -131,9 +133,9 @@ class Resending:
         if acknowledged_below < self._acknowledged_below or expected not in pending.calls:
             return False
         self.due_from = pending.first
-        if self._began:
-            self._window = max(1, 2 * (expected - self._began))
-        return expected == self._began
+        if self._last_resend_from:
+            self._window = max(1, 2 * (expected - self._last_resend_from))
+        return expected == self._last_resend_from
 
     def on_answered(self, pending: Pending) -> None:
         """Once all resent commands are answered, double the resend window and schedule the commands that did not fit in
@@ -160,8 +162,8 @@ class Resending:
         self.due_from = self.held_from = 0
         if is_needless:
             return []
-        self._before = self._began, self._acknowledged_below
-        self._began = again[0]
+        self._previous_resend = self._last_resend_from, self._acknowledged_below
+        self._last_resend_from = again[0]
         self._acknowledged_below = pending.first
         if is_probe:
             self.held_from = again[0] + 1
@@ -179,5 +181,5 @@ class Resending:
         Otherwise the client would ignore a replica's requests for missing commands, assuming that they predate this
         resend.
         """
-        self._began, self._acknowledged_below = self._before
+        self._last_resend_from, self._acknowledged_below = self._previous_resend
         self.due_from = self.held_from = 0

@@ -36,8 +36,12 @@ class LazyRunner:
     def __init__(self, connect: Callable[[], AbstractAsyncContextManager[Client]]) -> None:
         self._connect = connect
         self._runners: dict[int, Runner] = {}
-        self._locks: dict[int, threading.RLock] = {}
+        """The started runner of each process, by process id. An entry is never replaced or removed."""
+        self._start_locks: dict[int, threading.RLock] = {}
+        """The lock that each process holds while it starts a runner. It is reentrant for the sake of signal handlers.
+        """
         self._is_closed = False
+        """Whether ``leave`` was called. Once true, it stays true."""
 
     def current(self) -> Runner:
         """Return this process's runner, and start it if there is none.
@@ -49,27 +53,39 @@ class LazyRunner:
         return self._runners.get(os.getpid()) or self._start(os.getpid())
 
     def _start(self, process: int) -> Runner:
+        """Start this process's runner, unless another thread does so first, and return it."""
         if sys.is_finalizing():
             raise RuntimeError(FINALIZING)
-        # Reentrant, because a signal handler may call the client meanwhile. The runner that starts first then wins.
-        with self._locks.setdefault(process, threading.RLock()):
+        with self._start_locks.setdefault(process, threading.RLock()):
             if process not in self._runners and not self._is_closed:
-                runner = Runner(self._connect())
-                try:
-                    runner.start()
-                    weakref.finalize(self, runner.leave, is_waiting=False).atexit = False
-                    _started.add(runner)
-                    self._runners.setdefault(process, runner)
-                finally:
-                    if self._is_closed or self._runners.get(process) is not runner:
-                        runner.leave()
+                self._start_and_register(process)
         if process not in self._runners:
             raise Unavailable(LEFT)
         return self._runners[process]
 
+    def _start_and_register(self, process: int) -> None:
+        """Start a runner and add it to ``_runners``. Stop it again if it turns out to be unwanted.
+
+        The lock keeps out other threads' starts, but three things can still happen while runner A starts:
+
+        - A signal handler calls the client, and so starts and registers runner B. B stays, and A is stopped.
+        - Another thread calls ``leave``, which finds no runner yet. A is stopped here.
+        - An exception, such as ``KeyboardInterrupt``, ends the start. A is not registered, and is stopped.
+        """
+        runner = Runner(self._connect())
+        try:
+            runner.start()
+            finalizer = weakref.finalize(self, runner.leave, is_waiting=False)
+            finalizer.atexit = False  # ``_release_sessions`` runs at exit instead
+            _started.add(runner)
+            self._runners.setdefault(process, runner)
+        finally:
+            if self._is_closed or self._runners.get(process) is not runner:
+                runner.leave()
+
     def leave(self) -> None:
         """Close this process's runner, and start no other."""
-        self._is_closed = True  # ``_start`` reads this flag after it adds a runner, so one side sees the other.
+        self._is_closed = True  # A start reads this flag after it adds its runner, so one side sees the other.
         if runner := self._runners.get(os.getpid()):
             runner.leave()
 

@@ -76,12 +76,16 @@ class Loan:
         self.unhandled: Frames = ()
         """Received frames that the event loop must handle."""
         self.error: LinkClosed | FrameError | None = None
+        """The failure of a read, which the event loop must handle."""
         self.is_recalled = False
+        """Whether the event loop has ended the loan. Once true, it stays true."""
         self._callers: set[Request] = set()
+        """The requests whose threads are inside ``run``."""
         self._is_interrupted = False
+        """Whether an exception has ended a ``run``, which may have left the lock held for ever."""
         self._lock = threading.Lock()
         self._wait_s_max = wait_s_max
-        self._wait = _readable(link.fileno(), wakeup.fileno())
+        self._wait_for_data = _readable(link.fileno(), wakeup.fileno())
 
     def run(self, request: Request, now_s: float) -> Receipt | Answer | None:
         """Try to send a request and read its result. After None or an exception, the caller must involve the loop."""
@@ -116,7 +120,7 @@ class Loan:
 
     def _is_readable(self, timeout_s: float) -> object:
         try:
-            return self._wait(1000 * timeout_s)
+            return self._wait_for_data(1000 * timeout_s)
         except OSError as error:
             _raise_if_from_handler(error)
             return False  # ``select`` fails if the event loop has closed the socket meanwhile.
@@ -185,16 +189,20 @@ class Lender:
         self._loop = loop
         self._wait_s_max = wait_s_max
         self._lone_calls = 0
-        self._unfinished: Loan | None = None
+        """The number of calls in a row that have found the client idle."""
+        self._uncollected_loan: Loan | None = None
         """The latest loan, until the task that reads the connection has taken what the callers left."""
-        self._woken: Loan | None = None
-        """The loan whose caller ``_wakeup`` is meant for. The signal must stay until that caller has seen it."""
-        self._reader = Parked()
-        self._checked: object = None
+        self._signalled_loan: Loan | None = None
+        """The recalled loan for whose caller a byte is waiting in ``_wakeup_receiver``. That byte must stay until the
+        caller has seen it. The socket holds no other byte.
+        """
+        self._parked_reader = Parked()
+        """The task that reads the connection. It waits here while the connection is lent."""
+        self._progress_at_check: object = None
         """The loan's progress at the last ``check``."""
-        self._wake, self._wakeup = socket.socketpair()
+        self._wakeup_sender, self._wakeup_receiver = socket.socketpair()
         with suppress(OSError):  # the pair is a TCP connection only on Windows
-            self._wake.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._wakeup_sender.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def on_call(self) -> None:
         """Count a thread's call that the event loop is about to queue."""
@@ -204,15 +212,15 @@ class Lender:
         """Lend the connection if the client is idle and its calls come one at a time."""
         if self._lone_calls < LONE_CALLS_MIN or link.is_closed or link.unsent_bytes:
             return
-        if self._woken is not None:
-            if self._woken.has_callers:
+        if self._signalled_loan is not None:
+            if self._signalled_loan.has_callers:
                 return
-            self._woken = None
-            self._wakeup.recv(1)
+            self._signalled_loan = None
+            self._wakeup_receiver.recv(1)
         if (exchange := self._protocol.idle_exchange()) is not None:
             link.pause()
             link.use_own_buffers()
-            self.loan = self._unfinished = Loan(link, exchange, self._wakeup, self._wait_s_max)
+            self.loan = self._uncollected_loan = Loan(link, exchange, self._wakeup_receiver, self._wait_s_max)
 
     def recall(self) -> None:
         """End the loan, if there is one, and bring the protocol up to date with what the callers have sent."""
@@ -225,18 +233,18 @@ class Lender:
         self._protocol.resume(loan.exchange, sequence, request)
         if request is not None:
             request.waiter.is_queued = True
-            self._woken = loan
-            self._wake.send(b"\0")
+            self._signalled_loan = loan
+            self._wakeup_sender.send(b"\0")
             if loan.unsent:
                 loan.link.write(loan.unsent)
         else:
             loan.read_unasked()
-        self._loop.wake(self._reader)
+        self._loop.wake(self._parked_reader)
 
     @property
     def has_link_failed(self) -> bool:
         """Whether the recalled connection has ended. A command that is never sent on it keeps a certain outcome."""
-        return self._unfinished is not None and self._unfinished.error is not None
+        return self._uncollected_loan is not None and self._uncollected_loan.error is not None
 
     def check(self) -> None:
         """Recall the loan if no caller has used it since the last check, or the node has sent something unasked.
@@ -246,10 +254,10 @@ class Lender:
         if (loan := self.loan) is not None:
             progress = loan.progress
             _, in_flight = progress
-            is_unused = progress is self._checked
+            is_unused = progress is self._progress_at_check
             if is_unused or (in_flight is None and _readable(loan.link.fileno())(0)):
                 self.recall()
-            self._checked = progress
+            self._progress_at_check = progress
 
     async def wait_for_return(self, on_frames: Callable[[Frames], None]) -> None:
         """Wait until the connection is not lent, and pass the frames that the callers have left to ``on_frames``.
@@ -257,10 +265,10 @@ class Lender:
         Raises:
             LinkClosed, FrameError: A read of the lent connection has failed.
         """
-        while (loan := self._unfinished) is not None:
+        while (loan := self._uncollected_loan) is not None:
             while self.loan is not None:
-                await self._loop.park(self._reader)
-            self._unfinished = None
+                await self._loop.park(self._parked_reader)
+            self._uncollected_loan = None
             if not loan.link.is_closed:
                 on_frames(loan.unhandled)
             if loan.error is not None:
@@ -269,9 +277,9 @@ class Lender:
     def on_lost(self) -> None:
         """Forget a connection that is about to be closed."""
         self.recall()
-        self._unfinished = None
+        self._uncollected_loan = None
         self._lone_calls = 0
 
     def close(self) -> None:
-        self._wake.close()
-        self._wakeup.close()
+        self._wakeup_sender.close()
+        self._wakeup_receiver.close()

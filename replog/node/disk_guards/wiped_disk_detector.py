@@ -105,7 +105,7 @@ class WipedDiskDetector:
         return self._replica.local_state.abstain_reason.startswith(REFORMATTED)
 
     def await_later_members(self, now_s: float) -> None:
-        """Withhold a new sole founder's vote for ``UNREACHABLE_WAIT_S``, by an inquiry that nobody answers."""
+        """Withhold a new sole founder's vote for ``UNREACHABLE_WAIT_S``, by an inquiry that no peer answers."""
         if self._is_sole_founder and self._is_new_founder:
             self.inquiries[self._replica.node] = Inquiry(addresses=(), blocks_vote=True, since_s=now_s)
             self._update_vote()

@@ -98,7 +98,9 @@ class Resolver:
         self._variables = variables or {}
         self._is_strict = is_strict
         self._records: dict[Any, Record] = {}
+        """The codec of each record class and its type arguments. One that is being defined is still empty."""
         self._replacements: Mapping[Any, Replacement] = {}
+        """What stands in for each class that a migration changes."""
 
     def strict(self) -> Resolver:
         resolver = Resolver(self._scope, self._variables, is_strict=True)
@@ -141,7 +143,9 @@ class Resolver:
         own |= {owner.__name__: owner} if isinstance(owner, type) else {}
         # The scope must not hide the globals of another module.
         is_foreign = owner.__module__ != self._scope.get("__name__") and "<locals>" not in owner.__qualname__
-        for names in (*([own] if is_foreign else []), {**self._scope, **own}):
+        with_scope = {**self._scope, **own}
+        attempts = [own, with_scope] if is_foreign else [with_scope]
+        for names in attempts:
             try:
                 return typing.get_type_hints(owner, localns=names, include_extras=True)
             except NameError as error:

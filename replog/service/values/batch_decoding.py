@@ -207,13 +207,13 @@ def _builder(record: Record) -> _Build | None:
     """Return what makes the instances of a record, or None if its constructor does more than check and assign."""
     cls: Any = record.classes[0]
     is_recursive = any(record in part.walk() for part in record.parts)
-    if cls is dict or not record.fields or record._checked_fields or record._unstored or is_recursive:
+    if cls is dict or not record.fields or record._checked_fields or record._unstored_fields or is_recursive:
         return None
     if not all(field.name.isidentifier() for field in record.fields):  # msgspec refuses some other names
         return None
     if isinstance(record, ModelRecord):
-        return partial(_models, record) if record.is_filled else None
-    if record.is_filled:
+        return partial(_models, record) if record.skips_constructor else None
+    if record.skips_constructor:
         return partial(_filled, cls, [(field.name, slot_setter(cls, field.name)) for field in record.fields])
     if record.construct is not cls or has_foreign_constructor(cls):
         return None

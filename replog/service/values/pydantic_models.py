@@ -116,10 +116,10 @@ class ModelRecord(Record):
         super()._generate(fields)
         self._defaults = {field.name: field.default for field in fields}
         vars(self).pop("unstructure", None)
-        if not self.is_filled:
+        if not self.skips_constructor:
             vars(self).pop("structure", None)
 
-    def _can_be_filled(self) -> bool:
+    def _can_skip_constructor(self) -> bool:
         cls: Any = self.classes[0]
         return cls.__new__ is object.__new__ and not any(slot_setter(cls, field.name) for field in self.fields)
 

@@ -68,7 +68,7 @@ class Record(Shape):
         create: Like ``construct``, but for a new value. It runs the validators of a pydantic model.
         arguments: The shapes of a generic class's type arguments.
         validator: The ``RecordValidator`` through which callers let pydantic validate the record.
-        is_filled: Whether decoding assigns the fields itself, because the constructor would do no more.
+        skips_constructor: Whether decoding assigns the fields itself, because the constructor would do no more.
     """
 
     fields: Sequence[Field] = ()
@@ -76,7 +76,7 @@ class Record(Shape):
     validator: Any
     _twins: Sequence[Record] = ()
     """The copies that ``with_constraints`` made of a recursive record while it was empty. ``define`` completes them."""
-    is_complete = is_filled = False
+    is_complete = skips_constructor = False
 
     def __init__(self, cls: type, construct: Callable[..., Any], *, is_frozen: bool) -> None:
         self.name = cls.__name__
@@ -102,7 +102,7 @@ class Record(Shape):
         """
         unstored_fields = list(unstored)
         self._checked_fields = checked
-        self._unstored = unstored_fields
+        self._unstored_fields = unstored_fields
         self._has_own_defaults = bool(checked) and has_written_constructor(self.classes[0])
         shapes = [field.shape for field in fields]
         self.fields = fields
@@ -131,7 +131,7 @@ class Record(Shape):
     def _generate(self, fields: Sequence[Field]) -> None:
         code = SourceCode(self.name)
         leads_to_cycle = any(part.leads_to_cycle for part in self.parts)
-        self.is_filled = not leads_to_cycle and self._can_be_filled()
+        self.skips_constructor = not leads_to_cycle and self._can_skip_constructor()
         variables = {
             f"_{one.name}" if is_plain_name(f"_{one.name}") else f"field{i}": one for i, one in enumerate(fields)
         }
@@ -163,7 +163,7 @@ class Record(Shape):
             f"if type(value) is not {code.name_of(self.classes[0], 'cls')}:",  # a subclass would lose its own fields
             f"    raise {mismatch}({record}.name, value, {record}.classes)",
             *conversions,
-            *([f"{record}._check_constructor(value)"] if self._checked_fields or self._unstored else []),
+            *([f"{record}._check_constructor(value)"] if self._checked_fields or self._unstored_fields else []),
             f"plain = {{{', '.join(f'{field.name!a}: {variable}' for variable, field in variables.items())}}}",
             *omissions,
             "return plain",
@@ -171,7 +171,7 @@ class Record(Shape):
 
     def check_recreatable(self, value: Any) -> None:
         """Raise ``TypeError`` if building ``value`` again from its fields would lose one that is not stored."""
-        if self._unstored:
+        if self._unstored_fields:
             self._check_constructor(value)
 
     def _check_constructor(self, value: Any) -> None:
@@ -198,7 +198,7 @@ class Record(Shape):
                 raise TypeError(f"{problem} gives the field {name} another value; {advice}")
         if self._has_own_defaults and has_current_rules():
             self._check_defaults(value, arguments)
-        for field in self._unstored if self._unstored and has_current_rules() else ():
+        for field in self._unstored_fields if self._unstored_fields and has_current_rules() else ():
             if (field.default is not ABSENT or stored is None or self._allowed is not None) and _is_lost(
                 field, value, again, partial(self.construct, **arguments)
             ):
@@ -233,7 +233,7 @@ class Record(Shape):
             reads = (f"{variable} = plain[{field.name!a}]" for variable, field in required.items())
             lines += ["try:", *indented(reads), "except KeyError:", f"    {refusal} from None"]
         parameters = _parameters(self.construct, self.fields)
-        if self.is_filled:
+        if self.skips_constructor:
             parameters = _Parameters((), (), {field.alias: field.default for field in declared_fields(self.classes[0])})
         if parameters is None:
             lines.append("arguments = {}")
@@ -247,14 +247,14 @@ class Record(Shape):
                     lines += ["else:", f"    {variable} = {code.name_of(parameters.defaults[field.alias], 'default')}"]
         for variable, field in required.items():
             lines += _conversion_lines(field, variable, targets[variable], code)
-        if self.is_filled:
+        if self.skips_constructor:
             by_name = {field.name: variable for variable, field in variables.items()}
             return [*lines, *self._filling_lines({field.name: by_name[field.name] for field in self.fields}, code)]
         arguments = "**arguments" if parameters is None else parameters.arguments(variables)
         construction = f"{code.name_of(self.construct, 'cls')}({arguments})"
         by_alias = ", ".join(f"{field.alias!a}: {variable}" for variable, field in variables.items())
         given = "arguments" if parameters is None else f"{{{by_alias}}}"
-        is_remembered = self._unstored and self._allowed is None
+        is_remembered = self._unstored_fields and self._allowed is None
         return [
             *lines,
             "try:",
@@ -263,7 +263,7 @@ class Record(Shape):
             f"    return {code.name_of(self, 'record')}._restored({given}, error)",
         ]
 
-    def _can_be_filled(self) -> bool:
+    def _can_skip_constructor(self) -> bool:
         cls = self.classes[0]
         return (
             self.construct is cls

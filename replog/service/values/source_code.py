@@ -32,6 +32,7 @@ class SourceCode:
         self._title = title
         self._globals: dict[str, Any] = {"__name__": __name__}
         self._names: dict[int, str] = {}
+        """The global name of each value, by its ``id``. ``_globals`` keeps the value alive, so no id is reused."""
 
     def name_of(self, value: object, role: str) -> str:
         """Return a global variable that holds ``value``. Its name starts with ``role``, a word for the reader."""

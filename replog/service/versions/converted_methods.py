@@ -140,7 +140,7 @@ class ConvertedMethod(Method):
     Attributes:
         converting: The method that runs. Its codecs apply ``up`` to the arguments and ``down`` to the result.
         argument_tables: The tables whose rows, or values, the arguments hold.
-        is_needed: Whether the method uses a type that version ``until`` changes.
+        uses_changed_type: Whether the method uses a type that version ``until`` changes.
     """
 
     def __init__(self, newest: Method, until: int, conversions: Sequence[_Conversion]) -> None:
@@ -161,16 +161,16 @@ class ConvertedMethod(Method):
         super().__init__(*arguments(replacement))
         self.declared_in = [(until - 1, lambda: 0)]
         self.newest = newest
-        _ = self.parameters
+        _ = self.parameters  # resolves the annotations, so that ``used`` has the parameters' conversions alone
         self.argument_tables = list({table.name: table for one in used for table in one.tables}.values())
-        self.compile()
-        self.is_needed = any(migration.to == until for one in used for migration in one.migrations)
+        self.compile()  # adds the result's conversions to ``used``
+        self.uses_changed_type = any(migration.to == until for one in used for migration in one.migrations)
         self.converting = Method(*arguments(lambda one: Replacement(partial(_Migrated, one))))
         expected = self.converting.parameters.get("expected")
         if kv_method_name(self) == "compare_and_set" and isinstance(expected, Nullable):
             self.converting.parameters["expected"] = _Expected(expected.parts[0], not is_recipes_own(self))
         has_whole_values = is_recipes_own(newest) and has_migrated_values(newest, until - 1, until)
-        if self.is_needed and not has_whole_values and _union_members(self) != _union_members(newest):
+        if self.uses_changed_type and not has_whole_values and _union_members(self) != _union_members(newest):
             raise TypeError(
                 f"{self._title} has a migrated type in a union, whose members are sent with their class names. replog "
                 f"cannot know the name that version {until - 1} used; add the method's old form with until={until}"
@@ -275,7 +275,7 @@ def _forms(method: Method, conversions: Mapping[int, Sequence[_Conversion]]) -> 
     for until, every in conversions.items():
         applicable = [one for one in every if one.part is None or one.part is method.part]
         is_in_range = method.since < until and not method.until
-        if applicable and is_in_range and (form := ConvertedMethod(method, until, applicable)).is_needed:
+        if applicable and is_in_range and (form := ConvertedMethod(method, until, applicable)).uses_changed_type:
             yield form
 
 

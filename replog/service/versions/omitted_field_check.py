@@ -45,7 +45,8 @@ class OmittedFieldCheck:
         match shape, old, new:
             case Union(), [old_member, old_value], [member, value] if member == old_member:
                 shape = next(part for part in shape.parts if part.name == member)
-                old, new = old_value, value
+                old = old_value
+                new = value
         if not (isinstance(shape, Record) and type(old) is type(new) is dict):
             return ""
         cls = shape.classes[0]
@@ -70,7 +71,8 @@ class OmittedFieldCheck:
         """
         if (sent := self._sent.get(cls)) is None:
             return False
-        kept = (name for name in sent.keys() & old.keys() & new.keys() if new[name] == old[name])
+        shared = sent.keys() & old.keys() & new.keys()
+        kept = (name for name in shared if new[name] == old[name])
         return all(pack(new[name]) in sent[name] for name in kept)
 
 

@@ -125,7 +125,7 @@ class SessionModel:
         self._open = {number: session for number, session in self._open.items() if session.used_ms >= since_ms}
         self._offset = 0
         for data in batch.submissions:
-            while (given := self._ran.get((slot, self._offset))) is not None and not given.command.session:
+            while (given := self._ran.get((slot, self._offset))) is not None and given.command.is_timer:
                 self._offset += 1  # a timer or a migration step has taken this offset
             match decode_submission(data):
                 case Commands() as commands:

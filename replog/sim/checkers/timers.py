@@ -43,7 +43,7 @@ class TimerModel:
         if place == self._last_place:
             return  # the applier retries a command that ran out of memory or stack
         self._firing = None
-        if command.session:
+        if not command.is_timer:
             self.end_firing(command.slot)
             return
         due = self._due()

@@ -38,17 +38,19 @@ class DirectoryLock:
     def __init__(self, path: Path, *, is_required: bool = True) -> None:
         require_supported()
         lock_path = path / LOCK_FILE
-        self._directory = -1
-        self._descriptor = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._directory_descriptor = -1
+        """The directory itself, which is locked too, in case the lock file is deleted. It is -1 while not open."""
+        self._file_descriptor = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        """The lock file, which contains the process id. It is -1 after ``release``."""
         try:
-            is_taken = _try_lock(self._descriptor, lock_path)
+            is_acquired = _try_lock(self._file_descriptor, lock_path)
         except OSError as error:
             if is_required or not lacks_locks(error):
                 self.release()
                 raise
-            is_taken = True
-        if not is_taken:
-            holder, taker = _holder(self._descriptor)
+            is_acquired = True
+        if not is_acquired:
+            holder, taker = _holder(self._file_descriptor)
             self.release()
             if holder == str(os.getpid()):
                 raise Refused(
@@ -64,16 +66,16 @@ class DirectoryLock:
             self._lock_directory(path)
             # Write before truncating: on a full disk, another process could take the freed block.
             with naming("pwrite", lock_path):
-                os.ftruncate(self._descriptor, os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0))
+                os.ftruncate(self._file_descriptor, os.pwrite(self._file_descriptor, f"{os.getpid()}\n".encode(), 0))
         except (OSError, Refused):
             self.release()
             raise
         own(self)
 
     def _lock_directory(self, path: Path) -> None:
-        self._directory = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        self._directory_descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         with suppress(OSError):  # some network file systems lock only regular files
-            if not _try_lock(self._directory, path) and (holder := _directory_holder(path)):
+            if not _try_lock(self._directory_descriptor, path) and (holder := _directory_holder(path)):
                 raise Refused(
                     f"{path} is locked by another process (id {holder}); only one process can use the directory at a "
                     "time. If that process is a node whose lock file was deleted, stop it. If it is a wrapper such as "
@@ -82,9 +84,9 @@ class DirectoryLock:
 
     def release(self) -> None:
         """Close the lock file. The lock is released once no forked child has the file open either."""
-        close_descriptor(self._directory)
-        close_descriptor(self._descriptor)
-        self._descriptor = self._directory = -1
+        close_descriptor(self._directory_descriptor)
+        close_descriptor(self._file_descriptor)
+        self._file_descriptor = self._directory_descriptor = -1
 
     on_forked = release
     """Close a forked child's descriptor. The lock belongs to the open file, so the parent keeps it."""

@@ -228,7 +228,7 @@ def test_a_decoded_record_is_what_its_constructor_makes(cls):
 
 @pytest.mark.parametrize("cls", [Base, Mixed, Post])
 def test_a_plain_record_is_decoded_without_its_constructor(cls):
-    assert shape_of(cls).is_filled
+    assert shape_of(cls).skips_constructor
 
 
 def test_a_validator_still_runs():

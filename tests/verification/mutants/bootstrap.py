@@ -31,7 +31,7 @@ MUTANTS = (
     _mutant(
         "a client accepts a second cluster that has no command yet",
         _KNOWN,
-        "return not welcome.version == 1 < self._version",
+        "return not welcome.version == 1 < self._membership_version",
         "return True",
         _CLIENT_TESTS,
     ),

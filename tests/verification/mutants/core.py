@@ -1347,8 +1347,8 @@ MUTANTS = (
         (
             Change(
                 "client/core/retry.py",
-                "self.due_from = pending.first\n        if self._began",
-                "self.due_from = self.due_from or pending.first\n        if self._began",
+                "self.due_from = pending.first\n        if self._last_resend_from",
+                "self.due_from = self.due_from or pending.first\n        if self._last_resend_from",
             ),
         ),
         tests=("tests/unit/client/core/test_retry.py",),

@@ -239,14 +239,14 @@ MUTANTS = (
     _mutant(
         PATIENCE,
         "the ping timeout does not grow for a slow node",
-        "        if address in self._left:\n",
+        "        if address in self._timed_out:\n",
         "        if False:\n",
     ),
     _mutant(
         PATIENCE,
         "an increased ping timeout never returns to normal",
-        "return self._times if now_s < self._until_s else 1",
-        "return self._times",
+        "return self._factor if now_s < self._raised_until_s else 1",
+        "return self._factor",
     ),
     _mutant(
         PATIENCE,

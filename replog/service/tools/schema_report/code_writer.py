@@ -95,6 +95,7 @@ class CodeWriter:
         self._copies = dict(copies or {})
         """The name of each copy, by the name of the old class."""
         self._unfinished: set[str] = set()
+        """The copies that are being defined. An annotation that names one of them must be quoted."""
         self.models: set[str] = set()
         """The names of the copies that are pydantic models."""
         self.definitions: list[str] = []
@@ -145,22 +146,28 @@ class CodeWriter:
         return self._copies[old.annotation]
 
     def _definition(self, name: str, old: Type) -> Iterator[str]:
+        """Yield the header of a class ``name`` that copies ``old``, and then the unindented lines of its body."""
         if old.kind != RECORD:
-            yield f"class {name}(enum.{'Flag' if old.kind == FLAGS else 'Enum'}):"
-            for position, (member, value) in enumerate(_members(old).items()):
-                yield f"{member} = {f'({position},)' if value == 'a member' else value}"
-        elif old.is_keyed:
-            yield f"class {name}(TypedDict):"
-            for step, part in old.parts.items():
-                line = self.declaration(step, part, is_key=True)
-                yield line if part.is_required else line.replace(": ", ": NotRequired[", 1) + "]"
+            return _enum_definition(name, old)
+        if old.is_keyed:
+            return self._typed_dict_definition(name, old)
+        return self._record_definition(name, old)
+
+    def _typed_dict_definition(self, name: str, old: Type) -> Iterator[str]:
+        yield f"class {name}(TypedDict):"
+        for step, part in old.parts.items():
+            line = self.declaration(step, part, is_key=True)
+            key, _, annotation = line.partition(": ")
+            yield line if part.is_required else f"{key}: NotRequired[{annotation}]"
+
+    def _record_definition(self, name: str, old: Type) -> Iterator[str]:
+        if self._was_model(old):
+            self.models.add(name)
+            yield f"class {name}(pydantic.BaseModel, frozen=True, arbitrary_types_allowed=True):"
         else:
-            if self._was_model(old):
-                self.models.add(name)
-                yield f"class {name}(pydantic.BaseModel, frozen=True, arbitrary_types_allowed=True):"
-            else:
-                yield f"@attrs.frozen(kw_only=True)\nclass {name}:"
-            yield from (self.declaration(step, part) for step, part in old.parts.items())
+            yield f"@attrs.frozen(kw_only=True)\nclass {name}:"
+        for step, part in old.parts.items():
+            yield self.declaration(step, part)
 
     def _was_model(self, old: Type) -> bool:
         """Guess whether an old record was a pydantic model, by the new class of its name or else by all new records."""
@@ -331,6 +338,15 @@ class _Conversion:
 
 def _field(value: str, record: Type, step: str) -> str:
     return f"{value}[{step[1:]!r}]" if record.is_keyed else value + step
+
+
+def _enum_definition(name: str, old: Type) -> Iterator[str]:
+    """Yield the header and the members of a copy of an enum. A value that the schema lacks gets a unique stand-in."""
+    base = "Flag" if old.kind == FLAGS else "Enum"
+    yield f"class {name}(enum.{base}):"
+    for position, (member, value) in enumerate(_members(old).items()):
+        code = f"({position},)" if value == "a member" else value
+        yield f"{member} = {code}"
 
 
 def _members(choice: Type) -> dict[str, str]:

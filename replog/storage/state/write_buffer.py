@@ -296,43 +296,50 @@ def merge_buffered(
     is_reverse: bool,
     covered: Changes = NO_CHANGES,
 ) -> Window:
-    """Read a batch of stored rows and apply the unflushed changes of the write buffers ``generations``, oldest first.
+    """Read a window of stored rows and apply the unflushed changes of the write buffers ``generations``, oldest first.
 
-    The batch ends at the earliest key at which the rows read from the file or from a buffer end. Key ranges that the
-    newest buffer knows to be empty are skipped, and newly found ones are recorded in it.
+    Each source yields only its first ``count`` keys, so the window ends where the first source runs out. For example,
+    ``count`` is 2, the file has a, c and e, and a buffer deletes a and adds b and d. The buffer's first two changes
+    end at b, so the file is read only through b. The result is the row b, with the bound b.
+
+    Key ranges that the newest buffer knows to be empty are skipped, and newly found ones are recorded in it.
     """
     emptied = generations[-1].emptied
     start, stop = emptied.beyond(start, stop, is_reverse=is_reverse)
     changes: Changes = {}
-    bound: bytes | None = None
+    bound: bytes | None = None  # the key at which a source has run out; the range never reaches beyond it
     for generation in generations:
         if generation.pairs:
-            found, reach = generation.between(start, stop, count, is_reverse)
-            changes = changes | found if changes else found
-            if reach is None:
-                continue
-            if bound is None or (reach > bound if is_reverse else reach < bound):
-                bound = reach
-    if bound is not None:
+            found, last_changed = generation.between(start, stop, count, is_reverse)
+            changes |= found
+            if last_changed is not None:
+                bound = last_changed
+                start, stop = _passed(start, stop, bound, is_reverse)
+    rows, last_stored = read(start, stop, count, is_reverse, changes | covered if covered else changes)
+    if last_stored is not None:
+        bound = last_stored
         start, stop = _passed(start, stop, bound, is_reverse)
-    rows, reach = read(start, stop, count, is_reverse, changes | covered if covered else changes)
-    bound = reach or bound
     if changes:
-        rows = _merge(rows, changes, bound, is_reverse)
+        rows = _merge(rows, changes, start, stop, is_reverse)
     if not rows and bound is not None:
-        emptied.add(*_passed(start, stop, bound, is_reverse))
+        emptied.add(start, stop)
     return rows, bound
 
 
-def _merge(rows: list[Row], changes: Changes, bound: bytes | None, is_reverse: bool) -> list[Row]:
-    """Apply the changes up to ``bound`` to sorted rows. A row that has not changed costs no Python step."""
+def _merge(rows: list[Row], changes: Changes, start: bytes, stop: bytes | None, is_reverse: bool) -> list[Row]:
+    """Apply the changes within a key range to its sorted rows. A row that has not changed costs no Python step."""
     merged = rows[::-1] if is_reverse else rows.copy()
     for key, value in changes.items():
-        if bound is None or (key >= bound if is_reverse else key <= bound):
-            at = bisect_left(merged, (key,))
-            is_stored = at < len(merged) and merged[at][0] == key
-            merged[at : at + is_stored] = () if value is None else ((key, value),)
+        if start <= key and (stop is None or key < stop):
+            apply_change(merged, key, value)
     return merged[::-1] if is_reverse else merged
+
+
+def apply_change(rows: list[Row], key: bytes, value: bytes | None) -> None:
+    """Insert or replace the row ``key`` among rows in ascending order, or delete it if ``value`` is None."""
+    at = bisect_left(rows, (key,))
+    is_stored = at < len(rows) and rows[at][0] == key
+    rows[at : at + is_stored] = () if value is None else ((key, value),)
 
 
 def _passed(start: bytes, stop: bytes | None, bound: bytes, is_reverse: bool) -> tuple[bytes, bytes | None]:

@@ -98,11 +98,11 @@ def check_seed(seed, logs, folder, restore):
         assert slot >= reachable or has_lookalike or not all(file.segment.facts.digest for file in intact)
         again = restore(start, **{**target, "slot": slot})
         assert again.stood.applied_through == slot
-        assert again.stood.digest.hex() == own.digests[slot] or "a new chain" in str(again.warnings)
+        assert again.stood.digest.hex() == own.digests[slot] or f"after slot {start} " in str(again.warnings)
         return "doubted" if is_doubted else "advised"
     slot = restored.stood.applied_through
     if restored.stood.digest.hex() != own.digests[slot]:
-        assert "a new chain" in str(restored.warnings), "foreign slots were restored without a warning"
+        assert f"a new chain begins after slot {start} " in str(restored.warnings), "foreign slots were restored"
         return "foreign"
     assert min(wanted, held) <= slot <= wanted, "a restore has left out archived slots"
     return "complete"
@@ -164,20 +164,24 @@ def test_the_header_of_a_torn_segment_joins_two_chains_by_their_log_time(logs, f
 def test_only_a_digest_confirms_a_chain_that_merely_follows(logs, folder, restore, name, has_digests, first):
     logs.own.write(folder, 1, 21)
     getattr(logs, name).write(folder, first, 30, has_digests=has_digests)
-    if name == "own" and has_digests:
-        restored = restore()
-        assert (restored.stood.applied_through, restored.warnings) == (30, ())
-        return
-    text, restored = refusal(restore)
-    assert restored.stood.digest.hex() == logs.own.digests[21]
-    assert re.search("other code.*another cluster.*--slot 30", text)
-    if has_digests:
-        with pytest.raises(Refused) as raised:
-            restore(slot=30)
-        assert advised_slot(raised.value) == 21
-    else:
-        assert "--slot 21" in restore(slot=30).warnings[0]
+    log = getattr(logs, name)
+    for slot, target in [(30, {}), (30, {"slot": 30}), (25, {"slot": 25}), (25, {"time_ms": log.times_ms[25]})]:
+        if name == "own" and has_digests:
+            restored = restore(**target)
+            assert (restored.stood.digest.hex(), restored.warnings) == (logs.own.digests[slot], ())
+        else:
+            text, restored = refusal(restore, **target)
+            assert restored.stood.digest.hex() == logs.own.digests[21]
+            assert re.search("other code.*another cluster", text)
     assert restore(slot=21).warnings == ()
+
+
+def test_a_digest_in_a_segment_after_the_target_confirms_a_chain(logs, folder, restore):
+    logs.own.write(folder, 1, 20)
+    (first,) = logs.own.write(folder, 21, 26, has_digests=False)
+    logs.own.write(folder, 27, 30, previous=first)
+    restored = restore(slot=23)
+    assert (restored.stood.digest.hex(), restored.warnings) == (logs.own.digests[23], ())
 
 
 def test_the_first_chain_after_the_backup_needs_no_digest(logs, folder, restore):
@@ -185,7 +189,8 @@ def test_the_first_chain_after_the_backup_needs_no_digest(logs, folder, restore)
     logs.own.write(folder, 11, 20, has_digests=False)
     assert restore().stood.applied_through == 20
     logs.later.write(folder, 11, 20)
-    assert refusal(restore)[1].stood.digest.hex() == logs.own.digests[10]
+    for target in ({}, {"slot": 15}):
+        assert refusal(restore, **target)[1].stood.digest.hex() == logs.own.digests[10]
 
 
 def test_damage_in_a_chain_of_another_cluster_refuses_nothing(logs, folder, restore):

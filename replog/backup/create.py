@@ -174,7 +174,7 @@ async def take_backup(
     deliver(path)
     if is_compared:
         await report_backup_progress(
-            {*statuses, *source.members.values()},
+            {*statuses, *source.addresses_to_follow},
             source.cluster_id,
             backup_time_ms=facts.made_at_ms,
             backup_log_time_ms=facts.log_time_ms,
@@ -329,7 +329,7 @@ async def _wait_until_shared(
     """
     with anyio.move_on_after(COMPARE_TIMEOUT_S):
         while True:
-            statuses = await ask_statuses([*answering, *source.members.values()], tls=tls)
+            statuses = await ask_statuses([*answering, *source.addresses_to_follow], tls=tls)
             own = statuses.get(address)
             if own is not None:
                 if own.is_contradicted or own.counters.get("chunks_stored") != source.counters.get("chunks_stored"):

@@ -69,7 +69,7 @@ async def ask_statuses(
 ) -> dict[str, NodeStatus]:
     """Return the status of the given nodes and of all members that they report, by address.
 
-    Nodes that do not answer in time are omitted.
+    Nodes that do not answer in time are omitted. A node that no peer has accepted may be a copy, so it leads nowhere.
 
     Args:
         addresses: ``host:port`` of at least one node.
@@ -99,10 +99,10 @@ async def _ask_all(
         except ValueError:  # A node reported an invalid address.
             return
         else:
-            begin(found[address].members.values())
+            begin(found[address].addresses_to_follow)
 
     def begin(some: Iterable[str]) -> None:
-        for address in set(some) - asked - {""}:
+        for address in set(some) - asked:
             asked.add(address)
             tasks.start_soon(poll, address)
 

@@ -51,6 +51,8 @@ class AddressBook:
     def __init__(self, node: NodeId, seeds: Mapping[NodeId, str], membership: Membership) -> None:
         self._node = node
         self.seeds = dict(seeds)
+        self.may_be_copy = False
+        """Whether clients must not be led to these addresses. True from a node's start until a peer accepts it."""
         self.follow(membership)
 
     def follow(self, membership: Membership) -> None:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import attrs
 import pytest
 import trio
 
+from replog.client.admin.requests import ask_statuses
 from replog.client.admin.status_poll import poll_cluster
 from replog.client.admin.upgrade import _LeaderFinder
 from replog.client.core.endpoints import Endpoints
+from replog.node.driver.driver import on_notice
 from replog.paxos.ballot import NodeId
+from replog.paxos.effects import Notice, NoticeKind
 from replog.wire.upgrade_messages import ProceedRequest
 from tests.polling import eventually
 from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
@@ -54,3 +58,31 @@ async def test_an_upgrade_command_does_not_follow_a_copy_to_its_originals_addres
         assert await finder.ask(ProceedRequest(1, (NodeId(2),)), trio.current_time() + DEADLINE_S) is None
         assert finder.problem == "the cluster has no leader"
         assert finder._addresses == [copy.address]
+
+
+async def test_admin_commands_do_not_follow_a_copy_to_the_original_cluster(tmp_path: Path) -> None:
+    """The copy's peers are the nodes of another cluster, which refuse it as the original cluster would."""
+    (tmp_path / "copy").mkdir()
+    async with running_cluster(tmp_path) as original, running_cluster(tmp_path / "copy", starts=False) as cluster:
+        copy = cluster[1]
+        copy.config = attrs.evolve(copy.config, members=original[1].config.members | {copy.number: copy.address})
+        await copy.start()
+        assert list(await ask_statuses([copy.address])) == [copy.address]
+        observation = await poll_cluster([copy.address], timeout_s=DEADLINE_S, follows_copies=False)
+        assert [member.address for member in observation.report.members if member.up] == [copy.address]
+        await original.wait_until_connected()
+        assert sorted(await ask_statuses([original[1].address])) == sorted(original.endpoints)
+
+
+async def test_a_node_that_has_met_no_peer_does_not_announce_a_change_of_members(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, starts=False) as cluster:
+        await cluster[1].start()
+        peer_handler = cluster[1].node.driver.peer_handler
+        clients = Mock(links=[Mock()])
+        replayed_change = Notice(NoticeKind.MEMBERSHIP_CHANGED, {})
+        on_notice(replayed_change, Mock(), clients, Mock(), peer_handler)
+        assert clients.enqueue.call_count == 0
+        await cluster[2].start()
+        await eventually(lambda: not peer_handler.address_book.may_be_copy)
+        on_notice(replayed_change, Mock(), clients, Mock(), peer_handler)
+        assert clients.enqueue.call_count == 1

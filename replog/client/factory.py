@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from replog.errors import Unavailable
 from replog.net.tls.credentials import TlsChoice
+from replog.support.error_prefix import value_errors_about
 from replog.wire.addresses import check_address
 
 from .arguments import LEFT
@@ -55,10 +56,8 @@ def given_endpoints(endpoints: Sequence[str] | None) -> Sequence[str]:
     listed = [part.strip() for part in os.environ.get("REPLOG_ENDPOINTS", "").split(",") if part.strip()]
     if not listed:
         raise ValueError("no endpoints: pass a list of host:port, or set REPLOG_ENDPOINTS to host:port,host:port")
-    try:
+    with value_errors_about("REPLOG_ENDPOINTS"):
         return [check_address(address) for address in listed]
-    except ValueError as error:
-        raise ValueError(f"REPLOG_ENDPOINTS: {error}") from None
 
 
 class Unentered:

@@ -10,6 +10,7 @@ import attrs
 
 from replog.paxos.member_labels import check_label, host_label
 from replog.paxos.option_validation import SECONDS_MAX
+from replog.support.error_prefix import value_errors_about
 from replog.wire.addresses import check_member_address
 
 _text = attrs.validators.instance_of(str)
@@ -27,11 +28,9 @@ def _parse_founders(entries: Iterable[str]) -> dict[str, str]:
     founders: dict[str, str] = {}
     for entry in entries:
         label, _, address = (part.strip() for part in entry.rpartition("="))
-        try:
+        with value_errors_about("founders has an invalid entry"):
             check_member_address(address)
             label = check_label(label) if label else host_label(address)
-        except ValueError as error:
-            raise ValueError(f"founders has an invalid entry: {error}") from None
         if not label:
             raise ValueError(f"founders has no label for {address}; write it like web-0={address}")
         if label in founders or address in founders.values():
@@ -81,19 +80,15 @@ class BootstrapOptions:
         self._check_own()
 
     def _check_own(self) -> None:
-        try:
+        with value_errors_about(f"label {'is invalid' if self.label else 'defaults to the host name'}"):
             label = check_label(self.own_label)
-        except ValueError as error:
-            raise ValueError(f"label {'is invalid' if self.label else 'defaults to the host name'}: {error}") from None
         if not self.own_address:
             raise ValueError(
                 f"address is missing: this node's label {label} is not among the founders, so it has no default "
                 "address; set address to its host:port, or set label to that of a founder"
             )
-        try:
+        with value_errors_about("address is invalid"):
             check_member_address(self.own_address)
-        except ValueError as error:
-            raise ValueError(f"address is invalid: {error}") from None
         for founder, address in self.founder_addresses.items():
             if (founder == label) != (address == self.own_address):
                 raise ValueError(

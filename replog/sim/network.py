@@ -198,9 +198,8 @@ class Network:
         return value[:place] + bytes([flipped]) + value[place + 1 :]
 
     def say_sent(self, sender: NodeId, target: NodeId, message: Message, *, is_lost: bool) -> None:
-        if self._scheduler.trace is not None:
-            lost = "   (lost)" if is_lost else ""
-            self._scheduler.trace_line(describe_message(sender, target, message) + lost)
+        lost = "   (lost)" if is_lost else ""
+        self._scheduler.trace_line(describe_message(sender, target, message) + lost)
 
     def say_cut(self, sender: NodeId, target: NodeId, *, is_cut: bool) -> None:
         word = "cut" if is_cut else "heal"

@@ -30,7 +30,7 @@ from replog.node.recording.event_formatting import event_line, summary_line
 from replog.node.recording.format import Beginning, Call, Entry, JobDone, Put, RecordedEvent, Seen, Turn, read_frames
 from replog.node.recording.interceptors import DriverDependencies, Jobs, intercepted
 from replog.node.recording.recorder import NEWEST, OLDER
-from replog.node.recording.redactor import Redactor
+from replog.node.recording.redactor import NoRedactor, Redactor
 from replog.node.recording.tape import WatchedValue, unchanged
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import Slot, node_name
@@ -129,7 +129,7 @@ class _ReadingTape:
 
     def __init__(self, beginning: Beginning, say: Say) -> None:
         self.node = beginning.node
-        self.redactor = Redactor(is_kept=True)
+        self.redactor: Redactor = NoRedactor()
         self.put: Callable[[RecordedEvent], None]
         self.differs: _Differs | None = None
         self._say = say

@@ -7,6 +7,7 @@ own random stream, so a change to one part does not alter the random numbers of 
 from __future__ import annotations
 
 import heapq
+import math
 import random
 from collections.abc import Callable
 from typing import Any
@@ -40,18 +41,18 @@ class Scheduler:
         self._scheduled += 1
         heapq.heappush(self._heap, (self.now_s + delay_s, self._scheduled, act, arguments))
 
-    def run(self, until_s: float, is_done: Callable[[], bool] | None = None, steps_max: int | None = None) -> None:
+    def run(self, until_s: float, is_done: Callable[[], bool] | None = None, steps_max: float = math.inf) -> None:
         """Run events until time ``until_s``, until ``is_done()``, or until ``steps`` reaches ``steps_max``."""
         heap = self._heap
         while heap and heap[0][0] <= until_s:
             self.now_s, _, act, arguments = heapq.heappop(heap)
             act(*arguments)
             self.steps += 1
-            if steps_max is not None and self.steps >= steps_max:
+            if self.steps >= steps_max:
                 return
             if is_done is not None and self.steps % 16 == 0 and is_done():
                 return
-        self.now_s = max(self.now_s, until_s) if not heap or heap[0][0] > until_s else self.now_s
+        self.now_s = max(self.now_s, until_s)
 
     def trace_line(self, words: str) -> None:
         """Add a timestamped line to the trace, if tracing is on."""

@@ -39,34 +39,39 @@ def exposition(families: Iterable[Family]) -> str:
         lines.append(f"# HELP {family.name} {_escaped(family.meaning)}")
         lines.append(f"# TYPE {family.name} {family.kind}")
         for value, one in family.values.items():
-            label = _labels(family.label, value) if family.label else ""
+            labels = _labels(family.label, value) if family.label else []
             if isinstance(one, Quantiles):
-                lines += _histogram(family.name, label, one)
+                lines += _histogram(family.name, labels, one)
             else:
-                lines.append(f"{family.name}{{{label}}} {_number(one)}" if label else f"{family.name} {_number(one)}")
+                lines.append(_sample(family.name, labels, one))
     return "\n".join([*lines, ""])
 
 
-def _labels(names: str, values: str) -> str:
+def _labels(names: str, values: str) -> list[str]:
     pairs = zip(names.split(","), values.split(",", names.count(",")), strict=True)
-    return ",".join([f'{name}="{_escaped(value, quote=True)}"' for name, value in pairs])
+    return [f'{name}="{_label_value(value)}"' for name, value in pairs]
 
 
-def _histogram(name: str, label: str, held: Quantiles) -> Iterator[str]:
-    before = f"{label}," if label else ""
+def _histogram(name: str, labels: list[str], held: Quantiles) -> Iterator[str]:
     for bound, below in zip(_BOUNDS, held.below(BOUNDS_US), strict=True):
-        yield f'{name}_bucket{{{before}le="{bound}"}} {below}'
-    count = held.count
-    braced = f"{{{label}}}" if label else ""
-    yield f'{name}_bucket{{{before}le="+Inf"}} {count}'
-    yield f"{name}_sum{braced} {_number(held.total / 1e6)}"
-    yield f"{name}_count{braced} {count}"
+        yield _sample(f"{name}_bucket", [*labels, f'le="{bound}"'], below)
+    yield _sample(f"{name}_bucket", [*labels, 'le="+Inf"'], held.count)
+    yield _sample(f"{name}_sum", labels, held.total / 1e6)
+    yield _sample(f"{name}_count", labels, held.count)
+
+
+def _sample(name: str, labels: list[str], value: float) -> str:
+    braced = "{" + ",".join(labels) + "}" if labels else ""
+    return f"{name}{braced} {_number(value)}"
 
 
 def _number(value: float) -> str:
     return str(int(value)) if isinstance(value, int) else repr(value)
 
 
-def _escaped(text: str, *, quote: bool = False) -> str:
-    text = text.replace("\\", "\\\\").replace("\n", "\\n")
-    return text.replace('"', '\\"') if quote else text
+def _escaped(text: str) -> str:
+    return text.replace("\\", "\\\\").replace("\n", "\\n")
+
+
+def _label_value(text: str) -> str:
+    return _escaped(text).replace('"', '\\"')

@@ -54,7 +54,7 @@ from .format import (
     encode_frame,
 )
 from .interceptors import DriverDependencies, intercepted
-from .redactor import Redactor
+from .redactor import NoRedactor, Redactor
 from .tape import WatchedValue, unchanged
 
 log = Logger(__name__)
@@ -89,7 +89,7 @@ class Recorder:
             raise ConfigError(
                 f"a recording's size limit must be at least {RECORD_BYTES_MIN:,} bytes, not {bytes_max:,}."
             )
-        self.redactor = Redactor(is_kept=is_with_contents)
+        self.redactor = NoRedactor() if is_with_contents else Redactor()
         self.node = NodeId(0)
         self._files = _Files(replaceable(path, RECORD_BEGINNING), bytes_max)
         self._driver: Driver

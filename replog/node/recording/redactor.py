@@ -78,10 +78,11 @@ def _hidden_repair(payload: bytes) -> bytes:
 
 
 class Redactor:
-    """Redacts application data for a recording. With ``is_kept``, it returns the data unchanged."""
+    """Redacts application data for a recording."""
 
-    def __init__(self, *, is_kept: bool) -> None:
-        self.is_kept = is_kept
+    is_kept = False
+
+    def __init__(self) -> None:
         self._salt = secrets.token_bytes(KEY_BYTES)
         self._value = functools.lru_cache(_VALUES_REMEMBERED)(self._hidden_value)
         self._secret = functools.lru_cache(16_384)(self._stand_in)
@@ -94,19 +95,17 @@ class Redactor:
 
     def data(self, data: bytes) -> bytes:
         """Redact opaque bytes."""
-        return data if self.is_kept else bytes(len(data))
+        return bytes(len(data))
 
     def key(self, key: bytes) -> bytes:
         """Replace a client session's key with a salted substitute, so that the recording hides the real key."""
-        return key if self.is_kept else session_key(self._secret(key))
+        return session_key(self._secret(key))
 
     def _stand_in(self, key: bytes) -> bytes:
         return hashlib.blake2b(key, key=self._salt, digest_size=KEY_BYTES).digest()
 
     def submission(self, data: bytes) -> bytes:
         """Redact an encoded submission."""
-        if self.is_kept:
-            return data
         try:
             submission = decode_submission(data)
         except MalformedSubmission:
@@ -124,7 +123,7 @@ class Redactor:
 
     def value(self, data: bytes) -> bytes:
         """Redact an encoded Paxos value."""
-        return data if self.is_kept else self._value(data)[0]
+        return self._value(data)[0]
 
     def _hidden_value(self, data: bytes) -> tuple[bytes, int, int]:
         """Return the redacted value, the original's checksum and the redacted value's checksum."""
@@ -145,7 +144,7 @@ class Redactor:
     def versions(self, versions: Versions) -> Versions:
         """Redact the cursor and the error text of a migration."""
         progress = versions.migration
-        if self.is_kept or progress is None:
+        if progress is None:
             return versions
         error = "a step failed" if progress.error else ""
         return replace(versions, migration=replace(progress, cursor=b"", error=error))
@@ -156,8 +155,6 @@ class Redactor:
 
     def slot(self, record: AcceptedSlot) -> AcceptedSlot:
         """Redact an accepted slot."""
-        if self.is_kept:
-            return record
         hidden, crc, hidden_crc = self._value(record.value)
         return replace(record, value=hidden, crc=hidden_crc if record.crc == crc else hidden_crc ^ 1)
 
@@ -175,8 +172,6 @@ class Redactor:
 
     def message(self, message: Message) -> Message:
         """Redact a peer message."""
-        if self.is_kept:
-            return message
         match message:
             case Accept():
                 hidden, crc, hidden_crc = self._value(message.value)
@@ -196,8 +191,6 @@ class Redactor:
 
     def client_message(self, message: ClientMessage, name: str) -> ClientMessage:
         """Redact a message from the client with the authenticated identity ``name``."""
-        if self.is_kept:
-            return message
         match message:
             case Submit():
                 return self._submit(message, name)
@@ -224,11 +217,42 @@ class Redactor:
 
     def outcome(self, outcome: tuple[bytes, Any, int]) -> tuple[bytes, Any, int]:
         """Redact the outcome of an applied submission."""
-        if self.is_kept:
-            return outcome
         key, message, weight_bytes = outcome
         if isinstance(message, Replies):
             message = replace(message, replies=[bytes(len(reply)) for reply in message.replies])
         elif isinstance(message, SessionOpened):
             message = replace(message, key=self.key(message.key))
         return self.key(key), message, weight_bytes
+
+
+class NoRedactor(Redactor):
+    """Returns all data unchanged, for a recording with contents and for a replay."""
+
+    is_kept = True
+
+    def data(self, data: bytes) -> bytes:
+        return data
+
+    def key(self, key: bytes) -> bytes:
+        return key
+
+    def submission(self, data: bytes) -> bytes:
+        return data
+
+    def value(self, data: bytes) -> bytes:
+        return data
+
+    def versions(self, versions: Versions) -> Versions:
+        return versions
+
+    def slot(self, record: AcceptedSlot) -> AcceptedSlot:
+        return record
+
+    def message(self, message: Message) -> Message:
+        return message
+
+    def client_message(self, message: ClientMessage, name: str) -> ClientMessage:
+        return message
+
+    def outcome(self, outcome: tuple[bytes, Any, int]) -> tuple[bytes, Any, int]:
+        return outcome

@@ -252,7 +252,7 @@ class SimIoLoop:
 
     def _ask_who_leads(self, address: str, silent: ClientLink) -> None:
         host = self._hosts[address]
-        is_leading = host.replica is not None and host.replica.is_leading and not (host.is_foreign or host.is_paused)
+        is_leading = host.is_leading and not (host.is_foreign or host.is_paused)
         is_news = is_leading and silent is self._link and not silent.is_closed
         if is_news and self._protocol.on_other_leads(address, host.node, silent.flow, self._scheduler.now_s):
             silent.close()

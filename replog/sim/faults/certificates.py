@@ -34,7 +34,7 @@ def end_certificates(scheduler: Scheduler, voters: Sequence[Host], write: Callab
     """
 
     def leaders() -> list[Host]:
-        return [host for host in voters if host.replica is not None and host.replica.is_leading]
+        return [host for host in voters if host.is_leading]
 
     def has_good_leader() -> bool:
         return [host.has_expired_certificate for host in leaders()] == [False]

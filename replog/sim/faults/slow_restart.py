@@ -30,7 +30,7 @@ def fail_over_beside_slow_follower(scheduler: Scheduler, voters: Sequence[Host],
     """
 
     def leaders() -> list[Host]:
-        return [host for host in voters if host.replica is not None and host.replica.is_leading and not host.is_paused]
+        return [host for host in voters if host.is_leading and not host.is_paused]
 
     random = scheduler.stream("slow restart")
     slow = random.choice([host for host in voters if host not in leaders()])

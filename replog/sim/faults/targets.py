@@ -86,7 +86,7 @@ class FaultTargets:
         return [(one, other), (other, one)]
 
     def leading(self) -> list[Host]:
-        return [host for host in self.hosts.values() if host.replica is not None and host.replica.is_leading]
+        return [host for host in self.hosts.values() if host.is_leading]
 
     def random_duration_s(self) -> float:
         """Return a random fault duration between 0.01 and 2.25 seconds."""

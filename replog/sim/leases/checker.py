@@ -135,7 +135,7 @@ class LeaseChecker:
         return [job for _, job in rows_of(leader, Leased._jobs._jobs) if job.state != "dead"]
 
     def _current_leader(self) -> Host | None:
-        leaders = (host for host in self._hosts if host.replica is not None and host.replica.is_leading)
+        leaders = (host for host in self._hosts if host.is_leading)
         return next((host for host in leaders if host.applied_through >= self._history.floor[0]), None)
 
 

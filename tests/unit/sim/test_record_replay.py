@@ -217,7 +217,7 @@ def test_the_driver_can_use_every_declared_member_of_the_applier_and_no_other(
 @pytest.mark.parametrize("is_right", [True, False])
 def test_redaction_preserves_checksum_validity(is_right: bool) -> None:
     """Redaction keeps valid checksums valid and invalid ones invalid, so a replay rejects the same messages."""
-    contents = Redactor(is_kept=False)
+    contents = Redactor()
     value = encode_value(Batch(1_700_000_000_000, [b"no submission", b"\x92\x01 nor this"]))
     ballot, crc = Ballot(1, NodeId(1)), crc32c.crc32c(value) if is_right else 7
     slot = AcceptedSlot(Slot(1), ballot, crc, value)

@@ -81,6 +81,6 @@ def test_a_repair_is_audited_replicated_and_watched(cluster: Drivers) -> None:
 )
 def test_a_recording_keeps_only_the_kind_and_size_of_a_repair(repair: Repair) -> None:
     data = msgspec.msgpack.encode(Repairs(1, 1, 1, [msgspec.msgpack.encode(repair), b"secret"], SECRET))
-    hidden = Redactor(is_kept=False).submission(data)
+    hidden = Redactor().submission(data)
     assert (len(hidden), b"secret" in hidden) == (len(data), False)
     assert decode_repair(decode_submission(hidden).payloads[0]).name == repair.name

@@ -227,7 +227,7 @@ class MembershipChange:
         if self._local_state.node not in membership.members:
             self._outbox.notice(NoticeKind.REMOVED, version=membership.version)
 
-    def _note(self, sender: NodeId, now_s: float, chosen_through: Slot, compacted_through: Slot | None = None) -> None:
+    def _note(self, sender: NodeId, now_s: float, chosen_through: Slot, compacted_through: Slot = BEFORE_LOG) -> None:
         self._catch_up.on_position(self._guest(sender, now_s), chosen_through, compacted_through)
 
     def _guest(self, sender: NodeId, now_s: float) -> Peer:

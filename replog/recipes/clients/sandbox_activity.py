@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 import queue
 import threading
@@ -13,8 +12,8 @@ from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 import anyio
-import sniffio
-import trio
+
+from .lease_tasks import from_any_thread
 
 LOCK: Final = threading.RLock()
 """Guards every sandbox. One lock serves them all, so that a sandbox can be copied."""
@@ -74,18 +73,8 @@ class Activity:
 
     async def wait_async(self, is_over: Callable[[], object], *, is_worker: bool = False) -> None:
         """Wait until ``is_over`` returns true. A change may come from any thread."""
-        call_soon = (
-            trio.lowlevel.current_trio_token().run_sync_soon
-            if sniffio.current_async_library() == "trio"
-            else asyncio.get_running_loop().call_soon_threadsafe
-        )
-
-        def wake() -> None:
-            with suppress(RuntimeError):  # the event loop has ended
-                call_soon(changed.set)
-
         changed = anyio.Event()
-        with self._listening(wake):
+        with self._listening(from_any_thread(lambda: changed.set())):
             await anyio.lowlevel.checkpoint()
             while not _locked(is_over):
                 is_settling = is_worker and self.on_idle is not None

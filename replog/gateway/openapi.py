@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from replog.client.data.json_log import LOG_MARK
+from replog.service.calls.optional_fields import maps_in
 from replog.service.tools.queries.gateway_queries import SCHEMA_PATH, Description, MethodDescription, TableDescription
 
 from .problems import MEDIA_TYPE, Kind
@@ -99,11 +100,8 @@ def _referenced(parts: list[Any], schemas: dict[str, Any]) -> set[str]:
 
 def _name_enum_values(parts: list[Any]) -> None:
     """Give names to the values of each enum from which a generator would derive one name twice, as for a-b and a_b."""
-    for part in parts:
-        children = part.values() if isinstance(part, dict) else part
-        parts += [one for one in children if isinstance(one, dict | list)]
-        is_string_schema = isinstance(part, dict) and part.get("type") == "string"
-        if is_string_schema and isinstance(values := part.get("enum"), list):
+    for part in maps_in(parts):
+        if part.get("type") == "string" and isinstance(values := part.get("enum"), list):
             stems = [re.sub("[^A-Z0-9]", "", value.upper()) for value in values]
             if len(set(stems)) < len(stems):
                 part["x-enum-varnames"] = [f"VALUE_{at}_{stem}".rstrip("_") for at, stem in enumerate(stems)]

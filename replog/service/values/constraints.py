@@ -235,7 +235,7 @@ def _check(shape: Shape, plain: Any, *, is_validated: bool, are_records_validate
             test(value)
     if isinstance(shape, Record) and (is_validated := shape.validator.uses_pydantic) and not are_records_validated:
         shape.validator.check(plain)
-    for step, part, item in () if shape.alternatives else _contents(shape, plain):
+    for step, part, item in () if shape.alternatives else contents(shape, plain, needs_check):
         try:
             if part.constraints or part.parts or part.alternatives or isinstance(part, Record):
                 _check(part, item, is_validated=is_validated, are_records_validated=are_records_validated)
@@ -243,14 +243,17 @@ def _check(shape: Shape, plain: Any, *, is_validated: bool, are_records_validate
             raise error.within(step) from None
 
 
-def _contents(shape: Shape, plain: Any) -> Iterator[tuple[str, Shape, Any]]:
-    """Yield the values directly inside plain data, each with its step of the path and its shape."""
+def contents(shape: Shape, plain: Any, is_wanted: Callable[[Shape], bool]) -> Iterator[tuple[str, Shape, Any]]:
+    """Yield the values directly inside plain data, each with its step of the path and its shape.
+
+    A list or set is skipped unless the shape of its items ``is_wanted``.
+    """
     match shape:
         case Nullable() if plain is not None:
             yield "", shape.parts[0], plain
         case Union():
             yield from (("", member, plain[1]) for member in shape.parts if member.name == plain[0])
-        case Items() if needs_check(shape.parts[0]):
+        case Items() if is_wanted(shape.parts[0]):
             yield from ((f"[{position}]", shape.parts[0], item) for position, item in enumerate(plain))
         case Fixed():
             yield from ((f"[{position}]", part, plain[position]) for position, part in enumerate(shape.parts))

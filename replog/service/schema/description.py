@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from operator import attrgetter, itemgetter
-from types import CodeType
 from typing import Any, Final
 
 import msgspec
@@ -25,6 +24,7 @@ from replog.service.handlers import Handler, handlers_at, handlers_of
 from replog.service.values.record_codecs import Field
 from replog.service.values.value_codecs import Shape
 
+from .code_objects import code_objects
 from .facts import FLAGS, RECORD, Fact, Facts, accepts, differences, facts_of, field_facts, folding_for, type_at
 from .rejection_finder import rejections_of
 
@@ -42,12 +42,12 @@ class Schema(msgspec.Struct, frozen=True):
     Attributes:
         tables: The paths start with ``key`` and ``row``. Each index, handler and migration has one fact, and so has
             the row version.
-        methods: The paths start with ``kind``, ``arguments`` and ``result``. None if release 0.2 wrote the description.
+        methods: The paths start with ``kind``, ``arguments`` and ``result``. Release 0.2 has stored no methods.
         rejections: The paths start with ``attributes``.
     """
 
     tables: dict[str, Facts]
-    methods: dict[str, Facts] | None = None
+    methods: dict[str, Facts] = {}
     rejections: dict[str, Facts] = {}
 
 
@@ -160,10 +160,8 @@ def names_used_by(function: Callable[..., Any]) -> str:
     if not inspect.isfunction(function):
         return str(getattr(function, "__name__", type(function).__name__))
     names = []
-    codes = [function.__code__]
-    for code in codes:
+    for code in code_objects(function.__code__):
         names += [*code.co_names, *(one for one in code.co_consts if type(one) is str and one != function.__doc__)]
-        codes += [one for one in code.co_consts if isinstance(one, CodeType)]
     return ", ".join(dict.fromkeys(names))
 
 

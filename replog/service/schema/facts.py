@@ -77,13 +77,12 @@ def facts_of(
     ``described``, which collects the path of each record, a record is described only where it first occurs.
     """
     inner = (*outer, shape)
+    marker = _KEYED if isinstance(shape, Keyed) else ""
     if shape in outer:
         yield path, Fact(f"the type {len(outer) - outer.index(shape)} levels up", code=shape.name)
     elif described is not None and isinstance(shape, Record) and described.setdefault(shape, path) != path:
-        marker = _KEYED if isinstance(shape, Keyed) else ""
         yield path, Fact(_DESCRIBED_AT + described[shape], code=marker + shape.name)
     elif isinstance(shape, Record) and not path.startswith("key"):
-        marker = _KEYED if isinstance(shape, Keyed) else ""
         yield path, Fact(RECORD, code=marker + shape.name)
         for field in shape.fields:
             is_addition = field.name in getattr(shape.classes[0], _ADDED_FIELDS, ())

@@ -9,13 +9,14 @@ import inspect
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
-from types import CodeType, FunctionType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Any
 
 from replog.errors import Rejected
 from replog.service.calls.rejections import shape_of
 from replog.service.class_members import Layout
 
+from .code_objects import code_objects
 from .facts import RECORD, Fact, Facts, facts_of, folding_for
 
 
@@ -61,10 +62,7 @@ def _members(cls: type) -> Iterator[Any]:
 
 def _named_by(function: FunctionType) -> Iterator[Any]:
     """Yield the values that a function refers to, including the attributes of modules."""
-    codes = [function.__code__]
-    for code in codes:
-        codes += [one for one in code.co_consts if isinstance(one, CodeType)]
-    names = [name for code in codes for name in code.co_names]
+    names = [name for code in code_objects(function.__code__) for name in code.co_names]
     values = [function.__globals__.get(name) for name in names]
     for cell in function.__closure__ or ():
         with suppress(ValueError):  # the variable has no value yet

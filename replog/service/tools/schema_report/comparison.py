@@ -91,6 +91,10 @@ class Comparison:
     def edit_class(self, owner: type, action: Action, code: str) -> None:
         self._edits.append((owner, action, code))
 
+    def unreported(self, members: dict[str, Facts]) -> dict[str, Facts]:
+        """Return the tables or methods outside the parts that are reported as a whole."""
+        return {name: facts for name, facts in members.items() if not name.startswith(self.reported_parts)}
+
     def require_version(self) -> None:
         """Propose a new version, unless the class has one."""
         if self.layout.version < self.target:
@@ -134,7 +138,7 @@ class Comparison:
         """Return the writer for the class that declares ``member``."""
         if (owner := self.owner_of(member)) not in self._writers:
             current = [type_at(facts, root) for facts in self.new.tables.values() for root in ("key", "row")]
-            for facts in (self.new.methods or {}).values():
+            for facts in self.new.methods.values():
                 current += [type_at(facts, "arguments"), type_at(facts, "result")]
             self._writers[owner] = CodeWriter(current, self.active)
         return self._writers[owner]

@@ -34,7 +34,7 @@ def report_refused_clients(comparison: Comparison) -> None:
         refused = [
             name
             for name, method in layout.methods.items()
-            if method.part is part and name in (comparison.old.methods or ())
+            if method.part is part and name in comparison.old.methods
             if has_migrated_values(method, active, layout.version)
             if caller_problem(layout, name, active, layout.version, NEWEST_CLUSTER_VERSION)
         ]

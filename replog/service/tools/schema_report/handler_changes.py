@@ -61,7 +61,7 @@ def _difference(comparison: Comparison, part: str, old: Fact | None, new: Fact |
     if old.text != new.text:
         return f"was {old.text} and is now {new.text}"
     schemas = comparison.old, comparison.new if is_newest else comparison.now
-    before, after = ((schema.methods or {}).get(f"{part}.complete") for schema in schemas)
+    before, after = (schema.methods.get(f"{part}.complete") for schema in schemas)
     if "result" not in old.text or before is None or after is None or serves(after, before):
         return ""
     return f"has another result: {summary(before, after)}"

@@ -25,9 +25,7 @@ from .unfinished_code import timer_setters
 
 def report_methods(comparison: Comparison, broken: Mapping[str, str]) -> None:
     """Report each method. ``broken`` says for a command why its pending timers would break."""
-    old, now, new = (
-        _outside_parts(comparison, one.methods) for one in (comparison.old, comparison.now, comparison.new)
-    )
+    old, now, new = (comparison.unreported(one.methods) for one in (comparison.old, comparison.now, comparison.new))
     added = [name for name in new if name not in old and UNTIL not in name]
     gone = [name for name in old if UNTIL not in name and form_for(new, name, comparison.active) is None]
     successors = _successors(gone, added, old, new)
@@ -44,8 +42,8 @@ def report_methods(comparison: Comparison, broken: Mapping[str, str]) -> None:
 
 def report_http_callers(comparison: Comparison) -> None:
     """Warn of the changed methods that an HTTP caller can no longer call without naming its version."""
-    old = comparison.old.methods or {}
-    new = comparison.new.methods or {}
+    old = comparison.old.methods
+    new = comparison.new.methods
     active = comparison.active
     changed = [
         name
@@ -61,10 +59,6 @@ def report_http_callers(comparison: Comparison) -> None:
             f"callers send the header `Replog-Version: {active}` first."
         )
         comparison.report("warning", "HTTP callers", f"get the new form of {', '.join(changed)}", advice)
-
-
-def _outside_parts(comparison: Comparison, methods: dict[str, Facts] | None) -> dict[str, Facts]:
-    return {name: facts for name, facts in (methods or {}).items() if not name.startswith(comparison.reported_parts)}
 
 
 def _successors(gone: list[str], added: list[str], old: dict[str, Facts], new: dict[str, Facts]) -> dict[str, str]:
@@ -108,12 +102,12 @@ def _report_added(comparison: Comparison, name: str, *, is_gated: bool) -> None:
 def _why_version_is_needed(comparison: Comparison, name: str) -> str:
     """Return why a new method needs ``since=``, or "" if it does not."""
     method = comparison.layout.methods[name]
-    classes = {fact.code.partition(" = ")[0] for fact in (comparison.new.methods or {})[name].values()}
+    classes = {fact.code.partition(" = ")[0] for fact in comparison.new.methods[name].values()}
     if any(one.annotation in classes for one in comparison.introduced):
         return "It uses a type of the new version. since= refuses it until that version is active."
     if not method.is_command:
         return ""
-    if setters := timer_setters(comparison, method, comparison.old.methods or {}):
+    if setters := timer_setters(comparison, method, comparison.old.methods):
         return f"Its timers change what {' and '.join(setters)} did so far, and a change of behaviour needs a version."
     if _is_already_listed(comparison, name):
         return "The cluster still runs a command of this name, so it would not wait until every member has this one."
@@ -124,14 +118,14 @@ def _is_already_listed(comparison: Comparison, name: str) -> bool:
     """Return whether the cluster allows the command ``name`` already, as it does while an old form has that name."""
     if comparison.state is not None and (allowed := comparison.state.versions.allowed_commands) is not None:
         return name in allowed
-    return any(key.startswith(name + UNTIL) for key in comparison.old.methods or ())
+    return any(key.startswith(name + UNTIL) for key in comparison.old.methods)
 
 
 def _report_older_form(comparison: Comparison, key: str, broken: Mapping[str, str]) -> None:
     """Report a deployed ``until=`` method, which serves older clients, if the code has changed or removed it."""
     name, _, until = key.partition(UNTIL)
-    old = (comparison.old.methods or {})[key]
-    now = (comparison.now.methods or {}).get(key)
+    old = comparison.old.methods[key]
+    now = comparison.now.methods.get(key)
     subject = f"{old['kind'].text} {name} for versions below {until}"
     difference = REMOVED if now is None else summary(old, now)
     if name in broken:
@@ -185,10 +179,10 @@ class _MethodChange:
 
 def _method_change(comparison: Comparison, name: str, successor: str, timer_problem: str) -> _MethodChange:
     """Compare the deployed method ``name`` with the forms that its callers would reach in the new code."""
-    old = (comparison.old.methods or {})[name]
-    new = (comparison.new.methods or {}).get(successor)
-    after_deploy = form_for(comparison.now.methods or {}, name, comparison.active)
-    after_activation = form_for(comparison.new.methods or {}, name, comparison.active)
+    old = comparison.old.methods[name]
+    new = comparison.new.methods.get(successor)
+    after_deploy = form_for(comparison.now.methods, name, comparison.active)
+    after_activation = form_for(comparison.new.methods, name, comparison.active)
 
     difference = REMOVED if new is None else summary(old, new)
     if successor != name:
@@ -365,8 +359,8 @@ def _is_converted(comparison: Comparison, old: Facts, new: Facts) -> bool:
 
 def _propose_older_form(comparison: Comparison, name: str, successor: str) -> str:
     """Propose a method with the old types that calls the new one. Return its name."""
-    old = (comparison.old.methods or {})[name]
-    new = (comparison.new.methods or {})[successor]
+    old = comparison.old.methods[name]
+    new = comparison.new.methods[successor]
     method = comparison.layout.methods[successor]
     writer = comparison.writer(name)
     own_name = name.rpartition(".")[2]
@@ -387,14 +381,14 @@ def _propose_older_form(comparison: Comparison, name: str, successor: str) -> st
     body = f"return {call}" if converted == "result" else f"result = {call}\nreturn {converted}"
     short_name = f"{own_name}_v{comparison.active}"
     _propose_form(comparison, name, short_name, call if result.kind == "None" else body)
-    if successor != name and method.is_command and successor in (comparison.now.methods or {}):
+    if successor != name and method.is_command and successor in comparison.now.methods:
         _propose_keywords(comparison, successor, f"since={comparison.target}")
     return short_name
 
 
 def _propose_form(comparison: Comparison, name: str, function: str, body: str) -> None:
     """Propose a method with the deployed types of ``name``, for the callers of the deployed version."""
-    old = (comparison.old.methods or {})[name]
+    old = comparison.old.methods[name]
     writer = comparison.writer(name)
     own_name = name.rpartition(".")[2]
     parameters = ["self"]

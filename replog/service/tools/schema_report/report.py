@@ -169,7 +169,7 @@ def _client_step(comparison: Comparison, edits: list[Edit], version: int) -> str
     step = "Upgrade the clients."
     if comparison.state is None:
         step += " Write the schema file again with `replog schema dump`, and commit it."
-    has_older_forms = any(f"{UNTIL}{version}" in name for name in comparison.new.methods or ())
+    has_older_forms = any(f"{UNTIL}{version}" in name for name in comparison.new.methods)
     if version > active and (has_older_forms or _proposes(edits, "until=")):
         step += (
             f" When `replog upgrade status` shows no caller of version {active} and its timers have fired, you can set "

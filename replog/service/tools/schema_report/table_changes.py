@@ -60,7 +60,7 @@ def _report_renamed_part(comparison: Comparison, verdict: Verdict, name: str, ot
 def _parts(schema: Schema) -> dict[str, set[str]]:
     """Return the names of the tables and methods in each part, outer parts first."""
     parts: dict[str, set[str]] = {}
-    for name in sorted([*schema.tables, *(schema.methods or ())]):
+    for name in sorted([*schema.tables, *schema.methods]):
         for at in (at for at, character in enumerate(name) if character == "."):
             member = name[at:].partition(UNTIL)[0]
             parts.setdefault(name[:at], set()).add(member)
@@ -69,8 +69,8 @@ def _parts(schema: Schema) -> dict[str, set[str]]:
 
 def report_tables(comparison: Comparison, problems: list[TableProblem]) -> None:
     """Report each table and index. ``problems`` are those for which a node would refuse the code."""
-    old = _outside_parts(comparison, comparison.old.tables)
-    new = _outside_parts(comparison, comparison.new.tables)
+    old = comparison.unreported(comparison.old.tables)
+    new = comparison.unreported(comparison.new.tables)
     problems = [one for one in problems if one.table in old]
     if comparison.state is None:
         problems += _rewritten_indexes(comparison, {one.table for one in problems})
@@ -136,7 +136,7 @@ def _needs_previous(comparison: Comparison, problems: list[TableProblem], migrat
     loses_table_or_index = any(not one.path or _is_changed_index(one) for one in problems)
 
     # Without the old class, replog refuses a method that has a class which a migration introduces.
-    in_methods = _classes((comparison.old.methods or {}).values(), "arguments", "result")
+    in_methods = _classes(comparison.old.methods.values(), "arguments", "result")
     shares_class_with_method = any(_is_among(one, in_methods) for one in comparison.introduced)
 
     row_changes = [(old[name], new[name]) for name in migrated]
@@ -162,10 +162,6 @@ def _classes(members: Iterable[Facts], *roots: str) -> list[Type]:
 
 def _is_among(cls: Type, others: list[Type]) -> bool:
     return any(one.annotation == cls.annotation and is_same(one, cls) for one in others)
-
-
-def _outside_parts(comparison: Comparison, tables: dict[str, Facts]) -> dict[str, Facts]:
-    return {name: facts for name, facts in tables.items() if not name.startswith(comparison.reported_parts)}
 
 
 def _only(facts: Facts, *roots: str) -> Facts:

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from replog.service.calls.methods import Method
 from replog.service.calls.parameter_defaults import as_written
+from replog.service.schema.code_objects import code_objects
 from replog.service.timer_calls import has_other_parameters
 
 from .comparison import Comparison, is_library
@@ -145,7 +146,5 @@ def _timer_targets(function: FunctionType) -> set[str]:
 
 
 def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
-    yield from dis.get_instructions(code)
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _instructions(constant)
+    for inner in code_objects(code):
+        yield from dis.get_instructions(inner)

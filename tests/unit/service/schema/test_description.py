@@ -34,7 +34,7 @@ def test_release_0_2_reads_the_tables_and_this_release_reads_what_it_stores() ->
         "accounts": {"key": ("int", "", False), "row": ("int", "", False), "the row version": ("1", "", False)}
     }
     earlier = description.decode(msgspec.json.encode({version: read[version] for version in (1, 2)}))
-    assert earlier.at(3).methods is None
+    assert (earlier.service, earlier.at(3).methods) == ("", {})
     assert earlier.at(3).tables["accounts"].keys() == described.at(2).tables["accounts"].keys()
 
 

@@ -73,10 +73,7 @@ class LogSink(io.TextIOBase):
         return True
 
     def isatty(self) -> bool:
-        try:
-            return os.isatty(self._descriptor)
-        except OSError:
-            return False
+        return os.isatty(self._descriptor)
 
     def fileno(self) -> int:
         return self._descriptor
@@ -170,7 +167,7 @@ class LogSink(io.TextIOBase):
                 if self._is_gone:
                     self._drop_waiting()
                     return
-                if error and not self._is_ending:
+                if error:
                     self._changed.wait_for(lambda: self._is_ending, _PAUSE_S)
 
     def _drop_waiting(self) -> None:

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final
 
 import anyio
 
-from replog.client import Change, Watch
+from replog.client import Watch
 from replog.client.data.json_log import LOG_MARK, READ_RECORDS_MAX, JsonLogReader, JsonRecord, ReadRejected
 from replog.client.exempt_calls import without_shedding
 from replog.client.watch import SNAPSHOT_CURSOR
 from replog.errors import CommandFailed, ConfigError
 from replog.service.tools.json import json_form
 from replog.service.tools.queries.gateway_queries import Refusal, Rows
+from replog.support.size_groups import change_groups
 
 from .connection import PIECE_BYTES, ClusterConnection
 from .problems import Kind, Problem
@@ -35,7 +36,7 @@ class TableEvents:
         if waiting.cancelled_caught:
             return b""
         changes: list[str] = []
-        for some in _in_queries(batch.changes):
+        for some in change_groups(batch.changes, PIECE_BYTES, _CHANGES_PER_QUERY_MAX):
             fields = {"table": self._table, "changes": some}
             changes += _rows(await without_shedding(self._connection.convert("rows", fields, batch.slot))).changes
         position = f'"reset":{batch.reset},"is_complete":{batch.is_complete},"slot":{batch.slot}'.lower()
@@ -101,17 +102,3 @@ def _rows(answer: object) -> Rows:
         raise Problem(Kind.MALFORMED_REQUEST if answer.reason == "invalid" else Kind.NOT_FOUND, answer.message)
     assert isinstance(answer, Rows), answer
     return answer
-
-
-def _in_queries(changes: Sequence[Change[bytes, bytes]]) -> list[list[tuple[bytes, bytes | None]]]:
-    """Split changes into groups that a node converts quickly. A large row is alone in its group."""
-    groups: list[list[tuple[bytes, bytes | None]]] = []
-    free_bytes = 0
-    for change in changes:
-        size_bytes = len(change.key) + len(change.value or b"")
-        if size_bytes > free_bytes or len(groups[-1]) == _CHANGES_PER_QUERY_MAX:
-            groups.append([])
-            free_bytes = PIECE_BYTES
-        groups[-1].append((change.key, change.value))
-        free_bytes -= size_bytes
-    return groups

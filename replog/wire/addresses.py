@@ -85,3 +85,11 @@ def _ascii(host: str) -> str:
     import idna
 
     return idna.encode(host, uts46=True).decode()
+
+
+def split_listen_address(address: str) -> tuple[str, int]:
+    """Split an address like ``split_address``, and also accept port 0, for which the system chooses a free port."""
+    if not address.endswith(":0"):
+        return split_address(address)
+    host, _ = split_address(address.removesuffix("0") + "1")
+    return host, 0

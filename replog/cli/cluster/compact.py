@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
+import attrs
+import trio
 from cyclopts import Parameter
 
+from replog.cli.support.erasure_view import JobCounter, erasure_fields, print_erasure, warn_of_history
+from replog.cli.support.progress import bytes_progress
+from replog.cli.support.status_table import format_bytes
 from replog.cli_kit.console import shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import print_json, print_note, print_text, warn
+from replog.client.admin.erasure import erase_cluster
+from replog.client.admin.file_compaction import CompactionResult, compact_node
+from replog.client.admin.requests import ask_cluster
 from replog.errors import ConfigError, Refused
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from replog.client.admin.file_compaction import CompactionResult
-    from replog.wire.status import NodeStatus
+from replog.wire.status import NodeStatus
 
 
 def compact(
@@ -48,11 +52,6 @@ def compact(
             need a backup for the earlier slots.
         abandon_archive: With --erase, do not wait for an archiver that has stopped. Its archive cannot be continued.
     """
-    import attrs
-    import trio
-
-    from replog.cli.support.progress import bytes_progress
-
     report = (lambda _result: None) if json else _print_result
     if abandon_archive and not erase:
         raise ConfigError("--abandon-archive is an option of --erase.")
@@ -81,9 +80,6 @@ async def _compact_cluster(
     endpoints: tuple[str, ...], wanted: tuple[str, ...], timeout_s: float, report: Callable[[CompactionResult], None]
 ) -> list[CompactionResult]:
     """Compact the members in turn, the leader last."""
-    from replog.client.admin.file_compaction import CompactionResult
-    from replog.client.admin.requests import ask_cluster
-
     statuses = await ask_cluster(endpoints, timeout=min(timeout_s, 5.0))
     members = max(statuses.values(), key=lambda status: status.membership_version).members
     if unknown := [name for name in wanted if name not in members]:
@@ -109,9 +105,6 @@ async def _erase(
     needs_archive: bool,
     json: bool,
 ) -> int:
-    from replog.cli.support.erasure_view import JobCounter, erasure_fields, print_erasure, warn_of_history
-    from replog.client.admin.erasure import erase_cluster
-
     async def erase_node(address: str, status: NodeStatus, through: int) -> CompactionResult:
         report(result := await _compact_node(address, status, timeout_s, through))
         return result
@@ -131,9 +124,6 @@ async def _erase(
 
 
 async def _compact_node(address: str, status: NodeStatus, timeout_s: float, erase_through: int = 0) -> CompactionResult:
-    from replog.cli.support.progress import bytes_progress
-    from replog.client.admin.file_compaction import compact_node
-
     with bytes_progress(f"compacting {status.node}") as progress:
         shown_progress = partial(_show_progress, progress)
         return await compact_node(
@@ -147,8 +137,6 @@ def _show_progress(progress: Callable[[int, int], None], status: NodeStatus) -> 
 
 
 def _print_result(result: CompactionResult) -> None:
-    from replog.cli.support.status_table import format_bytes
-
     if result.state_bytes:
         print_text(
             f"{result.node}: state {format_bytes(result.state_bytes_before)} -> {format_bytes(result.state_bytes)}, "

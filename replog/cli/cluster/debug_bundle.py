@@ -5,15 +5,20 @@ The bundle never contains commands, replies or rows, and it never overwrites an 
 
 from __future__ import annotations
 
+import gzip
+import json as json_module
+import os
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
+import trio
 from cyclopts import Parameter
 
+from replog.cli.support.slow_slots_view import answered
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-
-if TYPE_CHECKING:
-    from replog.client.admin.status_poll import ClusterObservation
+from replog.cli_kit.printing import print_json, print_line, print_note
+from replog.client.admin.status_poll import ClusterObservation, ask_part, poll_cluster, report_fields
 
 
 def bundle(
@@ -33,20 +38,11 @@ def bundle(
     Args:
         file: The file to create, which must not exist. Defaults to replog-debug-DATE-TIME.json.gz.
     """
-    import gzip
-    import json as json_module
-    import os
-    from datetime import UTC, datetime
-
-    import trio
-
-    from replog.cli_kit.printing import print_json, print_line, print_note
-
     now = datetime.now(UTC)
     path = file or Path(f"replog-debug-{now:%Y%m%d-%H%M%S}.json.gz")
     observation, diagnostics = trio.run(_gather, endpoints, timeout)
     silent = [member.node for member in observation.report.members if member.node not in diagnostics]
-    whole = {"schema": 1, "at": now.isoformat(), "report": _report(observation), "nodes": diagnostics}
+    whole = {"schema": 1, "at": now.isoformat(), "report": report_fields(observation.report), "nodes": diagnostics}
     data = gzip.compress(json_module.dumps(whole, indent=1).encode(), mtime=0)
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:
@@ -65,14 +61,5 @@ def bundle(
 
 async def _gather(endpoints: tuple[str, ...], timeout_s: float) -> tuple[ClusterObservation, dict[str, Any]]:
     """Return the cluster's status and each reachable node's diagnostics. Raise ``Unavailable`` if none responds."""
-    from replog.cli.support.slow_slots_view import answered
-    from replog.client.admin.status_poll import ask_part, poll_cluster
-
     observation = answered(await poll_cluster(endpoints, timeout_s=timeout_s))
     return observation, await ask_part(observation.addresses.values(), "debug", timeout_s=timeout_s)
-
-
-def _report(observation: ClusterObservation) -> dict[str, Any]:
-    from replog.client.admin.status_poll import report_fields
-
-    return report_fields(observation.report)

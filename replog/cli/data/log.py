@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
+from replog.cli.support.status_table import unavailable
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, WholeNumber
 from replog.cli_kit.printing import print_note
-from replog.errors import Compacted, ConfigError, Unavailable
+from replog.errors import Compacted, ConfigError
 
 if TYPE_CHECKING:
     from replog.cli.support.logged_calls import ArgumentConverter, LoggedCall
@@ -196,10 +197,7 @@ def bounds(report: ClusterReport, from_slot: int | None, lines: int, *, acknowle
     """
     up = [member for member in report.members if member.up]
     if not up:
-        error = Unavailable(f"cannot read the log: {report.summary}.")
-        for step in report.next_steps:
-            error.add_note(step)
-        raise error
+        raise unavailable("cannot read the log", report)
     last = max(acknowledged, *(member.chosen_through or 0 for member in up))
     oldest = _oldest_slot(report)
     if from_slot is None:

@@ -4,24 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import attrs
+import trio
 from cyclopts import Parameter
 
+from replog.apply.repairs import Repair, TimerRepair, TimerRetry
 from replog.cli.support import payloads
+from replog.cli.support.arguments import parse_pairs
 from replog.cli.support.row_view import changed_text, json_text, row_fields, row_text
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.cli_kit.printing import print_json, print_line, reporting_result
+from replog.cli_kit.printing import print_result, reporting_result
+from replog.client.data.data_reader import PendingTimer
+from replog.client.data.repair import RepairClient, check_cancellation, check_retry, checked_reason, open_repairs
 from replog.errors import ConfigError, OutcomeUnknown
 
 from .table import TableName
 from .timer import timer_fields, timer_line
-
-if TYPE_CHECKING:
-    from replog.apply.repairs import Repair, TimerRepair
-    from replog.client.data.data_reader import PendingTimer
-    from replog.client.data.repair import RepairClient
 
 _Key = Annotated[str, Parameter(metavar="KEY")]
 _DryRun = Annotated[
@@ -79,8 +79,6 @@ def set_row(
         key: The key, as for `replog table get`.
         row: The whole row as JSON, or `-` to read it from standard input. A missing field gets its default.
     """
-    import trio
-
     if row.startswith("--"):  # a mistyped option must not become a row
         raise ConfigError(
             f"unknown option {row:.100}; if that is the row, write it as a JSON string, in double quotes."
@@ -115,8 +113,6 @@ def delete_row(
         table: The table.
         key: The key, as for `replog table get`.
     """
-    import trio
-
     trio.run(_repair_row, table, key, None, if_match, _Options(dry_run, reason, endpoints, timeout, json))
 
 
@@ -140,11 +136,6 @@ def cancel_timer(
         arguments: After a method, all the arguments that `replog timer list` shows.
         all_parked: Cancel every parked timer, or those of the method TIMER.
     """
-    import trio
-
-    from replog.apply.repairs import TimerRepair
-    from replog.client.data.repair import check_cancellation
-
     given = _timer_arguments(timer, arguments, all_parked, "--all-parked")
     options = _Options(dry_run, reason, endpoints, timeout, json)
     if given is None:
@@ -178,11 +169,6 @@ def retry_timer(
         all: Retry every parked timer, or those of the method TIMER.
         force: Also retry a timer that an earlier version has set, whose form of the method the code no longer has.
     """
-    import trio
-
-    from replog.apply.repairs import TimerRetry
-    from replog.client.data.repair import check_retry
-
     given = _timer_arguments(timer, arguments, all, "--all")
     options = _Options(dry_run, reason, endpoints, timeout, json)
     trio.run(_repair_parked, TimerRetry, partial(check_retry, is_forced=force), timer, given, options, "Retried")
@@ -194,16 +180,10 @@ def _timer_arguments(timer: str, arguments: tuple[str, ...], is_all: bool, optio
         return None
     if is_all or not timer:
         raise ConfigError(f"name one timer, or pass {option} with at most a method.")
-    given = dict(argument.partition("=")[::2] for argument in arguments)
-    has_duplicates = len(given) < len(arguments)
-    if has_duplicates or not all("=" in argument for argument in arguments):
-        raise ConfigError("each argument must have the form NAME=VALUE, and be given once.")
-    return given
+    return parse_pairs(arguments)
 
 
 async def _repair_row(table: str, key: str, row: str | None, etag: str | None, options: _Options) -> None:
-    from replog.client.data.repair import open_repairs
-
     async with open_repairs(options.endpoints, options.timeout_s) as repairs:
         plan = await repairs.plan_row(table, key, row, etag)
         slot = await _submit(repairs, plan.repair, options, "replog table get")
@@ -225,8 +205,6 @@ async def _repair_row(table: str, key: str, row: str | None, etag: str | None, o
 
 
 async def _cancel_timer(which: str, arguments: dict[str, str], options: _Options) -> None:
-    from replog.client.data.repair import open_repairs
-
     async with open_repairs(options.endpoints, options.timeout_s) as repairs:
         timer, repair = await repairs.plan_timer(which, arguments)
         slot = await _submit(repairs, repair, options, "replog timer list")
@@ -243,8 +221,6 @@ async def _repair_parked(
     verb: str,
 ) -> None:
     """Cancel or retry one timer, or without ``arguments`` all parked ones. Change none unless all pass ``check``."""
-    from replog.client.data.repair import open_repairs
-
     async with open_repairs(options.endpoints, options.timeout_s) as repairs:
         if arguments is None:
             timers = await repairs.parked_timers(which)
@@ -257,17 +233,12 @@ async def _repair_parked(
             timers = await repairs.submit_for_each(kind, timers, options.reason)
             result = f"{verb} timers: {len(timers):,}."
     with reporting_result(result.lower().rstrip(".")):
-        if options.is_json:
-            print_json({"timers": list(map(timer_fields, timers)), "is_dry_run": options.is_dry_run})
-            return
-        for line in (*map(timer_line, timers), result):
-            print_line(line)
+        fields = {"timers": list(map(timer_fields, timers)), "is_dry_run": options.is_dry_run}
+        print_result(fields, *map(timer_line, timers), result, is_json=options.is_json)
 
 
 async def _submit(repairs: RepairClient, repair: Repair, options: _Options, reading: str) -> int | None:
     """Make a repair and return its slot, or return None in a dry run. ``reading`` is the command that shows it."""
-    from replog.client.data.repair import checked_reason
-
     checked_reason(options.reason)
     try:
         return None if options.is_dry_run else await repairs.submit(repair, options.reason)
@@ -279,10 +250,11 @@ async def _submit(repairs: RepairClient, repair: Repair, options: _Options, read
 def _print_result(
     fields: dict[str, Any], lines: list[str], slot: int | None, options: _Options, advice: str = ""
 ) -> None:
-    with reporting_result("nothing was changed" if slot is None else "the repair was made"):
-        if options.is_json:
-            print_json(fields | {"is_dry_run": slot is None, "slot": slot})
-            return
-        result = f"Dry run: nothing was changed. {advice}".strip() if slot is None else f"Repaired in slot {slot:,}."
-        for line in (*lines, result):
-            print_line(line)
+    if slot is None:
+        done = "nothing was changed"
+        result = f"Dry run: nothing was changed. {advice}".strip()
+    else:
+        done = "the repair was made"
+        result = f"Repaired in slot {slot:,}."
+    with reporting_result(done):
+        print_result(fields | {"is_dry_run": slot is None, "slot": slot}, *lines, result, is_json=options.is_json)

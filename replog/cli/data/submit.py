@@ -118,12 +118,12 @@ class _Printer:
 
         for result in itertools.takewhile(lambda result: result is not None, results):
             self.count += 1
-            is_failed = isinstance(result, CommandFailed)
-            with reporting_result("the command failed and changed nothing" if is_failed else "the command was applied"):
-                if isinstance(result, CommandFailed):
-                    self.failed_count += 1
+            if isinstance(result, CommandFailed):
+                self.failed_count += 1
+                with reporting_result("the command failed and changed nothing"):
                     self._print_failed(result)
-                else:
+            else:
+                with reporting_result("the command was applied"):
                     self._print_receipt(result)  # type: ignore[arg-type]
 
     def _print_receipt(self, receipt: Receipt) -> None:

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import Annotated, TypeVar
 
+import trio
 from cyclopts import Parameter
 
 from replog.cli.support.row_view import json_text, row_fields, row_text
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
-from replog.cli_kit.printing import new_table, print_json, print_line, print_note, print_table
+from replog.cli_kit.printing import new_table, print_json, print_line, print_note, print_result, print_table
+from replog.client import connect
+from replog.client.data.data_reader import DataReader, Row, RowFilter, TableInfo
 from replog.errors import Refused
-
-if TYPE_CHECKING:
-    from replog.client.data.data_reader import DataReader, Row, TableInfo
 
 _T = TypeVar("_T")
 TableName = Annotated[str, Parameter(metavar="TABLE", show_default=False)]
@@ -26,11 +26,6 @@ _Stale = Annotated[
 def _read(
     ask: Callable[[DataReader], Awaitable[_T]], endpoints: tuple[str, ...], timeout_s: float, is_stale: bool
 ) -> _T:
-    import trio
-
-    from replog.client import connect
-    from replog.client.data.data_reader import DataReader
-
     async def run() -> _T:
         async with connect(endpoints, name="replog table") as client:
             return await ask(
@@ -118,10 +113,7 @@ def get(
         raise Refused(
             f"there is no row {' '.join(filter(None, (table, key))):.200}; `replog table scan` shows the keys."
         )
-    if json:
-        print_json({"table": table, **row_fields(row)})
-    else:
-        print_line(row_text(row))
+    print_result({"table": table, **row_fields(row)}, row_text(row), is_json=json)
     return ExitCode.REFUSED if row.error else ExitCode.OK
 
 
@@ -159,8 +151,6 @@ def scan(
         limit: The most rows to print.
         after: Go on after the cursor that the same scan printed.
     """
-    from replog.client.data.data_reader import RowFilter
-
     wanted = RowFilter(index=index, value=value, prefix=prefix, start=start, stop=stop, is_reverse=reverse)
     rows: list[Row] = []
 

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
+import trio
 from cyclopts import Parameter
 
+from replog.apply.inspection import Summary
+from replog.apply.timers.failed_timers import PAYLOAD_BYTES_KEPT, FailedTimer
+from replog.cli.support.logged_calls import shortened
+from replog.cli.support.row_view import json_text
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
-
-if TYPE_CHECKING:
-    from replog.apply.inspection import Summary
-    from replog.apply.timers.failed_timers import FailedTimer
-    from replog.client.data.data_reader import PendingTimer, TimerPage
+from replog.cli_kit.printing import print_json, print_line, print_note
+from replog.client import connect
+from replog.client.data.data_reader import PARKED_CURSOR, DataReader, PendingTimer, TimerPage, bytes_text, time_text
+from replog.service.calls.methods import decode_request
+from replog.service.tools.json.json_form import untyped_to_json
 
 
 def list_timers(
@@ -38,10 +43,6 @@ def list_timers(
         limit: The most parked timers to show, and the most pending ones.
         after: Go on after the cursor that an earlier list printed.
     """
-    import trio
-
-    from replog.cli_kit.printing import print_json, print_line
-
     failed_count, rows, summary, parked, pending = trio.run(_fetch, endpoints, method, limit, after, timeout)
     if json:
         print_json(
@@ -69,8 +70,6 @@ def list_timers(
 
 
 def _print_page(kind: str, count: int, page: TimerPage) -> None:
-    from replog.cli_kit.printing import print_line, print_note
-
     shown = len(page.timers)
     print_line(f"{kind} timers: {count:,}" + (f"; {shown:,} follow" if shown < count else ""))
     for timer in page.timers:
@@ -83,9 +82,6 @@ async def _fetch(
     endpoints: tuple[str, ...], method: str, limit: int, after: str | None, timeout_s: float
 ) -> tuple[int, list[dict[str, Any]], Summary, TimerPage, TimerPage]:
     """Return the number of failures, the recent ones, the numbers of timers, and the parked and the pending page."""
-    from replog.client import connect
-    from replog.client.data.data_reader import PARKED_CURSOR, DataReader, TimerPage
-
     async with connect(endpoints, name="replog timer list") as client:
         reader = DataReader(client, timeout_s=timeout_s)
         summary = await reader.summary()
@@ -120,18 +116,12 @@ def timer_line(timer: PendingTimer) -> str:
 
 def _call_text(method: str, arguments: dict[str, Any] | None) -> str:
     """Format a call with the start of each argument's JSON form."""
-    from replog.apply.timers.failed_timers import PAYLOAD_BYTES_KEPT
-    from replog.cli.support.logged_calls import shortened
-    from replog.cli.support.row_view import json_text
-
     if arguments is None:
         return f"{method} (arguments of more than {PAYLOAD_BYTES_KEPT:,} bytes are not kept)"
     return " ".join([method, *(f"{name}={shortened(json_text(value))}" for name, value in arguments.items())])
 
 
 def _describe(timer: FailedTimer, decoded: dict[str, Any] | None) -> dict[str, Any]:
-    from replog.client.data.data_reader import time_text
-
     arguments = _stored_arguments(timer) if decoded is None else decoded
     place = {"time": time_text(timer.time_ms), "slot": timer.slot, "offset": timer.offset}
     call = {"method": timer.method, "arguments": arguments, "call": _call_text(timer.method, arguments)}
@@ -143,11 +133,6 @@ def _stored_arguments(timer: FailedTimer) -> dict[str, Any] | None:
 
     For a plain state machine, return the timer's name and payload.
     """
-    from replog.apply.timers.failed_timers import PAYLOAD_BYTES_KEPT
-    from replog.client.data.data_reader import bytes_text
-    from replog.service.calls.methods import decode_request
-    from replog.service.tools.json.json_form import untyped_to_json
-
     if not (timer.name or timer.payload):  # it was erased
         return {}
     try:

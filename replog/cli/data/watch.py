@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 from cyclopts import Parameter
 
 from replog.cli.support import payloads
+from replog.cli.support.arguments import as_usage_error
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import print_json, print_line, print_note
-from replog.errors import CommandFailed, ConfigError
+from replog.errors import CommandFailed
+from replog.support.size_groups import change_groups
 
 if TYPE_CHECKING:
     from replog.client import Client, WatchBatch
@@ -77,10 +79,8 @@ async def _watch(
             if not is_json and after is None:
                 await print_records(client, name, "start", None, is_endless=not is_once, is_json=False)
                 return
-        try:
+        with as_usage_error("{}."):
             batches = client.watch(prefix if table is None else prefix + b"/", after=after, timeout=timeout_s)
-        except ValueError as error:
-            raise ConfigError(f"{error}.") from None
         async for batch in batches:
             if table is not None:
                 _print_rows(batch, await _decode(client, table, batch, timeout_s), is_json=is_json)
@@ -110,17 +110,8 @@ async def _decode(
 
     import msgspec
 
-    chunks: list[list[tuple[bytes, bytes | None]]] = []
-    free_bytes = 0
-    for change in batch.changes:
-        size_bytes = len(change.key) + len(change.value or b"")
-        if size_bytes > free_bytes:
-            chunks.append([])
-            free_bytes = _DECODED_BYTES_MAX
-        chunks[-1].append((change.key, change.value))
-        free_bytes -= size_bytes
     rows = []
-    for chunk in chunks:
+    for chunk in change_groups(batch.changes, _DECODED_BYTES_MAX):
         request = msgspec.msgpack.encode(("?rows", {"table": table, "changes": chunk}))
         rows += json.loads(await client.query(request, timeout=timeout_s))
     return [

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import attrs
 import trio
@@ -17,15 +17,12 @@ from cyclopts import Parameter
 
 from replog.cli_kit.options import Seconds
 from replog.cli_kit.printing import print_note, stderr_console
-from replog.client.admin.cluster_report import is_catching_up, lag_of
+from replog.client import Client, Members
+from replog.client.admin.cluster_report import ClusterReport, MemberReport, is_catching_up, lag_of
 from replog.client.admin.status_poll import poll_cluster
 from replog.errors import Unavailable
 
 from .status_table import fetching_text
-
-if TYPE_CHECKING:
-    from replog.client import Client, Members
-    from replog.client.admin.cluster_report import ClusterReport, MemberReport
 
 ASK_S = 5.0
 """The timeout of one request to the cluster. While there is no leader, the request is retried and the reason printed.

@@ -10,7 +10,7 @@ import json
 import math
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import attrs
 import msgspec
@@ -18,6 +18,7 @@ import trio
 
 from replog.apply.repairs import GUARD_ETAG, RowImport, RowRepair, decode_repair
 from replog.apply.submission_format import Commands, MalformedSubmission, Repairs, decode_submission
+from replog.client import Client
 from replog.client.data.data_reader import DataReader
 from replog.errors import CommandFailed, ReplogError
 from replog.paxos.values import Batch, MalformedValue, decode_value
@@ -25,9 +26,7 @@ from replog.service.calls.methods import decode_request
 from replog.service.tools.json.json_form import untyped_to_json
 from replog.service.values import keys
 from replog.service.values.value_codecs import INT, pack
-
-if TYPE_CHECKING:
-    from replog.client import Client
+from replog.support.size_groups import size_groups
 
 ARGUMENT_CHARACTERS: Final = 100
 ASKED_BYTES_MAX: Final = 64 * 1024
@@ -125,7 +124,8 @@ class ArgumentConverter:
 
     async def convert(self, calls: list[LoggedCall]) -> None:
         """Replace the arguments of each call that fits the service's present types."""
-        for group in _groups(calls):
+        asked = [call for call in calls if 0 < len(call.payload) <= ASKED_BYTES_MAX]
+        for group in size_groups(asked, lambda call: len(call.payload), ASKED_BYTES_MAX):
             found = await self._ask("?calls", {"requests": [call.payload for call in group]}, dict[str, Any] | None)
             for call, arguments in zip(group, found or (), strict=False):
                 if arguments is not None:
@@ -151,18 +151,3 @@ class ArgumentConverter:
         except ReplogError:
             self._paused_until_s = trio.current_time() + RETRY_AFTER_S
         return None
-
-
-def _groups(calls: list[LoggedCall]) -> Iterator[list[LoggedCall]]:
-    group: list[LoggedCall] = []
-    size = 0
-    for call in calls:
-        if 0 < len(call.payload) <= ASKED_BYTES_MAX:
-            if size + len(call.payload) > ASKED_BYTES_MAX:
-                yield group
-                group = []
-                size = 0
-            group.append(call)
-            size += len(call.payload)
-    if group:
-        yield group

@@ -18,7 +18,8 @@ def bytes_progress(what: str) -> Iterator[Callable[[int, int], None]]:
     """Yield a progress callback that takes the number of bytes done and the total. ``what`` labels the output."""
     console = stderr_console()
     if not console.is_terminal:
-        yield _lines(what)
+        show = text_progress()
+        yield lambda done, total: show(f"{what}: {done / _MIB:,.0f} of {total / _MIB:,.0f} MiB")
         return
     from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
@@ -28,16 +29,17 @@ def bytes_progress(what: str) -> Iterator[Callable[[int, int], None]]:
         yield lambda done, total: bar.update(task, completed=done, total=total)
 
 
-def count_progress(what: str) -> Callable[[int], None]:
-    """Return a progress callback for work of unknown size, which takes the number of ``what`` done."""
-    is_due = _every(_LINE_EVERY_S)
-    return lambda count: print_note(f"{what}: {count:,}") if is_due() else None
-
-
 def text_progress() -> Callable[[str], None]:
     """Return a progress callback that takes a line of text, and prints one such line now and then."""
-    is_due = _every(_LINE_EVERY_S)
-    return lambda text: print_note(text) if is_due() else None
+    printed_s = time.monotonic()
+
+    def show(text: str) -> None:
+        nonlocal printed_s
+        if time.monotonic() >= printed_s + _LINE_EVERY_S:
+            printed_s = time.monotonic()
+            print_note(text)
+
+    return show
 
 
 @contextmanager
@@ -50,13 +52,6 @@ def noting_interruption(consequence: str) -> Iterator[None]:
             if isinstance(error, KeyboardInterrupt) or error.subgroup(KeyboardInterrupt):
                 print_note(("note:", "bold"), f"  {consequence}")
             raise
-
-
-def _lines(what: str) -> Callable[[int, int], None]:
-    is_due = _every(_LINE_EVERY_S)
-    return lambda done, total: (
-        print_note(f"{what}: {done / _MIB:,.0f} of {total / _MIB:,.0f} MiB") if is_due() else None
-    )
 
 
 @contextmanager
@@ -83,17 +78,3 @@ def _status_line(*, may_redraw: bool) -> Iterator[Callable[[str], None]]:
             yield live.update
     else:
         yield text_progress()
-
-
-def _every(interval_s: float) -> Callable[[], bool]:
-    """Return a function that is true at most once in ``interval_s``."""
-    last_s = time.monotonic()
-
-    def is_due() -> bool:
-        nonlocal last_s
-        if time.monotonic() < last_s + interval_s:
-            return False
-        last_s = time.monotonic()
-        return True
-
-    return is_due

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import json
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from replog.cli_kit.console import shown_in_json
-
-if TYPE_CHECKING:
-    from replog.client.data.data_reader import Row
+from replog.client.data.data_reader import Row
 
 _encode: Final = json.JSONEncoder(ensure_ascii=False).encode
 

@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
 import attrs
 import trio
+from rich.table import Table
 
+from replog.cli.support.status_table import unavailable
 from replog.cli_kit.console import shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.printing import new_table, print_json, print_note, print_table, stdout_console
 from replog.client.admin.status_poll import ClusterObservation, poll_cluster
-from replog.errors import Unavailable
-
-if TYPE_CHECKING:
-    from rich.table import Table
-
-    from replog.wire.status import SlowSlot
+from replog.wire.status import SlowSlot
 
 SHOWN = 20
 _DROP_ORDER = ("BYTES", "COMMANDS", "QUEUE", "DISK", "QUORUM", "APPLY")
@@ -27,10 +23,7 @@ _DROP_ORDER = ("BYTES", "COMMANDS", "QUEUE", "DISK", "QUORUM", "APPLY")
 def answered(observation: ClusterObservation) -> ClusterObservation:
     """Return the result of a status poll unchanged, or raise ``Unavailable`` if no node responded to it."""
     if not observation.statuses:
-        error = Unavailable(f"no node returned its status: {observation.report.summary}.")
-        for step in observation.report.next_steps:
-            error.add_note(step)
-        raise error
+        raise unavailable("no node returned its status", observation.report)
     return observation
 
 

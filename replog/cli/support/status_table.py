@@ -16,6 +16,7 @@ from replog.client.admin.cluster_report import ClusterReport, MemberReport, Memb
 from replog.client.admin.quorum_analysis import connected_peers_of
 from replog.client.admin.slow_links import round_trips
 from replog.client.admin.upgrade import describe_code, describe_machines, upgrade_status_of
+from replog.errors import Unavailable
 from replog.wire.status import format_moment, format_span
 
 if TYPE_CHECKING:
@@ -284,3 +285,11 @@ def _table_width(columns: Sequence[Column], report: ClusterReport) -> int:
         for column in columns
     ]
     return sum(widths) + _GAP * (len(columns) - 1)
+
+
+def unavailable(what: str, report: ClusterReport) -> Unavailable:
+    """Return an error that says ``what`` failed, with the report's summary as its cause and its advice as notes."""
+    error = Unavailable(f"{what}: {report.summary}.")
+    for step in report.next_steps:
+        error.add_note(step)
+    return error

@@ -14,7 +14,7 @@ from replog import Refused
 from replog.cli.app import command
 from replog.cli_kit.advice import named_endpoints, with_endpoints
 from replog.cli_kit.printing import print_note
-from replog.client.admin import status_poll, upgrade
+from replog.client.admin import upgrade
 from replog.client.admin.cluster_report import judge
 from replog.wire.status import NodeVersions
 
@@ -33,7 +33,7 @@ def advising(request, monkeypatch):
         print_note("run `replog member remove n2`")
         return judge([up(1)], voter_count=1)
 
-    monkeypatch.setattr(status_poll, "survey", survey)
+    monkeypatch.setattr("replog.cli.cluster.status.survey", survey)
 
 
 @pytest.mark.slow
@@ -57,7 +57,7 @@ def test_the_advice_of_upgrade_status_names_the_endpoints(replog, flags, monkeyp
         node = attrs.evolve(up(1), versions=NodeVersions(machine_max=2, machine_version=1))
         return upgrade.upgrade_status_of(judge([node], voter_count=1))
 
-    monkeypatch.setattr(upgrade, "ask_upgrade_status", ask)
+    monkeypatch.setattr("replog.cli.cluster.upgrade.ask_upgrade_status", ask)
     printed = replog("upgrade", "status", "--endpoints", "127.0.0.1:9", *flags).out
     assert "`replog upgrade activate 2 --endpoints 127.0.0.1:9`" in printed
 
@@ -119,6 +119,6 @@ def test_advice_never_names_the_endpoints_of_two_clusters(replog, flags, other, 
         members = [up(1), up(2), down(3), attrs.evolve(up(4), **other)]
         return judge(members, voter_count=3, rival_leaders=[] if other else ["n1", "n4"])
 
-    monkeypatch.setattr(status_poll, "survey", survey)
+    monkeypatch.setattr("replog.cli.cluster.status.survey", survey)
     printed = replog("status", "--endpoints", "127.0.0.1:8,127.0.0.1:9", *flags).out
     assert set(re.findall(r"--endpoints\s+(\S+)`", printed)) == {"ADDRESS"}

@@ -3,14 +3,13 @@
 import pytest
 
 from replog.cli.cluster import activation
-from replog.client.admin import upgrade
 
 
 def test_an_interrupted_activation_says_how_to_stop_it(monkeypatch, capsys):
     async def interrupted(*_, **__):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(upgrade, "request_upgrade", interrupted)
+    monkeypatch.setattr(activation, "request_upgrade", interrupted)
     with pytest.raises(KeyboardInterrupt):
         activation.activate(2)
     assert "`replog upgrade abort`" in " ".join(capsys.readouterr().err.split())

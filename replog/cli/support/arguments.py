@@ -1,0 +1,35 @@
+"""Parsing of the arguments that several commands take."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+from replog.errors import ConfigError
+
+
+@contextmanager
+def as_usage_error(template: str = "{}") -> Iterator[None]:
+    """Report the block's ``ValueError`` as a mistake in the command line. Its text replaces ``{}`` in ``template``."""
+    try:
+        yield
+    except ValueError as error:
+        raise ConfigError(template.format(error)) from None
+
+
+def parse_pairs(texts: Iterable[str], form: str = "NAME=VALUE", advice: str = "") -> dict[str, str]:
+    """Split each text at its first ``=``. ``NAME:`` keeps its colon, and counts as a repeat of ``NAME``.
+
+    Raises:
+        ConfigError: A text does not have the ``form``, or a name occurs twice. The message ends with ``advice``.
+    """
+    pairs: dict[str, str] = {}
+    for text in texts:
+        name, equals, value = text.partition("=")
+        if not (name and equals):
+            raise ConfigError(f"the argument {text!r:.100} must have the form {form}{advice}.")
+        bare = name.removesuffix(":")
+        if pairs.keys() & {bare, f"{bare}:"}:
+            raise ConfigError(f"the argument {text!r:.100} is given twice{advice}.")
+        pairs[name] = value
+    return pairs

@@ -1,0 +1,33 @@
+"""Splitting of a sequence into requests of a limited size."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
+
+_T = TypeVar("_T")
+
+
+def size_groups(
+    items: Iterable[_T], size_of: Callable[[_T], int], bytes_max: int, count_max: int = sys.maxsize
+) -> list[list[_T]]:
+    """Split ``items`` in order into groups within both limits. An item above ``bytes_max`` gets a group of its own."""
+    groups: list[list[_T]] = []
+    free_bytes = -1  # the first item starts a group
+    for item in items:
+        size_bytes = size_of(item)
+        if size_bytes > free_bytes or len(groups[-1]) == count_max:
+            groups.append([])
+            free_bytes = bytes_max
+        groups[-1].append(item)
+        free_bytes -= size_bytes
+    return groups
+
+
+def change_groups(
+    changes: Iterable[Any], bytes_max: int, count_max: int = sys.maxsize
+) -> list[list[tuple[bytes, bytes | None]]]:
+    """Split the changes of a watch into groups of keys and values, as ``size_groups`` does."""
+    pairs = [(change.key, change.value) for change in changes]
+    return size_groups(pairs, lambda pair: len(pair[0]) + len(pair[1] or b""), bytes_max, count_max)

@@ -382,6 +382,12 @@ class ShelvesAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     shelves: list[Shelf]
 
 
+class StockDoubts(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=21):
+    """The cause and the way out for each doubtful order of a ``StockDoubtsQuery``, by its ID."""
+
+    doubts: dict[str, str]
+
+
 Answer = (
     NotFound
     | InvalidQuery
@@ -403,6 +409,7 @@ Answer = (
     | SpellingsAnswer
     | FullAudit
     | ShelvesAnswer
+    | StockDoubts
 )
 
 _encoder = msgspec.msgpack.Encoder()

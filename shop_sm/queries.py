@@ -7,7 +7,7 @@ from typing import Literal
 
 import msgspec
 
-from .commands import Wanted
+from .commands import ImportDetailedOrder, Wanted
 from .order_status import Status
 
 IdKind = Literal["order", "customer", "sku"]
@@ -194,6 +194,12 @@ class ShelvesQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2
     reference: str
 
 
+class StockDoubtsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=25):
+    """Find which of up to 256 orders an import must refuse, because their effect on the stock is unclear."""
+
+    orders: list[ImportDetailedOrder]
+
+
 Query = (
     ProductQuery
     | ProductsQuery
@@ -219,6 +225,7 @@ Query = (
     | RefundsDueQuery
     | FullAuditQuery
     | ShelvesQuery
+    | StockDoubtsQuery
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -22,6 +22,7 @@ from .commands import (
     Command,
     CountStock,
     DeliverOrder,
+    Departure,
     EndSession,
     ExpireOrders,
     FillCart,
@@ -271,6 +272,9 @@ def counted_goods(random: random_module.Random, client: int, number: int) -> lis
         ReturnLines(order, "back", [Wanted("tea", 1)]),
         ForgetAddress(order),
     ]
+    departure = Departure(left_ms={"cup": (10**12, 10**12)})
+    status = random.choice([Status.PAID, Status.SHIPPED, Status.CANCELLED, Status.REFUNDED])
+    steps.append(ReplaceOrder(ImportDetailedOrder(order, "", lines, "USD", 10**12, status=status, ship_to="3 Street")))
     return [
         CountStock("cup", random.randint(-6, 3), f"count-{client}-{number}", committed=number % 3),
         ImportDetailedOrder(
@@ -283,6 +287,7 @@ def counted_goods(random: random_module.Random, client: int, number: int) -> lis
             ship_to="3 Street",
             shipped_units=shipped,
             included_tax_minor=114,
+            departure=departure,
         ),
         *random.sample(steps, 3),
     ]

@@ -154,7 +154,8 @@ def check_adjustment(view: StateView, key: bytes, value: bytes, books: Books) ->
 
 
 def check_last_count(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
-    if records.decode_last_count(value).committed < 0 or view.get(keys.PRODUCT + key[1:]) is None:  # S1
+    product = view.get(keys.PRODUCT + key[1:])
+    if records.decode_last_count(value).committed < 0 or product is None:  # S1
         yield f"the count in {key!r} has negative committed units, or is of an unknown product"
 
 

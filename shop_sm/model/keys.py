@@ -69,6 +69,8 @@ IMPORTED_STOCK = "(import "
 """The start of the references of stock figures from imports. No client can choose it, and it sorts before theirs."""
 RESTOCKED = "(order "
 """The start of the references under which the goods of imported orders return to stock."""
+UNKNOWN_SKU_PREFIX = "no-sku-"
+"""The start of the SKU that an import gives to an order line whose product it does not know."""
 FORGOTTEN_PREFIX = "forgotten-"
 """The start of the opaque ID of a forgotten customer."""
 

@@ -1,4 +1,4 @@
-"""Recognise an ignored column of yes and no that may exclude some rows, such as ``Active`` or ``Test order``."""
+"""Recognise an ignored column by its cells: yes and no that may exclude rows, or numbers of unknown meaning."""
 
 from __future__ import annotations
 
@@ -8,11 +8,20 @@ from collections.abc import Collection
 import attrs
 
 from .formula_escaping import keyword
+from .number_and_date_parsing import is_figure, is_number
 from .order_states import NO
 from .table import key_of
 
 YES_WORDS = frozenset({"yes", "y", "true", "1", "x", "ja", "wahr", "oui", "si", "sim", "active", "published"})
 NO_WORDS = NO | {"", "nein", "falsch", "non", "nee", "nao", "inactive", "draft", "archived", "private"}
+LABEL_HEADER = re.compile(
+    r"\b(id|no|nr|num|number|nummer|code|ref|reference|index|line|row|pos|position|item|zip|postal|plz|phone|mobile|tel"
+    r"|telephone|telefon|fax|ean|upc|gtin|isbn|barcode|sku|date|year|quarter|month|week|weekday|day|days|hour|age"
+    r"|store|branch|till|register|aisle|bin|size|weight|grams|kg|length|width|height|rating|category|postcode|zipcode"
+    r"|cost|taxonomy|unnamed)( [0-9]+)?$|#$"
+)
+"""Matches the last word of a header whose numbers name or describe something, and are neither money nor stock."""
+LABEL_CELL = re.compile("0[0-9]+|[0-9]{10,}")
 
 
 @attrs.frozen
@@ -44,6 +53,15 @@ class Flags:
         if re.search(self.positive, key_of(header)):
             return has_no and words != {""}
         return has_yes and has_no and words != {"1", ""} and not re.search(self.harmless, key_of(header))
+
+
+def has_unknown_numbers(header: str, cells: Collection[str]) -> bool:
+    """Return whether a column with these distinct cells has only numbers, and nothing shows that they are labels."""
+    words = re.findall("[A-Z]?[a-z]+|[A-Z]+(?![a-z])|[0-9]+|#", header.partition("(")[0])
+    if LABEL_HEADER.search(" ".join(words).lower()) or any(map(LABEL_CELL.fullmatch, cells)):
+        return False
+    filled = [cell for cell in cells if keyword(cell) not in NO_WORDS]
+    return any(map(is_figure, filled)) and all(is_number(cell.removesuffix("%")) for cell in filled)
 
 
 PRODUCT_FLAGS = Flags(

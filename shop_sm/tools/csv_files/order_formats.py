@@ -56,6 +56,7 @@ SHOPIFY_ORDERS = Format(
         "payment": "Financial Status",
         "fulfilment": "Fulfillment Status",
         "shipped": "Lineitem fulfillment status",
+        "fulfilled_at": "Fulfilled at",
         "cancelled": "Cancelled at|Canceled at",
         "outstanding": "Outstanding Balance",
         **{part: f"Shipping {part}" for part in ADDRESS},

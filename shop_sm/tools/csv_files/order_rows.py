@@ -79,7 +79,8 @@ def check_repeats(name: str, rows: OrderRows, quantity_header: str, reader: Read
     lines = [line for line, _ in rows]
     contents = [tuple((row | {"other_cells": ""}).values()) for _, row in rows]
     half = len(rows) // 2
-    is_copy_apart = lines[half] > lines[half - 1] + 1 and contents[:half] == contents[half:]
+    are_halves_apart = lines[half] > lines[half - 1] + 1
+    is_copy_apart = are_halves_apart and contents[:half] == contents[half:]
     copies = Counter(tuple(row.values()) for _, row in rows)
     is_each_repeated = min(copies.values()) > 1
     may_repeat = "payment" in rows[0][1] or "quantity" in reader.options.columns
@@ -147,7 +148,8 @@ def shares_of(goods_minor: int, rows: OrderRows, reader: Reader) -> list[int]:
         reader.note("the file has no prices, so the order's total is divided equally among its units")
     if not any(quantities):
         return [goods_minor, *quantities[1:]]
-    sums = [goods_minor * units // sum(quantities) for units in itertools.accumulate(quantities, initial=0)]
+    all_units = sum(quantities)
+    sums = [goods_minor * units // all_units for units in itertools.accumulate(quantities, initial=0)]
     return [after - before for before, after in itertools.pairwise(sums)]
 
 

@@ -84,7 +84,9 @@ class Bookkeeper:
         imported = [c.ImportedLine(sku, count, PRICES[sku]) for sku, count in units.items()]
         for _ in range(rng.randint(1, 2)):  # the second one corrects the date
             at_ms = self.shop.now_ms - rng.randrange(9 * DAY_MS)
-            assert self.accepts(c.ReplaceOrder(c.ImportOrder(name, "ann", imported, "IDR", at_ms, 0, status, SHIPPING)))
+            departure = c.Departure(left_ms=dict.fromkeys(units, (at_ms, at_ms)))
+            order = c.ImportDetailedOrder(name, "ann", imported, "IDR", at_ms, 0, status, SHIPPING, departure=departure)
+            assert self.accepts(c.ReplaceOrder(order))
         self.orders[name] = Order(units, SHIPPING, Fraction(0), status)
         self.book(datetime.fromtimestamp(at_ms // 1000, UTC), *self.orders[name].earned())
 

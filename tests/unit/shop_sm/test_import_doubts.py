@@ -76,6 +76,9 @@ def on_sale(shop: Shop) -> str:
         (orders("Voucher", "20"), "net_minor", [8_000, 2_000, 10_000]),
         (orders("Net Sales", "80"), "net_minor", [2_000, 8_000, 10_000]),
         (orders("Nachlass", "20.00"), "net_minor", [8_000, 2_000, 10_000]),
+        (orders("Nachlass", "20"), "net_minor", [8_000, 2_000, 10_000]),
+        (orders("Nachlass,Punkte", "20,3"), "net_minor", [8_000, 2_000, 10_000]),
+        (orders("order_discount,Coupon Amount", "20,5"), "net_minor", [8_000]),
         (orders("Test order", "yes"), "net_minor", [10_000]),
         (orders("status,Probe", "paid,TRUE", "paid,FALSE"), "status", ["paid paid"]),
         (orders("Date Paid", "2023-03-02", ""), "net_minor", [20_000]),
@@ -119,9 +122,11 @@ def test_each_way_out_of_a_doubtful_order_file_works(
         ("sku,Stock,Qty\nmug,10,7\n", COUNT, ["10", "7"]),
         ("sku,Stock,Counted\nmug,10,\n", COUNT, ["10"]),
         ("sku,On hand (current),On hand (new)\nmug,20,\ncup,20,3\n", COUNT, ["9", "20"]),
-        ("sku,name,price,Available\nmug,Mug,10,7\n", ("--update",), ["7"]),
+        ("sku,name,price,Available\nmug,Mug,10,7\n", ("--update",), ["7", "9"]),
+        ("sku,name,price,Lager\nmug,Mug,10,7\n", ("--update",), ["7", "9"]),
+        ("sku,Stock,Inventur\nmug,10,7\n", COUNT, ["10", "7"]),
         ("sku,Stock,Reserved\nmug,10,some\n", COUNT, ["10"]),
-        ("sku,name,price,Sale price,On hand,Reserved\nmug,Mug,10,8,7,2\n", ("--update",), ["7"]),
+        ("sku,name,price,Sale price,On hand,Reserved\nmug,Mug,10,8,7,2\n", ("--update",), ["7", "7"]),
         (WOO + "1,variable,t,Tee,,8,\n2,variation,mug,S,5,parent,t\n3,variation,m,M,5,,t\n", ("--update",), ["9"]),
     ],
 )
@@ -181,6 +186,25 @@ def test_only_the_columns_that_woocommerce_adds_later_may_be_missing(
     assert (done.code, "wrong headers" in done.err) == (code, bool(code))
 
 
+@pytest.mark.parametrize(
+    ("noun", "content", "option"),
+    [
+        ("order", orders("Voucher", "20").replace("price", "VK"), "price=VK"),
+        ("order", orders("Total", "80").replace("price", "VK"), "price=VK"),
+        ("order", orders("Stand,Test order", "paid,yes"), "status=Stand"),
+        ("order", orders("Stand,Date Paid", "paid,"), "status=Stand"),
+        ("order", orders("status,Cancelled at", "paid,2023-03-03"), "status="),
+        ("product", "sku,name,VK,Sale price\njug,Jug,10,8\n", "price=VK"),
+        ("product", "sku,name,price,Lager,Reserved\njug,Jug,10,8,2\n", "stock=Lager"),
+        ("product", "sku,name,price,Stand,Hidden\njug,Jug,10,active,yes\n", "status=Stand"),
+    ],
+)
+def test_naming_one_column_settles_no_other(run_import: Import, noun: str, content: str, option: str) -> None:
+    assert run_import(noun, content, "--column", option).code == ExitCode.USAGE
+    last_header = content.partition("\n")[0].rpartition(",")[2]
+    assert run_import(noun, content, "--column", option, "--column", f"ignore={last_header}").code == 0
+
+
 def test_a_sale_that_ends_is_refused_until_the_regular_price_is_chosen(log: MemoryLog, run_import: Import) -> None:
     content = "Type,SKU,Name,Sale price,Regular price,Date sale price ends\nsimple,jug,Jug,6,10,2999-01-01\n"
     [options] = advised(run_import("product", content))
@@ -203,6 +227,7 @@ def test_a_sale_that_ends_is_refused_until_the_regular_price_is_chosen(log: Memo
         (orders("x", "").replace("\n1,", "\nNULL,"), "order is empty"),
         (orders("x", "").replace("2023", "2123"), "in the future"),
         (orders("x", "", "").replace("\n2,", "\n1,"), "in the file twice"),
+        ("Amounts in cents\n" + orders("x", ""), "line 1: says that figures are in cents"),
         (orders("x,y", ""), "no row has more than 6 cells"),
         (shopify("partially_refunded,fulfilled,0,10,,,mug,Mug,1,10,"), "no Refunded Amount"),
     ],
@@ -217,6 +242,7 @@ def test_an_ambiguous_order_is_refused(log: MemoryLog, run_import: Import, conte
     [
         (orders("Discount,Tax,Discount Code", "0.00,-,10"), "delivered"),
         (orders("VAT number,Taxonomy,Shipping Zip,State", "1,2,3,CA"), "delivered"),
+        (orders("Row ID,PostalCode,Phone,Year,Store,Kasse,Note", "1,10115,5550123,2023,4,007,2 bags"), "delivered"),
         (orders("Order State", "completed"), "delivered"),
         (shopify("paid,,0,10,0,0,mug,Mug,1,10,,").replace("status\n", "status,Paid at\n"), "paid"),
         (orders("Subtotal,Weight,Unit cost,Voucher code,Test", "100.00,0.25,40.00,123,no"), "delivered"),

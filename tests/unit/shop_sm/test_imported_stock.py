@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+import datetime
 import itertools
+import random
 
+import attrs
 import pytest
 
 from replog.cli_kit import ExitCode
+from shop_sm import commands as c
+from shop_sm.results import InvalidField
 
+from .conftest import Shop
 from .memory_log import MemoryLog
+from .shop_under_test import HOUR_MS, MONDAY_MS, ShopUnderTest
 from .test_import_commands import Import, run_import
 from .test_import_doubts import COUNT, euro_shop, orders, shopify
 
 __all__ = ["run_import"]
 
 pytestmark = pytest.mark.slow
+
+SKUS = ("mug", "cup")
 
 
 @pytest.fixture
@@ -96,7 +105,171 @@ def test_a_refund_must_say_whether_the_goods_left(log: MemoryLog, run_import: Im
 def test_a_newer_stock_figure_may_include_the_cancelled_goods(log: MemoryLog, run_import: Import) -> None:
     run_import("order", orders("status", "paid"))
     run_import("product", "sku,name,price,stock\nmug,Mug,10,10\n", "--update")
-    refused = run_import("order", orders("status", "cancelled"), "--update")
-    assert (refused.code, "--counted-as" in refused.err, free_mugs(log)) == (ExitCode.REFUSED, True, 10)
+    for options in (["--dry-run"], []):
+        refused = run_import("order", orders("status", "cancelled", "paid"), "--update", *options)
+        assert (refused.code, "--counted-as" in refused.err, free_mugs(log)) == (ExitCode.REFUSED, True, 10)
+        assert log.shop.totals().currencies[0].orders == 1
     run_import("product", "sku,counted\nmug,10\n", *COUNT)
     assert (run_import("order", orders("status", "cancelled"), "--update").code, free_mugs(log)) == (0, 10)
+
+
+@pytest.mark.parametrize(
+    ("placed", "shipped", "free"),
+    [
+        ("2023-03-02", "yes", 10),
+        ("2023-12-20", "2023-12-31", 10),
+        ("2023-12-20", "2024-01-01 11:00", 10),
+        ("2023-03-02", "2024-01-01 13:00", 9),
+        ("2024-01-02", "yes", 9),
+        ("2023-12-20", "2024-01-01", None),
+        ("2023-12-20", "yes", None),
+        ("2023-03-02", "partly", None),
+    ],
+)
+def test_an_order_that_arrives_shipped_takes_what_left_after_the_count(
+    log: MemoryLog, run_import: Import, placed: str, shipped: str, free: int | None
+) -> None:
+    log.shop.wait(12 * HOUR_MS)
+    run_import("product", "sku,counted\nmug,10\n", *COUNT)
+    content = orders("status,shipped", f"paid,{shipped}").replace("2023-03-02", placed) + "2,2023-03-02,cup,1,5,paid,\n"
+    codes = [run_import("order", content, *options).code for options in (["--dry-run"], [])]
+    if free is None:
+        assert (codes, free_mugs(log), log.shop.totals().currencies) == ([ExitCode.REFUSED] * 2, 10, [])
+    else:
+        assert (codes, free_mugs(log)) == ([0, 0], free)
+
+
+def test_shopifys_time_of_fulfilment_is_read(log: MemoryLog, run_import: Import) -> None:
+    run_import("product", "sku,counted\nmug,10\n", *COUNT)
+    content = shopify("paid,fulfilled,0,20,0,0,mug,Mug,2,10,fulfilled,2024-01-01 09:00:00 +0100")
+    assert (run_import("order", content.replace("status\n", "status,Fulfilled at\n")).code, free_mugs(log)) == (0, 8)
+
+
+def test_an_open_line_without_a_product_is_refused_after_a_count(log: MemoryLog, run_import: Import) -> None:
+    run_import("product", "sku,counted\nmug,10\n", *COUNT)
+    content = shopify("paid,,0,20,0,0,{},Beaker,2,10,")
+    assert [run_import("order", content.format(sku)).code for sku in ("", "mug")] == [ExitCode.REFUSED, 0]
+    assert free_mugs(log) == 8
+
+
+def test_the_command_refuses_a_doubt_that_arose_after_the_comparison(log: MemoryLog) -> None:
+    log.shop.do(c.CountStock("mug", 0, "count"))
+    result = log.shop.do(c.ImportOrder("1", "", [c.ImportedLine("mug", 1, 100)], "EUR", MONDAY_MS - HOUR_MS))
+    assert (type(result), log.shop.totals().currencies) == (InvalidField, [])
+
+
+@attrs.define
+class Line:
+    sku: str
+    units: int
+    left_ms: int = 0
+
+
+@attrs.define
+class Order:
+    placed_ms: int
+    lines: list[Line]
+    is_cancelled: bool = False
+
+    @property
+    def waiting(self) -> list[Line]:
+        return [] if self.is_cancelled else [line for line in self.lines if not line.left_ms]
+
+
+class Warehouse:
+    """The shelves and the orders of an old shop that keeps selling. It knows nothing of the new shop's books."""
+
+    def __init__(self, rng: random.Random) -> None:
+        self.rng = rng
+        self.shelves = dict.fromkeys(SKUS, 50)
+        self.orders: dict[str, Order] = {}
+
+    def free(self, sku: str) -> int:
+        waiting = (line for order in self.orders.values() for line in order.waiting)
+        return self.shelves[sku] - sum(line.units for line in waiting if line.sku == sku)
+
+    def step(self, now_ms: int, names: list[str]) -> None:
+        """Take an order, or ship, cancel or reopen one of ``names``."""
+        rng = self.rng
+        if not names or rng.random() < 0.3:
+            lines = [Line(sku, rng.randint(1, 4)) for sku in rng.sample(SKUS, rng.randint(1, 2))]
+            self.orders[f"o{len(self.orders)}"] = Order(now_ms, lines)
+            return
+        order = self.orders[rng.choice(names)]
+        if order.waiting and rng.random() < 0.6:
+            line = rng.choice(order.waiting)
+            line.left_ms = now_ms
+            self.shelves[line.sku] -= line.units
+        elif not any(line.left_ms for line in order.lines):
+            order.is_cancelled = not order.is_cancelled
+
+    def export(self, names: list[str], *, is_wrongly_shipped: bool = False) -> str:
+        content = "order,date,sku,quantity,price,status,shipped\n"
+        for name in names:
+            order = self.orders[name]
+            status = "cancelled" if order.is_cancelled else "shipped" if is_wrongly_shipped else "paid"
+            for line in order.lines:
+                shipped = time_text(line.left_ms) if line.left_ms else "no"
+                content += f"{name},{time_text(order.placed_ms)},{line.sku},{line.units},5,{status},{shipped}\n"
+        return content
+
+
+def time_text(at_ms: int) -> str:
+    return datetime.datetime.fromtimestamp(at_ms / 1000, datetime.UTC).isoformat()
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_the_stock_follows_a_warehouse(log: MemoryLog, shop: Shop, run_import: Import, seed: int) -> None:
+    """Whenever all orders are imported as they are now, each product's free units are those of the warehouse."""
+    rng = random.Random(seed)
+    old = Warehouse(rng)
+    log.shop = ShopUnderTest(version=4)
+    movable: list[str] = []  # the orders that the new shop has not worked on
+
+    def work_in_old_shop() -> None:
+        for _ in range(rng.randint(0, 5)):
+            log.shop.wait(61_000)
+            known = len(old.orders)
+            old.step(log.shop.now_ms, movable)
+            movable.extend(list(old.orders)[known:])
+        log.shop.wait(61_000)
+
+    def import_and_compare() -> None:
+        done = run_import("order", old.export(movable), "--update")
+        assert done.code == 0, done.err
+        for sku in SKUS:
+            product = log.shop.product(sku)
+            assert product.on_hand - product.shortage == old.free(sku)
+
+    work_in_old_shop()
+    figures = "".join(f"{sku},{sku},5,{old.free(sku)}\n" for sku in SKUS)
+    assert run_import("product", "sku,name,price,stock\n" + figures).code == 0
+    import_and_compare()
+    for number in range(12):
+        work_in_old_shop()
+        if rng.random() < 0.4:  # the count meets orders that are outdated, or not imported yet
+            sku = rng.choice(SKUS)
+            old.shelves[sku] = max(old.shelves[sku] + rng.randint(-30, 20), 0)
+            assert (
+                run_import("product", f"sku,counted\n{sku},{old.shelves[sku]}\n", f"--counted-as=c{number}").code == 0
+            )
+            work_in_old_shop()
+        if rng.random() < 0.3:
+            continue
+        import_and_compare()
+        untouched = [name for name in movable if old.orders[name].waiting == old.orders[name].lines]
+        if not untouched:
+            continue
+        name = rng.choice(untouched)
+        action = rng.choice(["ship", "cancel", "mistake"])
+        if action == "mistake":
+            assert run_import("order", old.export([name], is_wrongly_shipped=True), "--update").code == 0
+            import_and_compare()
+        else:
+            assert shop("order", action, name).code == 0
+            movable.remove(name)
+            for line in old.orders.pop(name).lines if action == "ship" else ():
+                old.shelves[line.sku] -= line.units
+            old.orders[name] = Order(0, [])
+    import_and_compare()
+    assert log.shop.violations() == []

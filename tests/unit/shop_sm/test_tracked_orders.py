@@ -79,7 +79,8 @@ def test_only_goods_on_the_shelf_go_on_sale(seed: int) -> None:
             shelf += units
         elif kind >= 3:
             shipped = rng.randint(0, units)
-            shop.do(replace(OPEN, order=name, lines=[c.ImportedLine("tea", units, 1)], shipped_units=[shipped]))
+            order = replace(OPEN, order=name, lines=[c.ImportedLine("tea", units, 1)], shipped_units=[shipped])
+            shop.do(replace(order, departure=c.Departure(left_ms={"tea": (MONDAY_MS, MONDAY_MS)})))
             waiting[name] = units - shipped
             shelf = rng.randint(shelf // 2, shelf)
             [books] = shop.ask(q.ShelvesQuery(["tea"], name)).shelves

@@ -216,10 +216,10 @@ class _Link:
     async def _send(self, reply: Reply, *, is_head: bool = False) -> None:
         if self._http.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
             return  # a partial response was already sent
-        data = self._http.send(h11.Response(status_code=reply.status, headers=reply.headers)) or b""
+        data = self._http.send(h11.Response(status_code=reply.status, headers=reply.headers))
         if not is_head:
-            data += self._http.send(h11.Data(data=reply.body)) or b""
-        data += self._http.send(h11.EndOfMessage()) or b""
+            data += self._http.send(h11.Data(data=reply.body))
+        data += self._http.send(h11.EndOfMessage())
         await self.stream.send_all(data)
 
 

@@ -301,14 +301,13 @@ def _check_comparable(source: NodeStatus, statuses: Mapping[str, NodeStatus]) ->
     """Raise ``Refused`` if too few voters with a state respond to confirm the backup. Witnesses have no state."""
     answering = _names(statuses)
     states = [voter for voter in source.voters if voter not in source.witnesses]
-    there = [voter for voter in states if voter in answering]
+    away = [voter for voter in states if voter not in answering]
     needed = len(source.voters) // 2 + 1
-    if source.witnesses and len(there) < needed:
-        away = ", ".join(voter for voter in states if voter not in answering)
+    if source.witnesses and len(states) - len(away) < needed:
         raise Refused(
-            f"cannot take a backup: {needed} voters that are not witnesses must confirm the state, but {away} does not "
-            f"answer. Restart or replace that node, or use --unchecked to save the state of {source.node} without "
-            "confirmation."
+            f"cannot take a backup: {needed} voters that are not witnesses must confirm the state, but "
+            f"{', '.join(away)} does not answer. Restart or replace that node, or use --unchecked to save the state of "
+            f"{source.node} without confirmation."
         )
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from replog.errors import Damaged, Lacking, Refused, StorageError, StorageFull
 from replog.paxos.values import STAMPS_SLOTS, stamp_of
-from replog.storage.datadir.cluster_fingerprint_file import read_genesis_file
+from replog.storage.datadir.inspection import read_recorded_genesis
 from replog.storage.datadir.layout import open_directory, read_identity
 from replog.storage.files.atomic import fsync_directory
 from replog.storage.files.preallocation import is_disk_full_error
@@ -26,7 +26,6 @@ from replog.storage.log.read_only import PinnedLog, open_pinned_log
 from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
 from replog.storage.state.environment import FRESH_FOLDER, INCOMING_FOLDER, remove_directory
 from replog.storage.state.lmdb_store import LmdbStateStore
-from replog.storage.state.read_only import read_genesis
 
 
 def install_backup(path: Path, directory: Path, *, progress: Progress = lambda _done, _all: None) -> BackupFacts:
@@ -55,7 +54,7 @@ def install_backup(path: Path, directory: Path, *, progress: Progress = lambda _
                 )
             with open_pinned_log(opened.log_path) as log:
                 _check_fits(backup.facts, log, path, directory)
-                genesis = log.genesis() or read_genesis(opened.state_path) or read_genesis_file(directory)
+                genesis = log.genesis() or read_recorded_genesis(directory)
                 _check_same_log(backup.facts, log, genesis, path, directory)
             _replace_state(backup, opened.state_path, progress)
         finally:

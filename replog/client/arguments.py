@@ -109,6 +109,12 @@ def min_slot_checked(value: int) -> int:
     return 0 if type(value) is int and value == 0 else count_checked(value, "min_slot", "slots")
 
 
+def require_str(value: object, requirement: str) -> None:
+    """Raise a ``TypeError`` that states ``requirement``, unless ``value`` is a ``str``."""
+    if not isinstance(value, str):
+        raise TypeError(f"{requirement}, not {type(value).__name__}")
+
+
 def node_number(target: str) -> NodeId:
     """Parse the target of a leadership transfer. An empty name gives 0, which means any node."""
     return NodeId(0) if target == "" else node_checked(target, "target")
@@ -116,8 +122,7 @@ def node_number(target: str) -> NodeId:
 
 def node_checked(name: str, argument: str) -> NodeId:
     """Parse a node name such as ``n2`` into its id."""
-    if not isinstance(name, str):
-        raise TypeError(f"{argument}: a node name must be a str, like 'n2', not {type(name).__name__}")
+    require_str(name, f"{argument}: a node name must be a str, like 'n2'")
     return parse_node(name)
 
 
@@ -141,15 +146,13 @@ def by_node_checked(texts: Mapping[str, str], argument: str) -> dict[NodeId, str
 
 def address_checked(address: str, argument: str) -> str:
     """Validate a ``host:port`` address and return it."""
-    if not isinstance(address, str):
-        raise TypeError(f"{argument}: an address must be a str, 'host:port', not {type(address).__name__}")
+    require_str(address, f"{argument}: an address must be a str, 'host:port'")
     return check_address(address)
 
 
 def incarnation_checked(text: str) -> bytes:
     """Parse an incarnation (the id of a data directory) from hex."""
-    if not isinstance(text, str):
-        raise TypeError(f"incarnations: an incarnation must be a str of hex digits, not {type(text).__name__}")
+    require_str(text, "incarnations: an incarnation must be a str of hex digits")
     try:
         found = bytes.fromhex(text)
     except ValueError:
@@ -163,15 +166,13 @@ def incarnation_checked(text: str) -> bytes:
 
 def genesis_checked(genesis: str) -> str:
     """Check that ``genesis``, the unique id of a log (``NodeStatus.genesis``), is a string, and return it."""
-    if not isinstance(genesis, str):
-        raise TypeError(f"genesis must be a str, as in NodeStatus.genesis, not {type(genesis).__name__}")
+    require_str(genesis, "genesis must be a str, as in NodeStatus.genesis")
     return str.__str__(genesis)
 
 
 def name_checked(name: str) -> str:
     """Validate the client name that appears in the nodes' logs."""
-    if not isinstance(name, str):
-        raise TypeError(f"name must be a str, not {type(name).__name__}")
+    require_str(name, "name must be a str")
     try:
         is_short = len(name.encode()) <= NAME_BYTES_MAX
     except UnicodeEncodeError:

@@ -21,6 +21,7 @@ from replog.apply.idempotency_table import (
     encode_keyed,
 )
 from replog.apply.limits import IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_KEYS_MAX
+from replog.client.arguments import require_str
 from replog.errors import CommandFailed, IdempotencyConflict, Overloaded, Refused
 
 from .core.shed_exemptions import never_shed
@@ -35,10 +36,9 @@ class FirstResultUnreadable(IdempotencyConflict):
     """The same call has been applied with the key, but its result has the types of another version."""
 
 
-def key_checked(key: object) -> str:
+def key_checked(key: str) -> str:
     """Return an idempotency key. Raise ``TypeError`` or ``ValueError`` if it is invalid."""
-    if not isinstance(key, str):
-        raise TypeError(f"idempotency_key must be a str, not {type(key).__name__}")
+    require_str(key, "idempotency_key must be a str")
     if not 0 < len(key) <= KEY_CHARACTERS_MAX:
         raise ValueError(f"idempotency_key must have 1 to {KEY_CHARACTERS_MAX} characters, not {len(key):,}")
     try:

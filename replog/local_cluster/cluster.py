@@ -283,7 +283,7 @@ class LocalCluster:
             return
         process = self._processes.pop(name, None)
         self._members.pop(parse_node(name), None)
-        if process is not None and process.poll() is None:
+        if process is not None:
             process.send_signal(SIGKILL)  # it is not a member, so it needs no clean stop
             await anyio.to_thread.run_sync(process.wait)
         self._config_path(name).unlink(missing_ok=True)

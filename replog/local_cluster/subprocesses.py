@@ -58,7 +58,7 @@ def start_child(command: Sequence[str], **options: Any) -> subprocess.Popen[byte
 
 def end_children(processes: Iterable[subprocess.Popen[bytes]], timeout_s: float) -> None:
     """Send SIGTERM and SIGCONT to each process, and kill any that has not exited after ``timeout_s``."""
-    running = [process for process in processes if process.poll() is None]
+    running = list(processes)  # ``Popen`` sends no signal to a process that has exited
     for process in running:
         process.send_signal(signal.SIGTERM)
         process.send_signal(signal.SIGCONT)

@@ -59,15 +59,16 @@ def is_changed(folder: Path) -> bool:
 
 
 def _formatted(folder: Path) -> list[NodeId]:
-    names = [path.parent.name for path in folder.glob(f"n*/{IDENTITY_FILE}")]
-    numbers = [name[1:] for name in names]
+    numbers = [path.parent.name[1:] for path in folder.glob(f"n*/{IDENTITY_FILE}")]
     return sorted(NodeId(int(number)) for number in numbers if number.isdecimal())
 
 
 def cluster_in(folder: Path) -> bytes:
     """Return the id of the cluster in ``folder``, or b"" if it holds none."""
-    identities = (read_identity(folder / node_name(node)) for node in _formatted(folder))
-    return next((identity.cluster for identity in identities if identity), b"")
+    for node in _formatted(folder):
+        if identity := read_identity(folder / node_name(node)):
+            return identity.cluster
+    return b""
 
 
 def is_its_own(folder: Path, node: NodeId) -> bool:
@@ -93,9 +94,12 @@ def _founders(folder: Path) -> tuple[NodeId, ...]:
 
 def _addresses_before(folder: Path) -> dict[NodeId, str]:
     """Return each node's previous address from its configuration file, omitting nodes that have none."""
-    members = {node: _settings_before(folder, node).get("members", {}) for node in _formatted(folder)}
-    addresses = {node: known.get(node_name(node)) for node, known in members.items()}
-    return {node: str(address) for node, address in addresses.items() if address}
+    addresses = {}
+    for node in _formatted(folder):
+        members = _settings_before(folder, node).get("members", {})
+        if address := members.get(node_name(node)):
+            addresses[node] = str(address)
+    return addresses
 
 
 def machine_in(folder: Path) -> str:

@@ -52,11 +52,7 @@ class MemoryBudget:
 
         If the shared budget is then exceeded, the links that hold the most are closed, possibly including ``link``.
         """
-        share = self._shares.get(link)
-        if share is None:
-            if not held_bytes:
-                return
-            share = self._shares[link] = _Share()
+        share = self._shares.setdefault(link, _Share())
         self.held_bytes += held_bytes - share.held_bytes
         share.held_bytes = held_bytes
         if not held_bytes:
@@ -73,10 +69,10 @@ class MemoryBudget:
     def enforce(self) -> None:
         """Close links without progress if over half of the budget is in use. Call this periodically."""
         if self.is_tight:
-            for link in list(self._local_state()):
+            for link in list(self._stalled_links()):
                 self._close(link)
 
-    def _local_state(self) -> Iterator[BudgetUser]:
+    def _stalled_links(self) -> Iterator[BudgetUser]:
         for link, share in self._shares.items():
             moved_bytes = link.bytes_sent + link.bytes_received
             if moved_bytes == share.moved_bytes:

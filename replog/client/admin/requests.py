@@ -234,7 +234,7 @@ async def ask_position(at_least: int, members: Iterable[str], cluster_id: str, *
     a linearizable read asks the leader for its applied slot; the result is None if no leader answers. The other
     arguments are those of ``ask_acknowledged``.
     """
-    own = await _ask_own(members, cluster_id, tls)
+    own = await ask_own_statuses(members, cluster_id, tls=tls)
     applied_through = max((status.applied_through for status in own.values()), default=0)
     return applied_through if applied_through >= at_least else await ask_leader_slot(own, tls)
 
@@ -250,11 +250,14 @@ async def ask_acknowledged(members: Iterable[str], cluster_id: str, *, tls: TlsC
         cluster_id: The cluster id in hex. Nodes of other clusters are skipped.
         tls: TLS credentials, as for ``connect``.
     """
-    return await ask_leader_slot(await _ask_own(members, cluster_id, tls), tls)
+    return await ask_leader_slot(await ask_own_statuses(members, cluster_id, tls=tls), tls)
 
 
-async def _ask_own(members: Iterable[str], cluster_id: str, tls: TlsChoice) -> dict[str, NodeStatus]:
-    statuses = await ask_statuses(members, tls=tls)
+async def ask_own_statuses(
+    members: Iterable[str], cluster_id: str, *, timeout_s: float = ADMIN_REQUEST_TIMEOUT_S, tls: TlsChoice = None
+) -> dict[str, NodeStatus]:
+    """Return the result of ``ask_statuses`` without the nodes of other clusters."""
+    statuses = await ask_statuses(members, timeout=timeout_s, tls=tls)
     return {address: status for address, status in statuses.items() if status.cluster_id == cluster_id}
 
 

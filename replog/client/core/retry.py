@@ -124,18 +124,22 @@ class Resending:
     def on_gap(self, expected: int, acknowledged_below: int, pending: Pending) -> bool:
         """Schedule a resend after a replica reports that the commands from sequence number ``expected`` on did not run.
 
-        Return True if the previous resend made no progress, so that the caller backs off.
+        Say that the last resend began at 10, and ``expected`` is 13. Three commands have run, so the next resend has
+        six. It begins at the first pending command, even below 13: its reply went to an earlier connection, and the
+        replica may have no capacity until that reply is acknowledged.
 
-        Reports about submissions older than the last resend are ignored; resending for each would never end. Pending
-        commands below ``expected`` did run, but their replies went to an earlier connection. They are resent too,
-        because the replica may have no capacity until those replies are acknowledged.
+        Returns:
+            Whether no command of the last resend has run, so that the caller must back off.
         """
-        if acknowledged_below < self._acknowledged_below or expected not in pending.calls:
+        is_outdated = acknowledged_below < self._acknowledged_below  # resending for each such report would never end
+        if is_outdated or expected not in pending.calls:
             return False
         self.due_from = pending.first
-        if self._last_resend_from:
-            self._window = max(1, 2 * (expected - self._last_resend_from))
-        return expected == self._last_resend_from
+        if self._last_resend_from == 0:
+            return False
+        commands_run = expected - self._last_resend_from
+        self._window = max(1, 2 * commands_run)
+        return commands_run == 0
 
     def on_answered(self, pending: Pending) -> None:
         """Once all resent commands are answered, double the resend window and schedule the commands that did not fit in

@@ -161,7 +161,12 @@ def read_genesis_of(directory: Path) -> bytes:
             genesis = log.genesis()
     except StorageError:
         genesis = b""
-    return genesis or read_genesis(directory / STATE_FOLDER) or read_genesis_file(directory)
+    return genesis or read_recorded_genesis(directory)
+
+
+def read_recorded_genesis(directory: Path) -> bytes:
+    """Return the genesis that a data directory records outside its log, or b""."""
+    return read_genesis(directory / STATE_FOLDER) or read_genesis_file(directory)
 
 
 def _has_state(path: Path) -> bool:

@@ -14,11 +14,10 @@ from typing import Final
 
 import msgspec
 
-from replog.errors import Damaged, Lacking, StorageError
+from replog.errors import Damaged, Lacking
 from replog.paxos.ballot import NodeId, node_name
-from replog.process.resource_limits import lacking
 from replog.storage.files.atomic import write_durably
-from replog.storage.files.preallocation import exhaustion_error
+from replog.storage.files.file_errors import file_errors
 from replog.storage.lmdb.startup_fsync import settle
 from replog.storage.log.records import seal, unseal
 
@@ -80,13 +79,11 @@ class KnownPeers:
             note_genesis(self._path.parent, genesis)
 
     def _read(self) -> dict[NodeId, bytes]:
-        try:
-            data = self._path.read_bytes()
-        except FileNotFoundError:
-            return {}
-        except OSError as error:
-            lack = lacking(f"{self._path} can't be read", error)
-            raise lack or StorageError(f"{self._path} can't be read: {error}; check its owner and the disk.") from error
+        with file_errors(f"{self._path} can't be read"):
+            try:
+                data = self._path.read_bytes()
+            except FileNotFoundError:
+                return {}
         try:
             return msgspec.msgpack.decode(unseal(_KEY, data), type=dict[NodeId, bytes])
         except (Damaged, msgspec.DecodeError) as error:
@@ -96,8 +93,5 @@ class KnownPeers:
             ) from error
 
     def _write(self, incarnations: dict[NodeId, bytes]) -> None:
-        try:
+        with file_errors(f"{self._path} can't be written", "check the disk."):
             write_durably(self._path, seal(_KEY, msgspec.msgpack.encode(incarnations)))
-        except OSError as error:
-            lack = exhaustion_error(f"{self._path} can't be written", error)
-            raise lack or StorageError(f"{self._path} can't be written: {error}; check the disk.") from error

@@ -16,19 +16,18 @@ from __future__ import annotations
 
 import secrets
 import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
 from types import TracebackType
 from typing import Final
 
 import msgspec
 
-from replog.errors import Damaged, Refused, StorageError
+from replog.errors import Damaged, Refused
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
-from replog.process.resource_limits import lacking
 from replog.storage.files.atomic import fsync_directory, write_durably
+from replog.storage.files.file_errors import file_errors
 from replog.storage.log.environment import create_log
 from replog.storage.log.interface import Identity
 from replog.storage.log.records import decode_identity, encode_identity, seal, unseal
@@ -172,11 +171,5 @@ class RejoiningDirectory:
             ) from error
 
 
-@contextmanager
-def _disk_errors(path: Path) -> Iterator[None]:
-    """Convert an ``OSError`` into a replog error that names the directory."""
-    try:
-        yield
-    except OSError as error:
-        what = f"{path} can't be changed"
-        raise lacking(what, error) or StorageError(f"{what}: {error}; check its owner and the disk.") from error
+def _disk_errors(path: Path) -> AbstractContextManager[None]:
+    return file_errors(f"{path} can't be changed")

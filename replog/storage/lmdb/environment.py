@@ -18,10 +18,11 @@ from typing import Any, Final, TypeVar
 
 import lmdb
 
-from replog.errors import AddressSpaceFull, Lacking, StorageError
+from replog.errors import AddressSpaceFull, Lacking
 from replog.process.operating_system import allocate, fsync, lock_file, require_lmdb_platform, unlock_file
 from replog.process.resource_limits import exhaustion_errno, lacking
-from replog.storage.files.preallocation import exhaustion_error
+from replog.storage.files.file_errors import file_errors
+from replog.storage.lmdb.long_readers import oldest_reader
 
 from .meta_pages import UnfinishedCommit
 
@@ -50,17 +51,13 @@ def whole_pages(size: int) -> int:
 
 def finish_commit(data_path: Path, commit: UnfinishedCommit) -> None:
     """Complete an interrupted LMDB commit by writing its meta page. Safe against crashes. Raises ``StorageError``."""
-    try:
+    with file_errors(f"{data_path}: transaction {commit.transaction} can't be finished", "check the disk."):
         descriptor = os.open(data_path, os.O_WRONLY | os.O_CLOEXEC)
         try:
             os.pwrite(descriptor, commit.data, commit.offset)
             fsync(descriptor, data_path)
         finally:
             os.close(descriptor)
-    except OSError as error:
-        raise exhaustion_error(f"{data_path} can't be opened", error) or StorageError(
-            f"{data_path}: transaction {commit.transaction} can't be finished: {error}; check the disk."
-        ) from error
 
 
 def open_environment(path: Path, map_bytes: int, *, is_readonly: bool = False) -> lmdb.Environment:
@@ -252,6 +249,4 @@ def lost_locks(path: object) -> Lacking:
 def has_open_readers(env: lmdb.Environment) -> bool:
     """Return whether any process has a read transaction open, which stops LMDB from reusing freed pages."""
     env.reader_check()  # drop the entries of dead processes
-    readers = env.readers().splitlines()[1:]  # the first line is a header
-    transaction_ids = (line.split()[-1] for line in readers)
-    return any(one.isdigit() for one in transaction_ids)
+    return oldest_reader(env) is not None

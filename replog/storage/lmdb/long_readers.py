@@ -50,8 +50,7 @@ class LongReader(NamedTuple):
 def oldest_reader(env: lmdb.Environment) -> tuple[int, int] | None:
     """Return the transaction number and the process id of the oldest open read transaction, or None."""
     rows = (line.split() for line in env.readers().splitlines()[1:])
-    active = (row for row in rows if row[-1].isdigit())
-    readers = ((int(row[-1]), int(row[0])) for row in active)
+    readers = ((int(row[-1]), int(row[0])) for row in rows if row[-1].isdigit())
     return min(readers, default=None)
 
 

@@ -48,7 +48,7 @@ class Prefetcher:
         The default tree of ``transaction`` must be the main tree. Raises ``lmdb.Error``, as the cursor does.
         """
         cursor = transaction.cursor(handle)
-        has_rows = cursor.set_range(start) if start else cursor.first()
+        has_rows = cursor.set_range(start)
         rows = cursor.iternext() if has_rows else iter(())
 
         def batches() -> Iterator[Iterable[_Row]]:

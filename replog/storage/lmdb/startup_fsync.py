@@ -13,8 +13,8 @@ from typing import Final
 
 from replog.errors import Damaged, StorageError
 from replog.process.operating_system import evict_from_cache, fsync
-from replog.process.resource_limits import lacking
 from replog.storage.files.atomic import fsync_directory
+from replog.storage.files.file_errors import file_errors
 from replog.storage.files.preallocation import exhaustion_error, is_disk_full_error
 
 from .meta_pages import read_roots
@@ -34,13 +34,11 @@ def settle(path: Path, *, is_lmdb: bool = False) -> None:
     Raises:
         StorageError: The file cannot be opened or fsynced.
     """
-    try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    except FileNotFoundError:
-        return
-    except OSError as error:
-        lack = lacking(f"{path} can't be read", error)
-        raise lack or StorageError(f"{path} can't be read: {error}; check its owner and the disk.") from error
+    with file_errors(f"{path} can't be read"):
+        try:
+            descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        except FileNotFoundError:
+            return
     try:
         fsync(descriptor, path)
         evict_from_cache(descriptor, 0, FOLIO_BYTES_MAX)

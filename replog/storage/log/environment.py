@@ -18,6 +18,7 @@ from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import node_name
 from replog.process.operating_system import expect_sequential_reads
 from replog.process.resource_limits import lacking
+from replog.storage.files.file_errors import file_errors
 from replog.storage.files.preallocation import exhaustion_error
 from replog.storage.lmdb.environment import DATA_FILE, begin_reading, finish_commit, make_environment, open_environment
 from replog.storage.lmdb.page_check import Layout, PageReport, check_pages
@@ -112,11 +113,8 @@ def open_log_environment(path: Path, expected: Identity | None, *, map_step_byte
     unfinished = check_file(data_path).unfinished
     if unfinished is not None:
         finish_commit(data_path, unfinished)
-    try:
+    with file_errors(f"{data_path} can't be opened", UNUSABLE_LOG_ADVICE):
         env = open_environment(path, data_path.stat().st_size + map_step_bytes)
-    except (lmdb.Error, OSError) as error:
-        lack = exhaustion_error(f"{data_path} can't be opened", error)
-        raise lack or StorageError(f"{data_path} can't be opened: {error}; {UNUSABLE_LOG_ADVICE}") from error
     try:
         env.reader_check()
         slots = env.open_db(SLOTS_NAME, create=False)
@@ -191,19 +189,13 @@ def check_file(data_path: Path) -> PageReport:
         StorageError: The file is missing or unreadable.
         Damaged: The file is truncated or structurally corrupt.
     """
-    try:
+    with file_errors(f"{data_path} can't be read", UNUSABLE_LOG_ADVICE):
         descriptor = os.open(data_path, os.O_RDONLY | os.O_CLOEXEC)
-    except OSError as error:
-        lack = lacking(f"{data_path} can't be read", error)
-        raise lack or StorageError(f"{data_path} can't be read: {error}; {UNUSABLE_LOG_ADVICE}") from error
-    try:
-        size = os.fstat(descriptor).st_size
-        expect_sequential_reads(descriptor)  # the disk reads ahead while pages are checked
-        return check_pages(lambda offset, length: os.pread(descriptor, length, offset), size, LOG_LAYOUT)
-    except OSError as error:
-        lack = lacking(f"{data_path} can't be read", error)
-        raise lack or StorageError(f"{data_path} can't be read: {error}; {UNUSABLE_LOG_ADVICE}") from error
-    except Damaged as error:
-        raise Damaged(f"{data_path} is corrupt: {error}; {UNUSABLE_LOG_ADVICE}") from error
-    finally:
-        os.close(descriptor)
+        try:
+            size = os.fstat(descriptor).st_size
+            expect_sequential_reads(descriptor)  # the disk reads ahead while pages are checked
+            return check_pages(lambda offset, length: os.pread(descriptor, length, offset), size, LOG_LAYOUT)
+        except Damaged as error:
+            raise Damaged(f"{data_path} is corrupt: {error}; {UNUSABLE_LOG_ADVICE}") from error
+        finally:
+            os.close(descriptor)

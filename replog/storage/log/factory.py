@@ -15,7 +15,7 @@ from .space import LogLimits
 def open_log(
     path: Path,
     expected: Identity | None,
-    limits: LogLimits | None = None,
+    limits: LogLimits,
     *,
     on_begun: Callable[[], None],
     on_opened: Callable[[LmdbLogStore], None] = lambda _log: None,
@@ -25,7 +25,6 @@ def open_log(
     The journal is not replayed until ``recover``, which then calls ``on_begun``. Raises ``StorageError``; LMDB is
     closed again if the journal is refused. ``on_opened`` receives the LMDB log first.
     """
-    limits = limits or LogLimits()
     log = LmdbLogStore.open(path, expected, limits)
     try:
         on_opened(log)

@@ -152,9 +152,8 @@ class LmdbLogStore:
         """Called before ``shrink_file`` replaces the file. If it raises ``OSError``, the file stays."""
 
     @classmethod
-    def open(cls, path: Path, expected: Identity | None, limits: LogLimits | None = None) -> LmdbLogStore:
+    def open(cls, path: Path, expected: Identity | None, limits: LogLimits) -> LmdbLogStore:
         """Check and open the log in the directory ``path``. Raises ``StorageError``."""
-        limits = limits or LogLimits()
         opened = open_log_environment(path, expected, map_step_bytes=limits.map_step_bytes)
         discard_copy(path)
         try:

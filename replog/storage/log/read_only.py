@@ -8,7 +8,9 @@ in between (J20).
 from __future__ import annotations
 
 import contextlib
+import heapq
 from collections.abc import Iterator
+from operator import itemgetter
 from pathlib import Path
 from typing import Final
 
@@ -153,16 +155,9 @@ class PinnedLog:
 
     def slots(self, first: int, below: int) -> Iterator[tuple[Slot, AcceptedSlot | Damaged]]:
         """Yield each slot of ``first <= slot < below`` in order, with its record or a ``Damaged`` error."""
-        journaled = sorted(slot for slot in self._overlay.records if first <= slot < below)
-        for slot, stored in self._stored_slots(first, below):
-            while journaled and journaled[0] < slot:
-                yield journaled[0], self._overlay.records[journaled.pop(0)]
-            if journaled and journaled[0] == slot:
-                yield slot, self._overlay.records[journaled.pop(0)]
-            else:
-                yield slot, stored
-        for slot in journaled:
-            yield slot, self._overlay.records[slot]
+        journaled = {slot: record for slot, record in self._overlay.records.items() if first <= slot < below}
+        stored = ((slot, record) for slot, record in self._stored_slots(first, below) if slot not in journaled)
+        return heapq.merge(stored, sorted(journaled.items()), key=itemgetter(0))
 
     def _stored_slots(self, first: int, below: int) -> Iterator[tuple[Slot, AcceptedSlot | Damaged]]:
         cursor = self._transaction.cursor(self._slots)

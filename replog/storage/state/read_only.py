@@ -85,9 +85,17 @@ def verify_state(path: Path, progress: RecordProgress = no_progress) -> tuple[St
 
 @contextmanager
 def _pinned_state(path: Path, progress: RecordProgress) -> Iterator[PinnedEnvironment]:
+    with (
+        _refusing_unknown_format(path),
+        pinned(path, STATE_LAYOUT, next_step=rebuild(path), progress=progress, buffers=False) as environment,
+    ):
+        yield environment
+
+
+@contextmanager
+def _refusing_unknown_format(path: Path) -> Iterator[None]:
     try:
-        with pinned(path, STATE_LAYOUT, next_step=rebuild(path), progress=progress, buffers=False) as environment:
-            yield environment
+        yield
     except UnknownFormat as error:
         raise unknown_format(path, error) from error
 
@@ -182,11 +190,8 @@ def open_records_read_only(path: Path) -> Iterator[ReadOnlyRecords]:
 
     Raises ``PermissionError``, ``StorageError`` or ``Damaged`` if the file cannot be read.
     """
-    try:
-        with pinned_records(path, STATE_LAYOUT, next_step=rebuild(path)) as read:
-            yield ReadOnlyRecords(path, read)
-    except UnknownFormat as error:
-        raise unknown_format(path, error) from error
+    with _refusing_unknown_format(path), pinned_records(path, STATE_LAYOUT, next_step=rebuild(path)) as read:
+        yield ReadOnlyRecords(path, read)
 
 
 def read_genesis(path: Path) -> bytes:
@@ -217,12 +222,9 @@ def open_snapshot_read_only(path: Path) -> Iterator[LmdbStateSnapshot]:
         StorageError: The file is unreadable or has an unsupported format.
         Damaged: A part of the file that was read is corrupt.
     """
-    try:
-        with pinned_rows(path, STATE_LAYOUT, next_step=rebuild(path)) as opened:
-            source = _Pinned(path, *opened)
-            try:
-                yield LmdbStateSnapshot(source, 0, lambda _snapshot: None)
-            finally:
-                source.closed.set()
-    except UnknownFormat as error:
-        raise unknown_format(path, error) from error
+    with _refusing_unknown_format(path), pinned_rows(path, STATE_LAYOUT, next_step=rebuild(path)) as opened:
+        source = _Pinned(path, *opened)
+        try:
+            yield LmdbStateSnapshot(source, 0, lambda _snapshot: None)
+        finally:
+            source.closed.set()

@@ -225,10 +225,10 @@ class ReceivedSnapshot:
                     raise _OutOfOrder
             if finish_at is None:
                 transaction.put(_RECEIVING_KEY, encode_checked(receiving))
+                put_position(transaction, store, BEFORE_LOG)
             else:
                 transaction.delete(_RECEIVING_KEY)
-            slot = BEFORE_LOG if finish_at is None else finish_at
-            put_position(transaction, store, slot, slot)
+                put_position(transaction, store, finish_at, finish_at)
 
         try:
             environment.transact(2 * self._pending_bytes, write)

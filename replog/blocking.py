@@ -214,14 +214,15 @@ class _BlockingIterator(Iterator[_T]):
         self._step_lock = asyncio.Lock()
         self._undelivered: _T | None = None
         """An item that was read but may not have reached the caller yet."""
-        self._is_read = False
+        self._is_in_next = False
+        """Whether a thread is inside ``__next__``."""
 
     def __next__(self) -> _T:
-        if self._is_read:
+        if self._is_in_next:
             raise RuntimeError(
                 "another thread is already waiting for this iterator's next item; give each thread its own iterator"
             )
-        self._is_read = True
+        self._is_in_next = True
         try:
             item = self._runner.call(self._step(threading.current_thread()))
             # Make no function call after this line: a signal handler could run and lose the item.
@@ -230,7 +231,7 @@ class _BlockingIterator(Iterator[_T]):
         except StopAsyncIteration:
             raise StopIteration from None
         finally:
-            self._is_read = False
+            self._is_in_next = False
 
     async def _step(self, thread: object) -> _T:
         """Return the next item. This runs in the client's background thread, where signal handlers cannot interrupt it.

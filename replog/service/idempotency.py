@@ -78,15 +78,16 @@ def run_once(
     call = _Fingerprint(as_sent, request.method, arguments, request.version or version, request.compatible_since)
     first: KeyRecord | None = state.find_key_record(key, time_ms)
     if first is not None:
-        known = _decode_fingerprint(first.fingerprint)
-        if method and call.version < known.compatible_since and state.versions.cluster >= CONVERTED_REPEATS:
+        first_call = _decode_fingerprint(first.fingerprint)
+        if method and call.version < first_call.compatible_since and state.versions.cluster >= CONVERTED_REPEATS:
             with entered(Frame(layout.at(version), state, version, None)) as frame:
                 if (converted := _converted_record(frame.layout, first, request)) is not None:
                     return _repeat(converted, state)
-        is_same = partial(_is_same_call, known, request, method)
-        if not (known.as_sent == as_sent or is_same(has_zone_names) or (has_zone_names and is_same(False))):
+        # The first call may have been recorded before hashes had zone names, so both forms are compared.
+        is_same = partial(_is_same_call, first_call, request, method)
+        if not (first_call.as_sent == as_sent or is_same(has_zone_names) or (has_zone_names and is_same(False))):
             return CONFLICT_REPLY
-        is_readable = call.compatible_since <= known.version and known.compatible_since <= call.version
+        is_readable = call.compatible_since <= first_call.version and first_call.compatible_since <= call.version
         return _repeat(first, state) if is_readable or first.is_rejected else OTHER_VERSION_REPLY
     reply = run()
     record = KeyRecord(key, time_ms + IDEMPOTENCY_LIFETIME_MS, pack(call), state.is_rejected, reply)

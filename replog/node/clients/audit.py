@@ -34,7 +34,8 @@ class Audit:
         self._readers: WeakSet[ConnectedClient] = WeakSet()
         self._refused: set[tuple[str | int, str]] = set()
         """The pairs of tenant and request type that were refused in the current second."""
-        self._second = 0
+        self._current_second = 0
+        """The whole second in which the last refusal came."""
         self.proposed_change: dict[str, Any] | None = None
         """The log fields of the membership change that this node proposed and has not seen chosen."""
         self.proposed_repairs: dict[tuple[int, int], dict[str, Any]] = {}
@@ -89,8 +90,8 @@ class Audit:
 
     def on_refused(self, caller: ConnectedClient, what: str, reason: str) -> None:
         """Log a request that was refused for a missing role, a rate limit or an invalid argument."""
-        if (second := int(self.now_s)) != self._second:
-            self._second = second
+        if (second := int(self.now_s)) != self._current_second:
+            self._current_second = second
             self._refused.clear()
         if (refused := (caller.tenant, what)) in self._refused:
             return

@@ -19,7 +19,8 @@ class ChangeRetention:
         self._replica = replica
         self._position = position
         self._options = options
-        self._until_s = -math.inf
+        self._retain_until_s = -math.inf
+        """When the history is dropped, unless a watch is seen before."""
         self.is_retaining = False
 
     def step(self, now_s: float) -> bool:
@@ -28,8 +29,8 @@ class ChangeRetention:
         if self.is_retaining or replica.has_heard_of_watchers:
             if replica.local_state.is_watched or replica.has_heard_of_watchers:
                 replica.has_heard_of_watchers = False
-                self._until_s = now_s + self._options.watch_linger_s
-            self.retain(is_wanted=now_s < self._until_s)
+                self._retain_until_s = now_s + self._options.watch_linger_s
+            self.retain(is_wanted=now_s < self._retain_until_s)
         return False
 
     def retain(self, *, is_wanted: bool) -> None:

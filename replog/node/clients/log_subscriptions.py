@@ -61,11 +61,13 @@ class LogSubscriptions:
         self._behind: dict[ClientLink, _Subscription] = {}
         """The subscribers that may be behind: all of them after a slot is applied, and any that has granted credit."""
         self._checked_through = Slot(0)
+        """The applied slot at which every subscription was last marked as behind."""
         self._due: FairQueue[ClientLink] = FairQueue()
         """The subscribers that are ready to receive entries, each listed once."""
         self._leaderless_since_s: float | None = None
         """The last time that a leader was known while there were subscribers."""
         self.are_any = False
+        """Whether ``_subscriptions`` has an entry."""
 
     def forget(self, link: ClientLink) -> None:
         self._subscriptions.pop(link, None)

@@ -29,7 +29,9 @@ class MemoryQuota:
         self.weight_min = max(1, bytes_max // submissions_max)
         """The minimum charge for a message. It keeps the number of small messages within ``submissions_max``."""
         self._bytes_of: dict[Hashable, int] = {}
+        """The memory of each tenant that holds any."""
         self.bytes = 0
+        """The sum of ``_bytes_of``."""
 
     def weight(self, size: int) -> int:
         """Return how much a message with a payload of ``size`` bytes counts against the memory quota."""

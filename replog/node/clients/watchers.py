@@ -179,6 +179,7 @@ class Watchers:
         self._is_over = is_over
         self._is_state_full = is_state_full
         self._by_link: dict[ClientLink, dict[int, _Watcher]] = {}
+        """The watchers of each connection that has any, by the client's watch id."""
         self._in_phase: dict[_Phase, dict[_Watcher, None]] = {phase: {} for phase in _Phase}
         """The watchers in each phase, in order of arrival."""
         self._groups = WatchGroups[_Watcher]()
@@ -194,14 +195,19 @@ class Watchers:
         self._exports: set[_Watcher] = set()
         self._confirmation: _Confirmation | None = None
         self._last_number = 0
+        """The last number that a watcher or a confirmation was given. It only rises."""
         self._round_began_s = self._progress_at_s = -math.inf
         self._round_cost_s = self._now_s = 0.0
         self._commands_at_round = 0
+        """The applier's count of commands when the last round began."""
         self._served_through = BEFORE_LOG
         """No watcher that wants changes has a position before this slot."""
         self._is_progress_unreported = False
-        self._turn_bytes = self._round_batches = 0
+        self._turn_bytes = 0
+        """The size of what the current ``step`` has sent."""
+        self._round_batches = 0
         self.count = 0
+        """The number of watchers in ``_by_link``."""
         self.retention = ChangeRetention(replica, position, options)
         self.due_s = math.inf
         self.deadline_s = math.inf

@@ -78,9 +78,12 @@ class StageLatency:
         self._replica = replica
         self._clients = clients
         self._stopwatch = stopwatch
-        self._open: dict[Slot, _Slot] = {}
+        self._unapplied: dict[Slot, _Slot] = {}
+        """The measurements of the proposed slots that are not applied yet."""
         self._writes: deque[tuple[int, list[_Slot]]] = deque()
+        """The ticket of each unfinished log write, with the slots that it stores, oldest first."""
         self._uncounted: list[_Slot] = []
+        """The finished measurements that ``_count`` has yet to add up."""
         self._whole = Histogram()
         self._stages = {stage: Histogram() for stage in STAGES}
         self.waits_since_s: float | None = None
@@ -107,7 +110,7 @@ class StageLatency:
         replica = self._replica
         if not replica.status().slots_in_flight:
             return 0.0
-        slot = self._open.get(Slot(replica.chosen_through + 1))  # slots have no gaps (P4)
+        slot = self._unapplied.get(Slot(replica.chosen_through + 1))  # slots have no gaps (P4)
         return self._stopwatch() - slot.proposed_s if slot else 0.0
 
     def on_arrived(self) -> None:
@@ -122,7 +125,7 @@ class StageLatency:
     def on_long_turn(self, seconds: float) -> None:
         """Count a slow driver iteration, usually caused by a slow command, as apply time for all slots in flight."""
         now_s = self._stopwatch()
-        for slot in self._open.values():
+        for slot in self._unapplied.values():
             slot.hold_up(seconds, now_s)
 
     def on_proposed(self, ticket: int, records: Sequence[AcceptedSlot]) -> None:
@@ -132,7 +135,7 @@ class StageLatency:
         self.waits_since_s = now_s  # for the requests that did not fit in these slots
         proposed = []
         for record in records:
-            slot = self._open[record.slot] = _Slot(waits_since_s, now_s, len(record.value))
+            slot = self._unapplied[record.slot] = _Slot(waits_since_s, now_s, len(record.value))
             proposed.append(slot)
         self._writes.append((ticket, proposed))
 
@@ -147,17 +150,17 @@ class StageLatency:
 
     def on_chosen(self, records: Sequence[AcceptedSlot]) -> None:
         """Record that these slots are chosen and locally durable."""
-        if not self._open:
+        if not self._unapplied:
             return
         replica = self._replica
         if not replica.is_leading:  # the next leader may or may not complete this node's proposals
-            self._open.clear()
+            self._unapplied.clear()
             self._writes.clear()
             return
         now_s = self._stopwatch()
         decisive = replica.peers.decisive
         for record in records:
-            slot = self._open.get(record.slot)
+            slot = self._unapplied.get(record.slot)
             if slot is not None:
                 slot.chosen_s = now_s
                 slot.decisive = decisive
@@ -166,8 +169,8 @@ class StageLatency:
         """Record that a slot is applied and verified, and send its outcomes to the clients, with any timings."""
         timing = None
         clients = self._clients
-        if self._open:
-            slot = self._open.pop(number, None)
+        if self._unapplied:
+            slot = self._unapplied.pop(number, None)
             if slot is not None and slot.proposed_s <= slot.durable_s <= slot.chosen_s:  # else it was deposed meanwhile
                 slot.applied_s = self._stopwatch()
                 self._uncounted.append(slot)
@@ -229,7 +232,8 @@ class Slowest:
 
     def __init__(self) -> None:
         self._spans: tuple[list[SlowSlot], list[SlowSlot]] = ([], [])
-        self._ends_ms = 0
+        self._window_end_ms = 0
+        """When the current window ends."""
         self._above_s = 0.0
         """The latency that a slot must exceed to be added in the current window."""
 
@@ -241,13 +245,13 @@ class Slowest:
         """Return whether ``time_ms`` is in the current window for tracking slow slots, allowing a small clock step
         back.
         """
-        return self._ends_ms - 2 * SLOW_FOR_MS < time_ms < self._ends_ms
+        return self._window_end_ms - 2 * SLOW_FOR_MS < time_ms < self._window_end_ms
 
     def add(self, slot: SlowSlot) -> None:
         """Record a slow slot. If the current time window's list is full, drop the slot with the lowest latency."""
         if not self._is_in_span(slot.at_ms):
-            self._spans = ([], self._spans[0] if 0 <= slot.at_ms - self._ends_ms < SLOW_FOR_MS else [])
-            self._ends_ms = slot.at_ms + SLOW_FOR_MS
+            self._spans = ([], self._spans[0] if 0 <= slot.at_ms - self._window_end_ms < SLOW_FOR_MS else [])
+            self._window_end_ms = slot.at_ms + SLOW_FOR_MS
         newest = self._spans[0]
         newest.append(slot)
         newest.sort(key=_total_ms, reverse=True)

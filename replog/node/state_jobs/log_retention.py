@@ -36,28 +36,29 @@ class LogRetention:
     def __init__(self, replica: Replica, idle_max_s: float) -> None:
         self._replica = replica
         self._idle_max_s = idle_max_s
-        self._steps: dict[NodeId, _Step] = {}
+        self._progress: dict[NodeId, _Step] = {}
+        """The last observed progress of each peer for which the log is retained."""
 
     def on_state_sent(self, node: NodeId, applied_through: Slot, now_s: float) -> None:
         """Start retaining the log for a peer that has been sent the last chunk of a snapshot."""
         if (peer := self._replica.peers.get(node)) is not None:
-            self._steps[node] = _Step(applied_through, now_s, peer.asked_round)
+            self._progress[node] = _Step(applied_through, now_s, peer.asked_round)
 
     def held_through(self, through: Slot, now_s: float) -> Slot:
         """Return the highest slot, at most ``through``, up to which the log may be compacted.
 
         Later slots are still needed by peers that are catching up after receiving a snapshot.
         """
-        if not self._steps:
+        if not self._progress:
             return through
-        for node, step in list(self._steps.items()):
+        for node, step in list(self._progress.items()):
             peer = self._replica.peers.get(node)
             if peer is None or peer.held_through >= through or step.held_through < self._replica.compacted_through:
-                del self._steps[node]
+                del self._progress[node]
             elif peer.held_through > step.held_through:
-                self._steps[node] = _Step(peer.held_through, now_s, peer.asked_round)
+                self._progress[node] = _Step(peer.held_through, now_s, peer.asked_round)
             elif peer.is_receiving(step.sent_in):
-                self._steps[node] = step._replace(at_s=now_s)
+                self._progress[node] = step._replace(at_s=now_s)
             elif now_s > step.at_s + self._idle_max_s * (1 if peer.is_link_closed else STEP_IDLES_MAX):
-                del self._steps[node]
-        return min((step.held_through for step in self._steps.values()), default=through)
+                del self._progress[node]
+        return min((step.held_through for step in self._progress.values()), default=through)

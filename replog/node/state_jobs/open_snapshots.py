@@ -58,6 +58,7 @@ class OpenSnapshots:
         self._idle_max_s = idle_max_s
         self._retry_period_s = retry_period_s(replica.options)
         self._kept: dict[bytes, _OpenSnapshot] = {}
+        """The open snapshots by name, at most ``SNAPSHOTS_MAX``."""
         self.are_harmless = False
         """Whether the last flush ran out of space although no snapshot was open, so snapshots are not the cause."""
 

@@ -95,8 +95,10 @@ class _ConnectionsByOwner:
     """A set of connections grouped by owner. Eviction takes from the owner that has the most."""
 
     def __init__(self) -> None:
-        self._of: dict[str, dict[Link, None]] = {}
+        self._links_by_owner: dict[str, dict[Link, None]] = {}
+        """The connections of each owner that has any, oldest first."""
         self._owners: dict[Link, str] = {}
+        """The owner of each connection in ``_links_by_owner``."""
 
     def __len__(self) -> int:
         return len(self._owners)
@@ -105,25 +107,25 @@ class _ConnectionsByOwner:
         return iter(self._owners)
 
     def count(self, owner: str) -> int:
-        return len(self._of.get(owner, ()))
+        return len(self._links_by_owner.get(owner, ()))
 
     def add(self, link: Link, owner: str) -> None:
-        self._of.setdefault(owner, {})[link] = None
+        self._links_by_owner.setdefault(owner, {})[link] = None
         self._owners[link] = owner
 
     def discard(self, link: Link) -> None:
         owner = self._owners.pop(link, None)
         if owner is not None:
-            del self._of[owner][link]
-            if not self._of[owner]:
-                del self._of[owner]
+            del self._links_by_owner[owner][link]
+            if not self._links_by_owner[owner]:
+                del self._links_by_owner[owner]
 
     def close_one(self, *, is_newest: bool = False, above: int = 0) -> bool:
         """Close one connection of the host or client identity with the most connections, if it has more than ``above``.
 
         Returns whether a connection was closed.
         """
-        most = max(self._of.values(), key=len, default={})
+        most = max(self._links_by_owner.values(), key=len, default={})
         if len(most) <= above:
             return False
         link = next(reversed(most) if is_newest else iter(most))

@@ -46,7 +46,9 @@ class FailureDetector:
         """The backoff factor for waiting on promises. It doubles after each failed ballot, to spare slow disks."""
         self._accepted_through = BEFORE_LOG
         self._had_accepted = False
-        self._rounds = 0
+        """The value of ``has_accepted`` in the previous call of ``is_awaited``."""
+        self._awaited_rounds = 0
+        """The number of rounds in a row in which a leader seemed to be coming, but nothing was accepted."""
 
     def on_activity(self, peer: Peer) -> None:
         """Reset the silence counter of a peer that has sent a heartbeat or a reply."""
@@ -128,14 +130,14 @@ class FailureDetector:
                 # the candidate's fsync, then the voters'
                 rounds_max = 2 * self._options.leader_patience_rounds * self.promise_backoff
         elif self.has_supported_leader(promise, round_heard):
-            self._rounds = 0
+            self._awaited_rounds = 0
             return True
         else:
             peer = self._peers.get(promise.node)
             is_silent = peer is not None and peer.is_reply_missing(round_heard)
             is_coming = is_silent and (is_busy or self.is_arriving_from(promise))
-        self._rounds = self._rounds + 1 if is_coming and not has_accepted else 0
-        return is_coming and self._rounds <= rounds_max
+        self._awaited_rounds = self._awaited_rounds + 1 if is_coming and not has_accepted else 0
+        return is_coming and self._awaited_rounds <= rounds_max
 
     def has_supported_leader(self, promise: Ballot, round_heard: int) -> bool:
         """Return whether a peer claimed in this heartbeat round to be a leader or candidate that a quorum supports.

@@ -39,6 +39,7 @@ class Learner:
         self.damaged_received_count = 0
         self._durable: dict[int, AcceptedSlot] = {record.slot: record for record in recovered.accepted}
         self._taught: dict[Slot, AcceptedSlot] = {}
+        """The records that a peer has sent as chosen. All are above this node's commit position."""
         self._hint_ballot = BALLOT_ZERO
         self._hint_through = BEFORE_LOG
 

@@ -29,11 +29,13 @@ class ReadRounds(Generic[NoteT]):
         self.count = 0
         """The number of reads, whether they wait or are in a round."""
         self.waiting: list[int] = []
+        """The ids of the reads that the next round will confirm."""
         self.in_flight: deque[tuple[int, list[int], NoteT]] = deque()
         """The number, the reads and the note of each round, oldest first."""
         self.number = 0
         """The number of the newest round."""
-        self._began_at_s = -math.inf
+        self._round_start_s = -math.inf
+        """When the last round began."""
 
     def add(self, read_id: int) -> Refusal | None:
         if self.count >= self._reads_max:
@@ -45,14 +47,14 @@ class ReadRounds(Generic[NoteT]):
     @property
     def next_at_s(self) -> float:
         """The earliest time at which another round may begin."""
-        return self._began_at_s + ROUND_SPACING_S * len(self.in_flight)
+        return self._round_start_s + ROUND_SPACING_S * len(self.in_flight)
 
     def begin(self, note: NoteT, now_s: float) -> None:
         """Move the waiting reads into a new round."""
         self.number += 1
         self.in_flight.append((self.number, self.waiting, note))
         self.waiting = []
-        self._began_at_s = now_s
+        self._round_start_s = now_s
 
     def finish(self, answered: int) -> list[tuple[tuple[int, ...], NoteT]]:
         """Remove the rounds that an answer to round ``answered`` covers, and return their reads and notes."""

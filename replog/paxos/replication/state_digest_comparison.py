@@ -43,9 +43,12 @@ class StateDigestComparison:
         self._peers = peers
         self.own_slot = BEFORE_LOG
         self.own_digest = b""
-        self._own: dict[Slot, bytes] = {}
-        self._heard: dict[Slot, dict[NodeId, bytes]] = {}
-        self._told: Contradiction | None = None
+        self._own_digests: dict[Slot, bytes] = {}
+        """This node's digests by slot, oldest first, at most ``_REMEMBERED_MAX``."""
+        self._peer_digests: dict[Slot, dict[NodeId, bytes]] = {}
+        """The peers' digests by slot and node, for at most ``_REMEMBERED_MAX`` slots."""
+        self._last_contradiction: Contradiction | None = None
+        """The contradiction that was reported last, so that it is reported only once."""
 
     def on_digest(self, slot: Slot, digest: bytes) -> None:
         """Record this node's digest after ``slot``. All nodes must report the same slots, at a fixed interval."""
@@ -53,16 +56,16 @@ class StateDigestComparison:
             return
         self.own_slot = slot
         self.own_digest = digest
-        self._own[slot] = digest
-        if len(self._own) > _REMEMBERED_MAX:
-            del self._own[next(iter(self._own))]
+        self._own_digests[slot] = digest
+        if len(self._own_digests) > _REMEMBERED_MAX:
+            del self._own_digests[next(iter(self._own_digests))]
         self._compare(slot)
 
     def on_state_replaced(self) -> None:
         """Forget this node's digests and mismatches, because a peer's snapshot has replaced its state."""
         self.own_slot = BEFORE_LOG
         self.own_digest = b""
-        self._own.clear()
+        self._own_digests.clear()
         for peer in self._peers.values():
             peer.differs_at = None
 
@@ -70,16 +73,16 @@ class StateDigestComparison:
         """Record a peer's digest. If the peer is ahead, the comparison waits until this node reaches ``slot``."""
         if not digest:
             return
-        self._heard.setdefault(slot, {})[peer.node] = digest
-        if len(self._heard) > _REMEMBERED_MAX:
-            del self._heard[min(self._heard)]
+        self._peer_digests.setdefault(slot, {})[peer.node] = digest
+        if len(self._peer_digests) > _REMEMBERED_MAX:
+            del self._peer_digests[min(self._peer_digests)]
         self._compare(slot)
 
     def _compare(self, slot: Slot) -> None:
-        own = self._own.get(slot)
+        own = self._own_digests.get(slot)
         if own is None:
             return
-        heard = self._heard.get(slot, {})
+        heard = self._peer_digests.get(slot, {})
         for peer in self._peers.values():
             digest = heard.get(peer.node)
             if digest == own:
@@ -127,7 +130,7 @@ class StateDigestComparison:
     def judge(self) -> None:
         """Report a new or changed state digest mismatch with other voters. Call at the end of each heartbeat round."""
         found = self.contradiction
-        if found is not None and found != self._told:
+        if found is not None and found != self._last_contradiction:
             differences = {node: self._difference(self._peers[node]) for node in found.against}
             said = []
             for node, (slot, _, theirs) in differences.items():
@@ -135,4 +138,4 @@ class StateDigestComparison:
                 said.append(f"{node_name(node)} {theirs.hex()}{where}")
             _, own, _ = min(differences.values())
             self._outbox.notice(NoticeKind.STATE_CONTRADICTED, slot=found.slot, digest=own.hex(), against=said)
-        self._told = found
+        self._last_contradiction = found

@@ -33,7 +33,8 @@ class PendingWrites:
 
     def __init__(self, node: NodeId) -> None:
         self._node = node
-        self._ticket = 0
+        self._last_ticket = 0
+        """The ticket of the newest write. It only rises."""
         self.queue: deque[Written] = deque()
         """Oldest first. Only this class modifies the queue."""
         self.last_took_s = 0.0
@@ -59,9 +60,9 @@ class PendingWrites:
                 peers.append(outbound)
         if outbox.needs_write:
             write = outbox.take_write()
-            self._ticket += 1
-            self.queue.append(Written(self._ticket, now_s, write.slots, local, []))
-            return self._ticket, write, peers
+            self._last_ticket += 1
+            self.queue.append(Written(self._last_ticket, now_s, write.slots, local, []))
+            return self._last_ticket, write, peers
         if self.queue:
             # This turn writes nothing, but these messages depend on earlier writes that are still pending (P1).
             self.queue[-1].held.extend(peers)
@@ -78,7 +79,7 @@ class PendingWrites:
         for older, newer in pairwise(self.queue):
             assert older.ticket < newer.ticket, (older.ticket, newer.ticket)
             assert older.asked_at_s <= newer.asked_at_s, (older.asked_at_s, newer.asked_at_s)
-        assert self.queue[-1].ticket == self._ticket, (self.queue[-1].ticket, self._ticket)
+        assert self.queue[-1].ticket == self._last_ticket, (self.queue[-1].ticket, self._last_ticket)
 
     def settle(self, ticket: int, now_s: float) -> list[Written]:
         """Mark all writes up to ``ticket`` as durable, and return them in order."""

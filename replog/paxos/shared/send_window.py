@@ -52,6 +52,7 @@ class SendWindow:
         self._pieces: deque[tuple[int, int]] = deque()
         """The end position and the size of each unacknowledged piece."""
         self._in_flight_bytes = 0
+        """The total size of the pieces in ``_pieces``."""
         self._limit_bytes = min(_INITIAL_WINDOW_BYTES, options.peer_in_flight_bytes_max)
         self._unloaded_s = link.distance_s or math.inf
         """The round trip without this stream's own queueing. Until it is known, one piece at a time is sent."""

@@ -116,7 +116,8 @@ class JobBatcher:
         self._now_s = now_s
         self.worker_count = 0
         self._lock = threading.RLock()
-        self._waiting: dict[JobCall, None] = {}
+        self._unsent_calls: dict[JobCall, None] = {}
+        """The calls that no batch has taken yet, oldest first."""
         self._senders: dict[str, set[JobCall]] = {"ask": set(), "finish": set()}
         """For each kind of call, the calls whose workers have one of that kind in flight."""
         self._reply_times_s: deque[float] = deque(maxlen=ROUND_TRIP_SAMPLES)
@@ -157,18 +158,18 @@ class JobBatcher:
     def _wait_for_turn(self, call: JobCall, until_s: float) -> Steps[bool]:
         """Return True once the call's worker is the sender, or False once the call has its ``outcome``."""
         with self._lock:
-            self._waiting[call] = None
+            self._unsent_calls[call] = None
         while True:
             with self._lock:
                 now_s = self._now_s()
-                is_unsent = call in self._waiting
+                is_unsent = call in self._unsent_calls
                 if call.has_ended:
                     return False
                 if now_s >= until_s:
-                    self._waiting.pop(call, None)
+                    self._unsent_calls.pop(call, None)
                     raise Unavailable("the cluster did not answer in time.") if is_unsent else _unanswered()
                 if is_unsent and now_s < self._unbatched_until_s:
-                    del self._waiting[call]
+                    del self._unsent_calls[call]
                     return False
                 if self._quarantine_until_s is not None and now_s >= self._quarantine_until_s:
                     self._quarantine_until_s = None
@@ -197,13 +198,13 @@ class JobBatcher:
     def _collect(self, sender: JobCall, batch: list[JobCall]) -> None:
         """Move the sender's call, and the waiting calls that can go with it, to ``batch``."""
         with self._lock:
-            del self._waiting[sender]
+            del self._unsent_calls[sender]
             batch.append(sender)
-            for call in list(islice(self._waiting, CALLS_MAX - 1)):
+            for call in list(islice(self._unsent_calls, CALLS_MAX - 1)):
                 if call.result_since == sender.result_since and self._may_send(call, sender):
                     self._add_sender(call.kind, sender)
                     batch.append(call)
-                    del self._waiting[call]
+                    del self._unsent_calls[call]
             self._collector = None
             self._wake_senders()
 
@@ -281,7 +282,7 @@ class JobBatcher:
                 self._serial_until_s = self._now_s() + SERIAL_ASKS_S
                 if asking:
                     asking[0].must_withdraw = self._do_asks_overlap
-                for call in self._waiting:
+                for call in self._unsent_calls:
                     call.wake()  # it must learn when the quarantine ends
 
     def _leave(self, call: JobCall, batch: list[JobCall]) -> None:
@@ -289,7 +290,7 @@ class JobBatcher:
         if call.has_ended:
             return
         with self._lock:
-            self._waiting.pop(call, None)
+            self._unsent_calls.pop(call, None)
             for senders in self._senders.values():
                 senders.discard(call)
             if self._collector is call:
@@ -301,7 +302,7 @@ class JobBatcher:
 
     def _wake_senders(self) -> None:
         """Wake the oldest waiting call that may be sent. It wakes the next one in turn."""
-        for call in self._waiting:
+        for call in self._unsent_calls:
             if self._may_send(call):
                 call.wake()
                 break

@@ -5,7 +5,7 @@
 - ``pydantic.Field(5, gt=0)`` describes the default, and is not the default itself. The method gets 5.
 
 The replacement wraps the function, so it also applies to a timer and to a direct call from another method. Below
-cluster version 12 the function's own defaults apply, as in release 0.3.
+cluster version 12 the function's own defaults apply.
 """
 
 from __future__ import annotations

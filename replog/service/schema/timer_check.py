@@ -8,8 +8,8 @@ A timer's name starts with its command, so the check reads only the timers of th
 changed, and stops at the first broken one. It runs none of the user's code.
 
 An activation runs the check inside ``apply``, so all releases must agree on its result. Below cluster version 12 it
-therefore overlooks some changes, as release 0.3 does. The *strict* check also compares the kinds of containers, the
-members of enums and flags, and whether an int has an equal float.
+therefore overlooks some changes. The *strict* check also compares the kinds of containers, the members of enums and
+flags, and whether an int has an equal float.
 """
 
 from __future__ import annotations

@@ -478,7 +478,7 @@ def _is_not_required(hint: Any) -> bool:
 
 
 def _once_required(cls: Any, hints: Mapping[str, Any], fields: Sequence[Field]) -> frozenset[str]:
-    """Return the keys whose ``NotRequired`` release 0.2 overlooks, because it is inside ``Annotated`` in a string."""
+    """Return the keys whose ``NotRequired`` cluster version 10 overlooks: it is inside ``Annotated`` in a string."""
     optional = (field.name for field in fields if not field.is_required and field.name in cls.__required_keys__)
     return frozenset(name for name in optional if typing.get_origin(hints[name]) is typing.Annotated)
 

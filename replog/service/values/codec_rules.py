@@ -1,8 +1,8 @@
 """Selects the rules that the codecs follow: those of the active cluster version, varied by a ``Mode``.
 
-Release 0.2 changed some values silently. For example, it rounded a large int that was passed for a float. Later
-releases keep or refuse such a value. That changes the results of commands, so replicas follow the new rules only from
-cluster version 11 on. Clients always follow the newest rules.
+Below cluster version 11, the codecs change some values silently. For example, they round a large int that is passed for
+a float. From that version on, they keep or refuse such a value. A replica follows the version in force, so that a
+stored log replays to the same results. Clients always follow the newest rules.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Mode(enum.Enum):
     """A variation of the rules, for the duration of one conversion."""
 
     RELEASED = enum.auto()
-    """Encode as release 0.2 does. Defaults and the names of timers must stay the same across cluster versions."""
+    """Encode as cluster version 10 does. Defaults and the names of timers must be the same in every version."""
     EXACT = enum.auto()
     """Refuse a value that would decode to another class, such as an int for a float. A union tries this first."""
     INPUT = enum.auto()

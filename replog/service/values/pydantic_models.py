@@ -174,7 +174,7 @@ class ModelRecord(Record):
 class DataclassRecord(Record):
     """The codec for a pydantic dataclass, whose own constructor validates.
 
-    Below cluster version 12, replicas still decode through that constructor, as release 0.3 does.
+    Below cluster version 12, replicas still decode through that constructor.
     """
 
     def __init__(self, cls: Any, *, is_frozen: bool) -> None:

@@ -464,7 +464,7 @@ class Keyed(Record):
     """The codec for a ``TypedDict``, which is stored as a map from field names to values.
 
     Attributes:
-        once_required: The optional keys that release 0.2 wrongly requires. They stay required in cluster version 10.
+        once_required: The optional keys that count as required below cluster version 11.
     """
 
     once_required: frozenset[str] = frozenset()

@@ -24,6 +24,7 @@ class Failure:
 
     def __init__(self) -> None:
         self._text = ""
+        """The message of the first failure; empty before it. Once set, it never changes."""
 
     def refuse(self) -> None:
         """Raise ``StorageError`` if an earlier write has failed."""

@@ -161,7 +161,9 @@ class GroupCommit:
         self._jobs: queue.SimpleQueue[Job] = queue.SimpleQueue()
         self._held: Job | None = None
         """A job that was dequeued while collecting a group but is not a write. It runs next."""
-        self._submitted = self._finished = 0
+        self._submitted = 0
+        """The number of jobs that were ever submitted. The writer is idle if ``_finished`` equals it."""
+        self._finished = 0
         self._recent_s = 0.0
         """The moving average of the commit latency, in seconds."""
         self._compactable_through = BEFORE_LOG
@@ -172,6 +174,7 @@ class GroupCommit:
         self._compactions = self._checkpoints = self._waits_for_space = 0
         self._latencies_us = Histogram()
         self._shrink_through: Slot | None = None
+        """The slot through which a requested shrink compacts the log; None if no shrink is pending."""
         self._erase_through = BEFORE_LOG
         self.erased_through = BEFORE_LOG
         """No file holds a byte of the slots up to this one. It is known only after an erasure by this writer."""

@@ -75,7 +75,8 @@ class Repacking:
 
     def __init__(self, environment: StateEnvironment) -> None:
         self._environment = environment
-        self._start = b""
+        self._next_key = b""
+        """The key at which the next step begins."""
         self.is_done = False
         self.row_bytes = 0
         """The size of the rows so far, with LMDB's overhead. A copy takes at least this much."""
@@ -89,7 +90,7 @@ class Repacking:
         """
         environment = self._environment
         tree = environment.trees[DATA]
-        rows, has_more = environment.stored_rows(DATA, self._start, STEP_ROWS, _REPACK_BYTES)
+        rows, has_more = environment.stored_rows(DATA, self._next_key, STEP_ROWS, _REPACK_BYTES)
         small = [row for row in rows if len(row[1]) <= _INLINE_BYTES_MAX]
 
         def write(transaction: lmdb.Transaction) -> None:
@@ -106,7 +107,7 @@ class Repacking:
             with suppress(_NoGain, StorageFull, AddressSpaceFull):
                 environment.transact(8 * _REPACK_BYTES, write, is_deleting=True)
         self.row_bytes += sum(len(key) + len(stored) + _NODE_BYTES for key, stored in rows)
-        self._start = rows[-1][0] + b"\0" if has_more else b""
+        self._next_key = rows[-1][0] + b"\0" if has_more else b""
         self.is_done = not has_more
 
 
@@ -131,8 +132,8 @@ class StateCompaction:
         self._is_bare = BARE_KEY in dict(first_rows)
         """Whether this is a witness's state. It keeps the data of a former full member, which nothing updates."""
         self._tree = RECORDS if self._is_bare else DATA
-        self._start = b""
-        """The cursor: every row before this key of this tree is in the copy."""
+        self._next_key = b""
+        """The key in ``_tree`` at which the next step begins. Every row before it has been copied."""
         self.copied_bytes = 0
         space = source.space
         least_bytes, self._most_bytes = space.copy_bytes()
@@ -174,7 +175,7 @@ class StateCompaction:
         """Copy the next rows. ``applied_through`` is the slot of the last flush. Raises ``Damaged`` for a bad row."""
         copy = self._copy
         tree = self._tree
-        rows, has_more = self._source.stored_rows(tree, self._start, STEP_ROWS, STEP_BYTES)
+        rows, has_more = self._source.stored_rows(tree, self._next_key, STEP_ROWS, STEP_BYTES)
         cursor = (tree, rows[-1][0] + b"\0") if has_more else (tree + 1, b"")
         size = sum(len(key) + len(stored) for key, stored in rows)
         if self._is_bare:
@@ -187,12 +188,12 @@ class StateCompaction:
 
         copy.transact(2 * size + 16 * len(rows), write)
         self.copied_bytes += size
-        self._tree, self._start = cursor
+        self._tree, self._next_key = cursor
 
     def mirror(self, changes: tuple[Changes, Changes], applied_through: Slot) -> None:
         """Apply the changes of a completed flush to the new file too, for the rows that were already copied into it."""
         data, records = (
-            {key: value for key, value in pairs.items() if (tree, key) < (self._tree, self._start)}
+            {key: value for key, value in pairs.items() if (tree, key) < (self._tree, self._next_key)}
             for tree, pairs in enumerate(changes)
         )
         write_changes(self._copy, (data, records), applied_through, self._source.position.installed_through)

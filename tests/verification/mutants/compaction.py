@@ -6,7 +6,7 @@ from .mutation import Change, Mutant
 
 POWER_CUT_TESTS = ("tests/system/power_cut/test_compaction.py",)
 STORE_TESTS = ("tests/unit/storage/test_compaction.py",)
-_COPIED_ROWS = "if (tree, key) < (self._tree, self._start)}"
+_COPIED_ROWS = "if (tree, key) < (self._tree, self._next_key)}"
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...]) -> Mutant:
@@ -39,7 +39,7 @@ MUTANTS = (
         "a flush during state compaction misses the trees that are already copied",
         "storage/state/compaction.py",
         _COPIED_ROWS,
-        "if self.is_copied or (tree == self._tree and key < self._start)}",
+        "if self.is_copied or (tree == self._tree and key < self._next_key)}",
         STORE_TESTS,
     ),
     _mutant(

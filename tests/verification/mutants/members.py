@@ -260,7 +260,7 @@ MUTANTS = (
         (
             Change(
                 "node/driver/client_dispatcher.py",
-                "self._status_asked.append((link, message))",
+                "self._status_requests.append((link, message))",
                 "clients.attempt(link, self._send_report, link, message, {})",
             ),
         ),

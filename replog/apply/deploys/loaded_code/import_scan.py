@@ -149,7 +149,11 @@ def _called_imports(tree: ast.Module, functions: set[str], known: dict[str, str]
 
 
 def _target(function: str, call: ast.Call, known: dict[str, str]) -> str:
-    """Return what a call of ``import_module`` or ``__import__`` imports, or "" if not even the package is known."""
+    """Return what a call of ``import_module`` or ``__import__`` imports, or "" if not even the package is known.
+
+    ``import_module("app.rules")`` gives ``app.rules``. ``import_module(f"app.{name}")`` gives ``app.*``, which stands
+    for every module of that package. ``known`` has the values of ``__name__`` and ``__package__``.
+    """
     order = ("name", "package") if function == "import_module" else ("name", "globals", "locals", "fromlist", "level")
     arguments = dict(zip(order, call.args, strict=False)) | {one.arg or "": one.value for one in call.keywords}
     name, is_whole = _prefix(arguments.get("name"), known)

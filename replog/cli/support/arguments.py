@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from replog.errors import ConfigError
+from replog.paxos.ballot import NodeId, parse_node
 
 
 @contextmanager
@@ -15,6 +16,12 @@ def as_usage_error(template: str = "{}") -> Iterator[None]:
         yield
     except ValueError as error:
         raise ConfigError(template.format(error)) from None
+
+
+def node_option(text: str) -> NodeId:
+    """Parse a node's name, such as ``n1``."""
+    with as_usage_error():
+        return parse_node(text)
 
 
 def parse_pairs(texts: Iterable[str], form: str = "NAME=VALUE", advice: str = "") -> dict[str, str]:

@@ -13,6 +13,7 @@ from replog.cli_kit.printing import print_line, print_note
 from replog.client import connect
 from replog.client.admin.erasure import ErasureResult
 from replog.client.data.data_reader import DataReader, time_text
+from replog.client.data.json_log import part_names
 from replog.errors import ReplogError
 from replog.wire.status import format_moment
 
@@ -42,13 +43,12 @@ class JobCounter:
         try:
             async with connect(self._endpoints, name="replog compact") as client:
                 reader = DataReader(client, timeout_s=self._timeout_s)
-                tables = [table.name for table in await reader.tables(count_max=0) if table.internal]
-                for queue in [name.removesuffix(_JOBS_TABLE) for name in tables if name.endswith(_JOBS_TABLE)]:
+                tables = await reader.tables(count_max=0)
+                for queue in part_names(tables, _JOBS_TABLE):
                     page = await reader.scan(f"{queue}.counts")
                     counts[queue] = max(counts.get(queue, 0), sum(row.row for row in page.rows))
-                for name in tables:
-                    if name.endswith(_CHECKPOINTS_TABLE):
-                        await self._count_log(reader, name.removesuffix(_CHECKPOINTS_TABLE))
+                for log in part_names(tables, _CHECKPOINTS_TABLE):
+                    await self._count_log(reader, log)
         except ReplogError:
             self.by_queue = None
 

@@ -49,8 +49,13 @@ class LogInfo:
     checkpoint_bytes: int | None
 
 
+def part_names(tables: Iterable[TableInfo], suffix: str) -> list[str]:
+    """Return the names of the recipes that have an internal table whose name ends with ``suffix``."""
+    return [one.name.removesuffix(suffix) for one in tables if one.internal and one.name.endswith(suffix)]
+
+
 def log_names(tables: Iterable[TableInfo]) -> list[str]:
-    return [one.name.removesuffix(LOG_MARK) for one in tables if one.internal and one.name.endswith(LOG_MARK)]
+    return part_names(tables, LOG_MARK)
 
 
 async def log_info(reader: DataReader, name: str) -> LogInfo:

@@ -145,15 +145,11 @@ def render_cluster(report: ClusterReport, *, width: int) -> Group:
     from rich.text import Text
 
     lines: list[Text | Table] = [verdict_line(report), member_table(report, width=width)]
-    if line := round_trips_line(report):
-        lines.append(Text(shown(line)))
-    if line := membership_line(report.membership):
-        lines.append(Text(line))
-    if line := versions_line(report):
-        lines.append(Text(shown(line)))
-    if (status := upgrade_status_of(report)) is not None and (line := describe_code(status)):
-        lines.append(Text(shown(f"code: {line}")))
-    lines += [Text(line) for line in saved_lines(report.saved)]
+    notes = [round_trips_line(report), membership_line(report.membership), versions_line(report)]
+    if (status := upgrade_status_of(report)) is not None and (code := describe_code(status)):
+        notes.append(f"code: {code}")
+    notes += saved_lines(report.saved)
+    lines += [Text(shown(note)) for note in notes if note]
     for step in advised_steps(report):
         lines.append(Text.assemble(("next: ", "bold"), step))
     return Group(*lines)

@@ -63,6 +63,13 @@ def attributes_of(rejection: Rejected) -> dict[str, Any]:
     return found
 
 
+def shown_attributes(rejection: Rejected) -> dict[str, Any]:
+    """Return the attributes without the name, which a rejection of an unknown class carries as an attribute."""
+    attributes = attributes_of(rejection)
+    attributes.pop("rejection_name", None)
+    return attributes
+
+
 def _is_named(cls: object) -> bool:
     return isinstance(cls, type) and (issubclass(cls, enum.Enum) or is_record(cls))
 

@@ -179,6 +179,11 @@ def differences(before: Facts, after: Facts, oldest: int = 1) -> Iterator[tuple[
             yield path, "is new" if path.startswith("the ") else "is new and has no constant default"
 
 
+def facts_under(facts: Facts, *roots: str) -> Facts:
+    """Return the facts whose paths start with one of ``roots``."""
+    return {path: fact for path, fact in facts.items() if path.startswith(roots)}
+
+
 def outermost(found: list[tuple[str, str]]) -> list[tuple[str, str]]:
     """Leave out the differences that lie within an earlier one, such as the fields of a removed record."""
     kept: list[tuple[str, str]] = []
@@ -220,7 +225,7 @@ class Type:
 def type_at(facts: Facts, root: str) -> Type:
     """Return the type that has the path ``root``."""
     chains: dict[str, list[Type]] = {}
-    paths = [path for path in facts if path.startswith(root)]
+    paths = facts_under(facts, root)
     for path in sorted(paths, key=lambda path: sum(map(path.count, _STEP_STARTS))):  # outer types first, else in order
         fact = facts[path]
         kind, has_default, default = fact.text.partition(_WITH_DEFAULT)

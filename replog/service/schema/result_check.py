@@ -13,7 +13,7 @@ from replog.service.tables.stored_form import StoredTable
 from replog.service.tables.table import Table
 
 from .checked_state import CheckedState
-from .facts import Facts, differences
+from .facts import Facts, differences, facts_under
 
 
 def misread_results(
@@ -32,7 +32,7 @@ def misread_results(
     for part in layout.parts:
         table = getattr(part, part._replog_result_table, None)
         path = part._replog_path
-        old, new = (_result_facts(methods.get(f"{path}complete", {})) for methods in (before, after))
+        old, new = (facts_under(methods.get(f"{path}complete", {}), "arguments.result") for methods in (before, after))
         if not (isinstance(table, Table) and old and new):
             continue
         shapes = layout.methods[f"{path}complete"].parameters["result"].walk()
@@ -47,7 +47,3 @@ def misread_results(
                 )
                 break
     return found
-
-
-def _result_facts(facts: Facts) -> Facts:
-    return {path: fact for path, fact in facts.items() if path.startswith("arguments.result")}

@@ -15,7 +15,7 @@ from typing import Any
 from replog.errors import Rejected
 from replog.service.calls.methods import Method, decode_request, with_version
 from replog.service.calls.optional_fields import list_named_fields
-from replog.service.calls.rejections import attributes_of
+from replog.service.calls.rejections import shown_attributes
 from replog.service.class_members import Layout
 from replog.service.tools.json import json_form
 from replog.service.tools.json.cli_values import closest, render, request_from_texts
@@ -106,7 +106,7 @@ def _rendered(method: Method, reply: bytes, is_exact: bool) -> bytes:
     except Rejected as rejection:
         to_json = json_form.untyped_to_json if is_exact else render
         shown = {"rejected": rejection.rejection_name, "args": to_json(rejection.args)}
-        attributes = {name: value for name, value in attributes_of(rejection).items() if name != "rejection_name"}
+        attributes = shown_attributes(rejection)
         return json.dumps(shown | ({"attributes": to_json(attributes)} if attributes else {})).encode()
     return json.dumps({"result": json_form.to_json(method.result, result) if is_exact else render(result)}).encode()
 

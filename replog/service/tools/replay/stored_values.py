@@ -14,7 +14,7 @@ from typing import Any
 
 from replog.errors import ConfigError, Rejected
 from replog.service.calls.methods import Method, Request, decode_request, is_rejection
-from replog.service.calls.rejections import attributes_of
+from replog.service.calls.rejections import shown_attributes
 from replog.service.class_members import Layout
 from replog.service.tools.json import json_form
 from replog.service.tools.json.cli_values import closest
@@ -179,7 +179,7 @@ class StoredValues:
             try:
                 method.decode_reply(reply)
             except Rejected as rejection:
-                attributes = {name: one for name, one in attributes_of(rejection).items() if name != "rejection_name"}
+                attributes = shown_attributes(rejection)
                 shown = {"name": rejection.rejection_name, "args": rejection.args}
                 return json_form.untyped_to_json(shown | ({"attributes": attributes} if attributes else {}))
 

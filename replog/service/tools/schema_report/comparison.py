@@ -91,6 +91,11 @@ class Comparison:
     def edit_class(self, owner: type, action: Action, code: str) -> None:
         self._edits.append((owner, action, code))
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether no change that was reported so far lacks a declaration."""
+        return all(change.verdict != "missing" for change in self.changes)
+
     def unreported(self, members: dict[str, Facts]) -> dict[str, Facts]:
         """Return the tables or methods outside the parts that are reported as a whole."""
         return {name: facts for name, facts in members.items() if not name.startswith(self.reported_parts)}

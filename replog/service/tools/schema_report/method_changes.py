@@ -53,7 +53,7 @@ def report_http_callers(comparison: Comparison) -> None:
         or not serves(new[name], old[name])
         or has_migrated_values(comparison.layout.methods[name], active, comparison.layout.version)
     ]
-    if changed and all(one.verdict != "missing" for one in comparison.changes):  # only code that can be deployed
+    if changed and comparison.is_complete:  # only code that can be deployed
         advice = (
             f"After the activation, a request without a version gets 400. If you use the gateway, make its "
             f"callers send the header `Replog-Version: {active}` first."

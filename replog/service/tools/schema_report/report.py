@@ -97,7 +97,7 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
         module = previous.rpartition(".")[0].replace(".", "/")
         own = layout.cls.__module__.replace(".", "/")
         yield f"Save the deployed {own}.py as {module}.py. If it imports classes that you changed, copy those too."
-    if edits or any(change.verdict == "missing" for change in comparison.changes):
+    if edits or not comparison.is_complete:
         yield _editing_step(edits)
     if not comparison.changes and version == active:
         return

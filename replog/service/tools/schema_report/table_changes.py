@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from replog.service.schema.description import INDEX, ROW_VERSION, UNTIL, Schema
-from replog.service.schema.facts import REMOVED, Facts, Type, differences, type_at
+from replog.service.schema.facts import REMOVED, Facts, Type, differences, facts_under, type_at
 from replog.service.schema.table_check import TableProblem
 
 from .code_writer import is_class, is_same, walk
@@ -164,12 +164,8 @@ def _is_among(cls: Type, others: list[Type]) -> bool:
     return any(one.annotation == cls.annotation and is_same(one, cls) for one in others)
 
 
-def _only(facts: Facts, *roots: str) -> Facts:
-    return {path: fact for path, fact in facts.items() if path.startswith(roots)}
-
-
 def _has_same_types(old: Facts, new: Facts) -> bool:
-    return not any(differences(_only(old, "key", "row"), _only(new, "key", "row")))
+    return not any(differences(facts_under(old, "key", "row"), facts_under(new, "key", "row")))
 
 
 def _is_changed_index(problem: TableProblem) -> bool:
@@ -182,7 +178,7 @@ def _rewritten_indexes(comparison: Comparison, skipped_tables: Iterable[str] = (
         TableProblem(name, path, f"has another function: it used ({fact.code}) and now uses ({now[path].code})")
         for name, before in comparison.old.tables.items()
         if name not in skipped_tables and (now := comparison.now.tables.get(name)) and not _migrates(comparison, name)
-        for path, fact in _only(before, INDEX).items()
+        for path, fact in facts_under(before, INDEX).items()
         if path in now and now[path].code != fact.code
     ]
 
@@ -212,12 +208,14 @@ def _report_accepted(comparison: Comparison, name: str) -> None:
     if new is None:
         comparison.report("safe", subject, "was removed, and has no rows")
         return
-    if difference := summary(_only(old, "key", "row"), _only(new, "key", "row")):
+    if difference := summary(facts_under(old, "key", "row"), facts_under(new, "key", "row")):
         advice = f"Version {version} migrates the rows." if _migrates(comparison, name) else ""
         comparison.report("safe", subject, difference, advice)
     elif _migrates(comparison, name):
         comparison.report("safe", subject, f"is migrated by version {version}")
-    for path, problem in differences(_only(old, INDEX) | _only(old, "row"), _only(new, INDEX), oldest):
+    for path, problem in differences(
+        facts_under(old, INDEX) | facts_under(old, "row"), facts_under(new, INDEX), oldest
+    ):
         if path.startswith(INDEX):
             comparison.report("safe", path.removeprefix("the "), problem, f"It takes effect in version {version}.")
     for one in _rewritten_indexes(comparison) if comparison.state is not None else ():
@@ -244,10 +242,10 @@ def _report_problems(comparison: Comparison, name: str, problems: list[TableProb
             f"A key cannot be migrated. Give this table its key type {old['key'].code or old['key'].text} back. Then "
             "add a table with the new key, and a command that moves the rows in batches."
         )
-        comparison.report("missing", subject, summary(_only(old, "key"), _only(now, "key")), advice)
+        comparison.report("missing", subject, summary(facts_under(old, "key"), facts_under(now, "key")), advice)
     if any(one.path.startswith("row") for one in problems):
         advice = f"The stored rows need a migration in version {target}."
-        comparison.report("missing", subject, summary(_only(old, "row"), _only(now, "row")), advice)
+        comparison.report("missing", subject, summary(facts_under(old, "row"), facts_under(now, "row")), advice)
         _propose_migration(comparison, name)
     for one in problems:
         if one.path.startswith(INDEX):
@@ -278,8 +276,8 @@ def extended_parts(comparison: Comparison) -> list[str]:
         part = _value_part_of(comparison, name)
         if not part:
             continue
-        before = _only(old[name], "row.value")
-        after = _only(new[name], "row.value")
+        before = facts_under(old[name], "row.value")
+        after = facts_under(new[name], "row.value")
         if len(after) > len(before):
             extended.add(part)
     return sorted(extended)

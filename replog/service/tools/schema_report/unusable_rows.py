@@ -20,7 +20,7 @@ def report_unusable_rows(comparison: Comparison) -> None:
     version = comparison.layout.version
     if comparison.state is None or version == comparison.active:
         return
-    if any(one.verdict == "missing" for one in comparison.changes):
+    if not comparison.is_complete:
         return  # the code needs all its declarations before it can be tried
     state: Any = copy.copy(comparison.state)
     state.versions = replace(state.versions, cluster=NEWEST_CLUSTER_VERSION)  # the steps finalize before they activate

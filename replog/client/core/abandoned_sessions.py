@@ -37,7 +37,7 @@ class AbandonedSessions:
         self._close_requests: dict[int, Submit] = {}
         """The request that closes each abandoned session, by session id, oldest first."""
         self._first_commands: dict[int, CommandPosition] = {}
-        """The position that ``add`` was given for each session. It has the same keys as ``_close_requests``."""
+        """Each session's first command that may still run. It has the same keys as ``_close_requests``."""
         self._is_sent = False
         """Whether all close requests were sent to the connected node and none was refused."""
         self._foreign: set[int] = set()

@@ -74,9 +74,9 @@ class ClientLink:
         self._user = user
         self._sent_through_s = self._received_through_s = 0.0
         """The arrival times of the last frame sent to the node and of the last frame sent to the client."""
-        reach = host.driver.peer_handler.address_book
-        self.members = reach.advertised
-        self.version = reach.version
+        address_book = host.driver.peer_handler.address_book
+        self.members = address_book.advertised
+        self.version = address_book.version
         """The member list and membership version that the node reports in its handshake."""
         self.is_leading = host.driver.replica.is_leading
         """Whether the node reports in its handshake that it is the leader."""

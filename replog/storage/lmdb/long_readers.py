@@ -59,7 +59,8 @@ class ReaderWatch:
 
     def __init__(self) -> None:
         self._oldest: tuple[int, int] | None = None
-        self._first_bytes = 0
+        self._used_bytes_at_start = 0
+        """How much of the file was in use when the present oldest reader was first seen."""
         self.reader: LongReader | None = None
         """The reader that makes the file grow, or None. While there is one, no free page is reusable."""
 
@@ -70,8 +71,8 @@ class ReaderWatch:
         oldest = oldest_reader(env)
         if oldest != self._oldest:
             self._oldest = oldest
-            self._first_bytes = used_bytes
-        grown_bytes = used_bytes - self._first_bytes
+            self._used_bytes_at_start = used_bytes
+        grown_bytes = used_bytes - self._used_bytes_at_start
         if oldest is None or not grown_bytes:
             self.reader = None
             return

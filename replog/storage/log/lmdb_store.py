@@ -72,6 +72,7 @@ class UnchosenSum:
         self.count = 0
         self.sum = 0
         self._runs: deque[tuple[list[Slot], list[int]]] = deque()
+        """The slots and their checksums, in ascending runs. ``count`` and ``sum`` are the totals of these runs."""
 
     def store(self, slots: list[Slot], checksums: list[int]) -> None:
         """Add ``slots``, which must ascend, to the checksum sum of unchosen slots, replacing their older checksums."""

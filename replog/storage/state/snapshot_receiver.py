@@ -63,9 +63,11 @@ class ReceivedSnapshot:
         self._environment = environment
         self._receiving = receiving
         self._pending: list[Rows] = []
+        """The received frames whose rows are not committed yet."""
         self._pending_bytes = 0
         self._buffer = bytearray()
         self._damage = ""
+        """Why the snapshot is unusable; empty if no damage was found."""
         self._is_finished = False
         self._is_open = True
         self.durable_bytes = receiving.received_bytes

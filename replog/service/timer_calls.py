@@ -21,7 +21,7 @@ from .calls.method_lookup import method_of
 from .calls.methods import Method, decode_request, with_version
 from .class_members import unlisted_command
 from .context import Frame
-from .values.value_codecs import Shape
+from .values.value_codecs import Float, Shape
 from .versions.converted_methods import ConvertedMethod
 from .versions.round_trip_check import check_timer_arguments
 from .versions.widened_timers import names_with_ints
@@ -35,24 +35,24 @@ def set_timer(frame: Frame, at_ms: int, target: object, args: tuple[Any, ...], k
     A call fails if some member may lack that command. A timer does not fail for this, because no caller can retry it.
     The command may belong to a version that is not active yet.
     """
-    name, payload = prepare_timer(frame, target, args, kwargs)
+    method = method_of(target)
+    name, payload = prepare_timer(frame, method, args, kwargs)
     versions = frame.state.versions
     allowed = versions.allowed_commands
-    if allowed is not None and (command := method_of(target).name) not in allowed and not frame.is_timer:
+    if allowed is not None and method.name not in allowed and not frame.is_timer:
         later = (names for first, names in versions.commands or () if first > versions.machine)
-        if not any(command in names for names in later):
-            raise unlisted_command(command)
+        if not any(method.name in names for names in later):
+            raise unlisted_command(method.name)
     if frame.request and versions.cluster >= CHECKED_DOWN_WRITES:
-        check_timer_arguments(frame, method_of(target), args, kwargs)
+        check_timer_arguments(frame, method, args, kwargs)
     frame.state.schedule(name, max(0, at_ms), payload)
 
 
-def prepare_timer(frame: Frame, target: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, bytes]:
-    """Return the name and payload of a timer that calls ``target``, which the caller then sets or cancels.
+def prepare_timer(frame: Frame, method: Method, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, bytes]:
+    """Return the name and payload of a timer that calls ``method``, which the caller then sets or cancels.
 
     If earlier code has set the same call under another name, this cancels that timer.
     """
-    method = method_of(target)
     version = frame.version
     if not method.is_command or method.name not in frame.layout.methods:
         raise TypeError(f"a timer must run a @replog.command of this service, and {method.name} is not one")
@@ -65,7 +65,7 @@ def prepare_timer(frame: Frame, target: object, args: tuple[Any, ...], kwargs: d
     for form in older:
         if isinstance(form, ConvertedMethod):
             _cancel_earlier(frame, form.converting, args, kwargs, method, name)
-    if frame.state.versions.cluster >= WIDENED_TIMERS:
+    if Float in method.shape_classes and frame.state.versions.cluster >= WIDENED_TIMERS:
         for earlier_name in map(_shortened, names_with_ints(method, name)):
             if frame.staged.has_timer(earlier_name):
                 frame.state.cancel(earlier_name)

@@ -7,4 +7,5 @@
 - ``index_functions`` inspects the function of an index.
 - ``atomic`` undoes a part of a command.
 - ``row_loans`` detects a row that a command changed in place and did not store.
+- ``row_contents`` lets that check skip the encoding of a row that is unchanged since its assignment.
 """

@@ -2,6 +2,7 @@
 
 A table holds encoded rows, so such a change would be lost silently. A command's ``Frame`` therefore keeps a *loan* for
 each mutable row that the command has read or assigned: the table, the row object and the bytes that it stood for.
+The loan of an assigned row also lists the objects in it (``row_contents``).
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from replog.service.context import Frame
 from replog.service.values.record_kinds import mutable_ids
 
 from .down_check import checks_writes, reads_back
+from .row_contents import has_contents
 
 
 def check_loans(frame: Frame) -> None:
@@ -19,8 +21,8 @@ def check_loans(frame: Frame) -> None:
     changed = {}
     stored = set()
     for stored_key, loans in frame.loans.items():
-        for table, row, data in loans:
-            if _is_changed(frame, table, row, data):
+        for table, row, data, contents in loans:
+            if _is_changed(frame, table, row, data, contents):
                 changed[id(row)] = table, stored_key
             else:
                 stored.add(id(row))
@@ -42,14 +44,16 @@ def check_overwrite(frame: Frame, stored_key: bytes, new_row: object) -> None:
     newest_copy = loans[-1][1]
     if parts.isdisjoint(mutable_ids(newest_copy)):
         return
-    for table, row, data in loans[:-1]:
-        if parts.isdisjoint(mutable_ids(row)) and _is_changed(frame, table, row, data):
+    for table, row, data, contents in loans[:-1]:
+        if parts.isdisjoint(mutable_ids(row)) and _is_changed(frame, table, row, data, contents):
             raise _lost_change(table, stored_key)
 
 
-def _is_changed(frame: Frame, table: Any, row: object, data: bytes) -> bool:
+def _is_changed(frame: Frame, table: Any, row: object, data: bytes, contents: list[object] | None) -> bool:
     if table._migrations and checks_writes(frame, table):  # ``down`` would hide a change of a new field
         return not reads_back(table._codec.row, row, lambda: table._decode_row(data))
+    if contents and has_contents(row, contents, table._codec.list_contents):
+        return False
     encoded = table._encode_row(row, frame.version)
     # A row that awaits its migration is stored in an older encoding.
     return bool(encoded != data and encoded != table._encode_row(table._decode_row(data), frame.version))

@@ -21,6 +21,11 @@ def is_plain_name(name: str) -> bool:
     return name.isascii() and name.isidentifier() and not keyword.iskeyword(name) and name != "__debug__"
 
 
+def attribute_source(owner: str, name: str) -> str:
+    """Return an expression that reads the attribute ``name`` of the expression ``owner``."""
+    return f"{owner}.{name}" if is_plain_name(name) else f"getattr({owner}, {name!a})"
+
+
 def indented(lines: Iterable[str]) -> list[str]:
     return [f"    {line}" for line in lines]
 

@@ -10,7 +10,6 @@ have been an ``int``, and the candidates are the names with whole numbers as int
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import lru_cache
 from itertools import combinations
 from typing import Any, Final
 
@@ -31,8 +30,6 @@ All items of a collection have one place, and so have all levels of a recursive 
 
 def names_with_ints(method: Method, name: bytes) -> Iterator[bytes]:
     """Yield the other names that the timer ``name`` of ``method`` may have been set under."""
-    if not _has_floats(method):
-        return
     arguments = unpack(name)[1]
 
     def spelled(was_int: Callable[[_Place], bool]) -> dict[str, Any]:
@@ -45,11 +42,6 @@ def names_with_ints(method: Method, name: bytes) -> Iterator[bytes]:
     for size in sizes:
         for chosen in combinations(places, size):
             yield pack((method.name, spelled(chosen.__contains__)))
-
-
-@lru_cache(maxsize=1024)
-def _has_floats(method: Method) -> bool:
-    return any(isinstance(part, Float) for shape in method.parameters.values() for part in shape.walk())
 
 
 def _spelled(shape: Shape, plain: Any, place: _Place, was_int: Callable[[_Place], bool]) -> Any:

@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import replog
 from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.service.calls.method_lookup import method_of
 from replog.service.context import current_frame, has_cluster_version
 from replog.service.timer_calls import prepare_timer
 
@@ -37,7 +38,7 @@ class Second(replog.Service, version=2):
 
     def _has_timer(self, number):
         frame = current_frame("a command")
-        return frame.staged.has_timer(prepare_timer(frame, self._save, (number,), {})[0])
+        return frame.staged.has_timer(prepare_timer(frame, method_of(self._save), (number,), {})[0])
 
     @replog.invariant
     def no_timer_is_lost(self):

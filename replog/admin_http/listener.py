@@ -17,6 +17,7 @@ from typing import Any, Final
 import h11
 import trio
 
+from replog.errors import leaves
 from replog.net.listeners import open_listeners
 
 from .routes import Reply, Routes
@@ -224,9 +225,8 @@ class _Link:
 
 
 def _reason(error: BaseException) -> str:
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return str(error) or type(error).__name__
+    first = next(leaves(error))
+    return str(first) or type(first).__name__
 
 
 def _address_of(name: tuple[Any, ...]) -> str:

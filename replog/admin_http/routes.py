@@ -123,7 +123,7 @@ class Routes:
         """Return the response to ``request``, or an awaitable that computes it."""
         if request.method not in (b"GET", b"HEAD"):
             return Reply.text(405, "this listener is read-only: use GET or HEAD\n", ("Allow", "GET, HEAD"))
-        host = next((value.decode("latin-1") for name, value in request.headers if name == b"host"), "")
+        host = dict(request.headers).get(b"host", b"").decode("latin-1")  # h11 refuses a second Host header
         if self._is_local and not is_name_of_this_machine(host):
             return Reply.text(403, "this listener is on loopback: use the host name localhost or 127.0.0.1\n")
         try:

@@ -81,8 +81,7 @@ def timeout_checked(timeout: float) -> float:
     """Return ``timeout`` in seconds, rejecting negative values and NaN. Infinity means no timeout."""
     if type(timeout) is float and timeout >= 0.0:  # Fast path: this runs for every command.
         return timeout
-    if not isinstance(timeout, int | float) or isinstance(timeout, bool):
-        raise TypeError(f"timeout must be a number of seconds, not {type(timeout).__name__}")
+    require_seconds(timeout, "timeout")
     if not timeout >= 0.0:
         raise ValueError(f"timeout must be 0 or more seconds, not {timeout}")
     return timeout if timeout < TIMEOUT_S_MAX else math.inf
@@ -97,8 +96,7 @@ def consistency_checked(consistency: str) -> str:
 
 def count_checked(value: int, argument: str, what: str) -> int:
     """Validate a slot or version number. ``what`` is the plural noun for the error message."""
-    if not isinstance(value, int) or isinstance(value, bool):
-        raise TypeError(f"{argument} must be an integer, not {type(value).__name__}")
+    require_integer(value, argument)
     if not 1 <= value <= COUNT_MAX:
         raise ValueError(f"{argument} = {value} is out of range: {what} are numbered from 1 to {COUNT_MAX}")
     return int.__int__(value)
@@ -113,6 +111,18 @@ def require_str(value: object, requirement: str) -> None:
     """Raise a ``TypeError`` that states ``requirement``, unless ``value`` is a ``str``."""
     if not isinstance(value, str):
         raise TypeError(f"{requirement}, not {type(value).__name__}")
+
+
+def require_integer(value: object, argument: str) -> None:
+    """Raise ``TypeError`` unless ``value`` is an ``int`` other than a ``bool``."""
+    if not isinstance(value, int) or isinstance(value, bool):
+        raise TypeError(f"{argument} must be an integer, not {type(value).__name__}")
+
+
+def require_seconds(value: object, argument: str) -> None:
+    """Raise ``TypeError`` unless ``value`` is a number other than a ``bool``."""
+    if not isinstance(value, int | float) or isinstance(value, bool):
+        raise TypeError(f"{argument} must be a number of seconds, not {type(value).__name__}")
 
 
 def node_number(target: str) -> NodeId:

@@ -2,27 +2,28 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Callable
 
 import attrs
 
+from replog.client.arguments import require_integer, require_seconds
+
 
 def _seconds(_: object, attribute: attrs.Attribute[float], value: float) -> None:
-    if not isinstance(value, int | float) or isinstance(value, bool):
-        raise TypeError(f"{attribute.name} must be a number of seconds, not {type(value).__name__}")
+    require_seconds(value, attribute.name)
     if not 0 < value <= sys.float_info.max:
         raise ValueError(f"{attribute.name} must be a finite number of seconds above 0, not {value!s:.100}")
 
 
-def _count(first: int, last: int | None = None) -> Callable[[object, attrs.Attribute[int], int], None]:
+def _count(first: int, last: float = math.inf) -> Callable[[object, attrs.Attribute[int], int], None]:
     """Return a validator for an integer of at least ``first`` and, if given, at most ``last``."""
 
     def check(_: object, attribute: attrs.Attribute[int], value: int) -> None:
-        if not isinstance(value, int) or isinstance(value, bool):
-            raise TypeError(f"{attribute.name} must be an integer, not {type(value).__name__}")
-        if value < first or (last is not None and value > last):
-            allowed = f"at least {first:,}" if last is None else f"from {first:,} to {last:,}"
+        require_integer(value, attribute.name)
+        if not first <= value <= last:
+            allowed = f"at least {first:,}" if last == math.inf else f"from {first:,} to {last:,}"
             raise ValueError(f"{attribute.name} must be {allowed}, not {value}")
 
     return check

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from operator import attrgetter
 from typing import Any, Final
 
 import attrs
@@ -46,8 +47,4 @@ def environment_variables() -> dict[str, str]:
 
 def setting_values(config: ReplicaConfig) -> dict[str, Any]:
     """Return the value of every setting in ``config`` by key, in documentation order."""
-    values: dict[str, Any] = {}
-    for key, _ in settings():
-        table, dot, name = key.partition(".")
-        values[key] = getattr(getattr(config, table), name) if dot else getattr(config, table)
-    return values
+    return {key: attrgetter(key)(config) for key, _ in settings()}

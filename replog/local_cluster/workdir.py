@@ -164,9 +164,9 @@ def check_folder(folder: Path, replicas: int) -> None:
         raise ConfigError(f"{folder} belongs to another user or is world-writable; choose a directory of your own.")
     nodes = [node_name(NodeId(number)) for number in range(1, replicas + 1)]
     names = [LOCK_FILE, CLUSTER_ID_FILE, *nodes, *(f"{node}{end}" for node in nodes for end in (".toml", ".log"))]
-    links = [name for name in names if (folder / name).is_symlink()]
-    if links:
-        raise ConfigError(f"{folder / links[0]} is a symbolic link; remove it, or choose another directory.")
+    for name in names:
+        if (folder / name).is_symlink():
+            raise ConfigError(f"{folder / name} is a symbolic link; remove it, or choose another directory.")
 
 
 def set_aside(folder: Path) -> Path:

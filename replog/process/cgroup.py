@@ -44,8 +44,8 @@ def available_memory_bytes(proc: Path = Path("/proc/self")) -> int:
 
 def _limit_files(proc: Path) -> Iterator[Path]:
     """Yield the limit file of the process's cgroup and of every ancestor that is visible."""
-    for line in _lines(proc / "cgroup"):
-        _, controllers, group = line.split(":", 2)
+    for line in (proc / "cgroup").read_bytes().splitlines():
+        _, controllers, group = os.fsdecode(line).split(":", 2)
         if not controllers:
             file_system = "cgroup2"
             file_name = "memory.max"
@@ -66,7 +66,3 @@ def _mounts(proc: Path, file_system: str) -> Iterator[tuple[str, str]]:
     for mount in mounts(proc):
         if mount.kind == file_system and (mount.kind == "cgroup2" or "memory" in mount.options):
             yield mount.root, mount.point
-
-
-def _lines(path: Path) -> list[str]:
-    return [os.fsdecode(line) for line in path.read_bytes().splitlines()]

@@ -32,10 +32,10 @@ def file_system_of(path: Path, proc: Path = Path("/proc/self")) -> str:
     try:
         real_path = Path(os.path.realpath(path))
         above = [mount for mount in mounts(proc) if real_path.is_relative_to(mount.point)]
-    except (OSError, ValueError):
+        # Of several mounts at one point, the last hides the others.
+        return max(reversed(above), key=lambda mount: len(mount.point)).kind
+    except (OSError, ValueError):  # ``max`` raises the latter if no mount is above the path
         return ""
-    # Of several mounts at one point, the last hides the others.
-    return max(reversed(above), key=lambda mount: len(mount.point)).kind if above else ""
 
 
 def _unescape(field: str) -> str:

@@ -132,7 +132,7 @@ async def _compact_node(address: str, status: NodeStatus, timeout_s: float, eras
 
 
 def _show_progress(progress: Callable[[int, int], None], status: NodeStatus) -> None:
-    if status.compaction is not None and "state" in status.compaction.running:
+    if "state" in status.compaction.running:
         progress(status.compaction.copied_bytes, status.state_bytes - status.state_free_bytes)
 
 

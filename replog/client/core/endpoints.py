@@ -74,7 +74,7 @@ class Endpoints:
             return
         known = self.addresses if version == self._membership_version else self.given
         self._membership_version = version
-        new = [address for address in addresses if address not in known and _is_address(address)]
+        new = [address for address in addresses if _is_address(address)]
         self.addresses = list(dict.fromkeys([*known, *new]))
         self._problems = {address: problem for address, problem in self._problems.items() if address in self.addresses}
 

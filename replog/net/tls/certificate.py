@@ -115,7 +115,7 @@ def read_certificate(der: bytes) -> X509Certificate:
     """Parse a DER certificate. Raise ``ValueError`` if it is malformed or does not contain exactly one identity."""
     try:
         fields = _fields(der)
-        valid_from, valid_until = (_time(*element) for element in _elements(fields[_VALIDITY][1]))
+        valid_from, valid_until = _validity(fields[_VALIDITY][1])
         extensions = dict(_extensions(dict(fields).get(_EXTENSIONS_TAG, b"")))
         names = {name.decode("latin-1") for tag, name in _sequence(extensions, _ALTERNATIVE_NAMES) if tag == _URI_TAG}
         usages = [usage for _, usage in _sequence(extensions, _KEY_USAGES)]
@@ -144,7 +144,7 @@ def read_link(der: bytes) -> ChainLink:
     try:
         fields = _fields(der)
         missing = fields[0][0] != _VERSION_TAG
-        valid_from, valid_until = (_time(*element) for element in _elements(fields[_VALIDITY - missing][1]))
+        valid_from, valid_until = _validity(fields[_VALIDITY - missing][1])
         extensions = dict(_extensions(dict(fields).get(_EXTENSIONS_TAG, b"")))
         subject, issuer = (list(_attributes(fields[index - missing][1])) for index in (_SUBJECT, _ISSUER))
         return ChainLink(
@@ -162,10 +162,9 @@ def read_link(der: bytes) -> ChainLink:
 
 def _attributes(name: bytes) -> Iterator[tuple[bytes, str]]:
     """Yield the object identifier and the text of each attribute of a distinguished name."""
-    for _, part in _elements(name):
-        for _, attribute in _elements(part):
-            (_, identifier), (_, value) = _elements(attribute)
-            yield identifier, value.decode(errors="replace")
+    for _, attribute in _nested_elements(name):
+        (_, identifier), (_, value) = _elements(attribute)
+        yield identifier, value.decode(errors="replace")
 
 
 def _folded(attributes: list[tuple[bytes, str]]) -> Name:
@@ -194,17 +193,27 @@ def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
         at += length
 
 
+def _nested_elements(der: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the elements inside each element of ``der``."""
+    for _, content in _elements(der):
+        yield from _elements(content)
+
+
 def _extensions(der: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield the object identifier and value of each extension. The critical flag is left for OpenSSL to check."""
-    for _, content in _elements(der):
-        for _, extension in _elements(content):
-            (_, identifier), *_, (_, value) = _elements(extension)
-            yield identifier, value
+    for _, extension in _nested_elements(der):
+        (_, identifier), *_, (_, value) = _elements(extension)
+        yield identifier, value
 
 
 def _sequence(extensions: dict[bytes, bytes], identifier: bytes) -> Iterator[tuple[int, bytes]]:
-    for _, content in _elements(extensions.get(identifier, b"")):
-        yield from _elements(content)
+    return _nested_elements(extensions.get(identifier, b""))
+
+
+def _validity(der: bytes) -> tuple[datetime, datetime]:
+    """Return the start and the end of a validity period."""
+    start, end = _elements(der)
+    return _time(*start), _time(*end)
 
 
 def _time(tag: int, text: bytes) -> datetime:

@@ -42,6 +42,7 @@ from .layout import (
     formatting,
     make_empty_folder,
     make_folder,
+    remove_files,
 )
 
 _HALF: Final = 8
@@ -134,9 +135,7 @@ def _clear(path: Path) -> None:
         return
     for folder in (LOG_FOLDER, STATE_FOLDER):
         shutil.rmtree(path / folder, ignore_errors=True)
-    for name in (ORIGIN_FILE, IDENTITY_FILE):
-        for file in path.glob(f"{name}*"):  # includes the temporary file of an interrupted write
-            file.unlink()
+    remove_files(path, ORIGIN_FILE, IDENTITY_FILE)
     fsync_directory(path)
     (path / FOUNDING_FILE).unlink()
     fsync_directory(path)

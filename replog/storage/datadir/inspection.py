@@ -190,7 +190,7 @@ def _log_report(log: PinnedLog, slots: range | None) -> LogReport:
         membership = log.membership()
     except Damaged as error:
         problems.append(str(error))
-    problems += [problem for problem in (log.journal.damage, log.journal.refusal) if problem]
+    problems += filter(None, (log.journal.damage, log.journal.refusal))
     last = log.last_slot()
     if slots is None:
         below = (last or 0) + 1

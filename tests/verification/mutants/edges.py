@@ -229,7 +229,7 @@ MUTANTS = (
         'if self.genesis not in ("", reported):\n',
         "if not reported:\n",
     ),
-    _mutant(DOOR, "a bool is accepted as a slot", " or isinstance(value, bool):", ":"),
+    _mutant(DOOR, "a bool is accepted as a slot", "int) or isinstance(value, bool):", "int):"),
     _mutant(
         KINDS,
         "a bool is accepted as a numeric option",

@@ -30,4 +30,9 @@ def change_groups(
 ) -> list[list[tuple[bytes, bytes | None]]]:
     """Split the changes of a watch into groups of keys and values, as ``size_groups`` does."""
     pairs = [(change.key, change.value) for change in changes]
-    return size_groups(pairs, lambda pair: len(pair[0]) + len(pair[1] or b""), bytes_max, count_max)
+    return size_groups(pairs, _pair_bytes, bytes_max, count_max)
+
+
+def _pair_bytes(pair: tuple[bytes, bytes | None]) -> int:
+    key, value = pair
+    return len(key) + len(value or b"")

@@ -49,8 +49,11 @@ class LongReader(NamedTuple):
 
 def oldest_reader(env: lmdb.Environment) -> tuple[int, int] | None:
     """Return the transaction number and the process id of the oldest open read transaction, or None."""
-    rows = (line.split() for line in env.readers().splitlines()[1:])
-    readers = ((int(row[-1]), int(row[0])) for row in rows if row[-1].isdigit())
+    readers = []
+    for line in env.readers().splitlines()[1:]:
+        process, *_, transaction = line.split()
+        if transaction.isdigit():
+            readers.append((int(transaction), int(process)))
     return min(readers, default=None)
 
 

@@ -123,6 +123,11 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
         """Voters and learners, ascending."""
         return tuple(sorted(self.voters + self.learners)) if self.learners else self.voters
 
+    @property
+    def full_replicas(self) -> set[NodeId]:
+        """The voters and learners that store the state."""
+        return set(self.members).difference(self.witnesses)
+
     def removed(self, count_max: int) -> tuple[NodeId, ...]:
         """Return the ids of removed members, ascending: at most the ``count_max`` highest ones."""
         members = self.members

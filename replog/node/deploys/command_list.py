@@ -62,8 +62,10 @@ class CommandList:
         versions = self._position.applier.versions
         is_witness = self._position.applier.is_stateless
         has_list = versions.cluster >= COMMAND_LISTS and not is_witness
-        self.due_s = -math.inf if has_list and versions.commands != self._table else math.inf
-        if self.due_s == math.inf:
+        if has_list and versions.commands != self._table:
+            self.due_s = -math.inf
+        else:
+            self.due_s = math.inf
             self._proposed = None
 
     def step(self, now_s: float) -> bool:
@@ -86,8 +88,7 @@ class CommandList:
         entry = ListCommands(self._table, membership.version, is_from_all=not others)
         if commands_after(entry, listed, membership.version) == listed:
             return False
-        is_current = replica.established_at is not None and applier.applied_through >= replica.established_at
-        if (replica.promise, entry) == self._proposed and (now_s < self._repeat_at_s or not is_current):
+        if (replica.promise, entry) == self._proposed and (now_s < self._repeat_at_s or not replica.fence):
             return False
         if replica.submit(msgspec.msgpack.encode(entry), frees_space=True) is not None:
             return False
@@ -101,7 +102,6 @@ class CommandList:
 
     def _other_members(self) -> dict[NodeId, Profile | None]:
         """Return the members that are not known to have this node's commands. One that is not connected has None."""
-        membership = self._replica.membership
-        peers = (node for node in membership.members if node != self._replica.node and node not in membership.witnesses)
+        peers = sorted(self._replica.membership.full_replicas - {self._replica.node})
         profiles = {node: self._profiles.get(node) for node in peers}
         return {node: one for node, one in profiles.items() if one is None or one.commands_hash != self._hash}

@@ -31,7 +31,7 @@ def agreed(
 
     The chains are tried as the reference in their order, so the caller puts the most complete one first.
     """
-    ahead = [node for node, chain in chains.items() if chain.digests and max(chain.digests) > base.slot]
+    ahead = [node for node, chain in chains.items() if max(chain.digests, default=BEFORE_LOG) > base.slot]
     if len(ahead) < needed:
         return None
     for node in ahead:

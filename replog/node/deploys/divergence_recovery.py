@@ -19,7 +19,7 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.messages import CompareReply, CompareRequest, Outbound
 from replog.paxos.replica import Replica
 
-from .digest_certifier import Send
+from .result_agreement import Send
 
 FIRST_BACKOFF_S: Final = 1.0
 COMPARE_ATTEMPTS: Final = 4

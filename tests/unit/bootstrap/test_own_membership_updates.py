@@ -20,7 +20,7 @@ async def test_only_a_node_that_trusts_its_disk_asks_for_a_change(
     node.replica.local_state.abstain_reason = abstain_reason
     node.replica.membership = Membership(version=1, voters=(1,))
     node.replica.node = 1
-    node.driver.peer_handler = PeerHandler(node.replica, {}, Mock(), Mock())
+    node.driver.peer_handler = PeerHandler(node.replica, {}, Mock(), Mock(), Mock())
     node.driver.peer_handler.suspected_rollbacks.update(suspected)
     request_change = AsyncMock(return_value="")
     monkeypatch.setattr(own_membership_updates, "request_change", request_change)

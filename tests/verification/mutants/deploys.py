@@ -73,8 +73,29 @@ MUTANTS = (
     _mutant(
         "V14: a sole voter certifies before the flush",
         CERTIFIER,
-        "if self.is_flushing_first else",
+        "if self._agreement.is_flushing_first else",
         "if False else",
+        SCENARIOS,
+    ),
+    _mutant(
+        "V15: the voters change before the released results are certified",
+        CERTIFIER,
+        "state.certified_slot < slot <= released_through",
+        "False",
+        SCENARIOS,
+    ),
+    _mutant(
+        "V15: the voters change during a halt",
+        CERTIFIER,
+        "        if self.halt is not None:\n            reason",
+        "        if False:\n            reason",
+        SCENARIOS,
+    ),
+    _mutant(
+        "V15: a sole voter flushes guarded slots while the voters change",
+        AGREEMENT,
+        " and not self.is_changing_voters",
+        "",
         SCENARIOS,
     ),
     _mutant(
@@ -173,7 +194,7 @@ MUTANTS = (
     _mutant(
         "V3: a candidate with other code does not guard its first batch",
         VERIFIER,
-        "            self._certifier.guard_own_batches(self._state)\n",
+        "            self._certifier.guard_own_batches()\n",
         "",
     ),
     _mutant(
@@ -283,8 +304,8 @@ MUTANTS = (
     _mutant(
         "V8: the leader does not wait for a learner",
         CERTIFIER,
-        "members = {*replica.membership.members} -",
-        "members = {*replica.membership.voters} -",
+        "members = replica.membership.full_replicas",
+        "members = set(replica.membership.states)",
     ),
     _mutant("V8: the leader forgets a member that was removed", CERTIFIER, "(*members, *own.departed)", "members"),
     _mutant(
@@ -364,8 +385,8 @@ MUTANTS = (
     _mutant(
         "V10: a flushed or installed state is not recorded",
         LEDGER,
-        "            record.store(stored.slot, stored.digest)\n",
-        "            pass\n",
+        "        self.record.store(stored.slot, stored.digest)\n",
+        "",
         RECORD_TESTS,
     ),
     _mutant(

@@ -167,8 +167,8 @@ MUTANTS = (
     _mutant(
         "an activation ignores learners",
         REQUESTS,
-        "for node in membership.members if node not in membership.witnesses)\n        if reason := _lacking",
-        "for node in membership.voters if node not in membership.witnesses)\n        if reason := _lacking",
+        "sorted(membership.full_replicas))\n        if reason := _lacking",
+        "sorted(membership.states))\n        if reason := _lacking",
         NODE_TESTS,
     ),
     _mutant(

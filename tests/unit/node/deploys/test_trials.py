@@ -378,7 +378,7 @@ def test_a_backup_of_an_earlier_state_does_not_end_the_advice_to_take_one(cause)
         node.request(NoteSafe(1, applier.log_time_ms + 5, 0, applier.log_time_ms - age_ms))
         cluster.settle()
         versions = NodeVersions(backup_log_time_ms=applier.safe.backup_log_time_ms, **{cause: applier.log_time_ms})
-        assert len(backup_advice([SimpleNamespace(versions=versions)])) == age_ms
+        assert len(backup_advice([SimpleNamespace(node="n1", versions=versions)])) == age_ms
 
 
 @pytest.mark.usefixtures("one_row_a_slice")
@@ -410,7 +410,7 @@ def test_a_conversion_that_reads_the_clock_needs_a_backup_from_after_the_migrati
     def is_asking_after_backup(log_time_ms: int) -> bool:
         cluster._applier.note_safe(Safe(backup_log_time_ms=log_time_ms))
         cluster.turn()
-        return bool(backup_advice([SimpleNamespace(versions=NodeVersions(**times()))]))
+        return bool(backup_advice([SimpleNamespace(node="n1", versions=NodeVersions(**times()))]))
 
     def times() -> dict[str, int]:
         return {name: getattr(cluster._applier.safe, name) for name in ("backup_log_time_ms", "lossy_down_at_ms")}

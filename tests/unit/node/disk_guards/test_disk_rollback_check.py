@@ -112,7 +112,9 @@ def test_a_rollback_claim_is_compared_with_the_log_at_startup() -> None:
     cluster = Drivers()
     leader = cluster.leader()
     driver = next(node.driver for node in cluster.nodes if node is not leader)
-    following = PeerHandler(driver.replica, {}, driver.peer_handler._peers, driver.peer_sender)
+    following = PeerHandler(
+        driver.replica, {}, driver.peer_handler._peers, driver.peer_sender, driver.verifier.change_members
+    )
     leader.submit(b"a")
     cluster.settle()
     once = driver.replica.watermark

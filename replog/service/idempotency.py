@@ -184,8 +184,7 @@ def _normal(shape: Shape, plain: Any, has_zone_names: bool) -> Any:
     normal = partial(_normal, has_zone_names=has_zone_names)
     match shape:
         case Record():
-            shapes = {field.name: field.shape for field in shape.fields}
-            return {name: normal(shapes.get(name, ANY), value) for name, value in sorted(plain.items())}
+            return {name: normal(shape.shapes.get(name, ANY), value) for name, value in sorted(plain.items())}
         case value_codecs.Nullable():
             return normal(shape.parts[0], plain)
         case value_codecs.Union():

@@ -252,7 +252,7 @@ def contents(shape: Shape, plain: Any, is_wanted: Callable[[Shape], bool]) -> It
         case Nullable() if plain is not None:
             yield "", shape.parts[0], plain
         case Union():
-            yield from (("", member, plain[1]) for member in shape.parts if member.name == plain[0])
+            yield "", shape.member(plain[0]), plain[1]
         case Items() if is_wanted(shape.parts[0]):
             yield from ((f"[{position}]", shape.parts[0], item) for position, item in enumerate(plain))
         case Fixed():

@@ -237,17 +237,13 @@ class RecordValidator:
         return any(not hasattr(one, "fields") or (field and {field, "*"} & set(one.fields)) for one in raw)
 
     @cached_property
-    def _shapes(self) -> dict[str, Shape]:
-        return {field.name: field.shape for field in self._record.fields}
-
-    @cached_property
     def aliases(self) -> Mapping[str, str] | None:
         """The key that pydantic expects for each field, if it has another than its name. None if only names work."""
         return model_aliases(self.cls) if self.is_self_validating else {}
 
     @cached_property
     def _by_field(self) -> Validator:
-        return Validator(self.declarations, self._shapes)
+        return Validator(self.declarations, self._record.shapes)
 
     @cached_property
     def _adapter(self) -> Any:
@@ -290,8 +286,8 @@ class RecordValidator:
         if self.is_native:
             self._check_nested(value)
             return handler(value)
-        if issubclass(cls, tuple) and isinstance(value, (tuple, list)) and len(value) <= len(self._shapes):
-            value = dict(zip(self._shapes, value, strict=False))
+        if issubclass(cls, tuple) and isinstance(value, (tuple, list)) and len(value) <= len(self._record.shapes):
+            value = dict(zip(self._record.shapes, value, strict=False))
         if not isinstance(value, Mapping):
             raise Mismatch(record.name, value, record.classes)
         return self.build(value)
@@ -303,7 +299,7 @@ class RecordValidator:
         if not (self.uses_pydantic or isinstance(value, tuple)):
             return value
         self._record.check_recreatable(value)
-        fields = {name: getattr(value, name) for name in self._shapes}
+        fields = {name: getattr(value, name) for name in self._record.shapes}
         # pydantic does not validate a default. The constructor has taken a ``pydantic.Field`` for the default itself.
         given = {
             name: one
@@ -373,11 +369,13 @@ class RecordValidator:
         """Raise ``Invalid`` unless pydantic accepts the fields of an encoded instance. It gets decoded copies."""
 
         def validate(may_skip: bool) -> None:
-            fields = {name: shape.structure(plain[name]) for name, shape in self._shapes.items() if name in plain}
+            fields = {
+                name: shape.structure(plain[name]) for name, shape in self._record.shapes.items() if name in plain
+            }
             if self.is_native:
                 _ask(self._validate_copy if may_skip else self._validate_natively, self.as_input(fields), self._record)
             else:
-                _ask(self._validate_copy if may_skip else self._adapter.validate_python, fields, self._shapes)
+                _ask(self._validate_copy if may_skip else self._adapter.validate_python, fields, self._record.shapes)
 
         try:
             refusing_on_error(validate, False)
@@ -428,9 +426,9 @@ def _path(place: Shape | Mapping[str, Shape], steps: Sequence[Any]) -> str:
     match place if steps else None:
         case Nullable(parts=[inner]):
             return _path(inner, steps)
-        case Record(fields=fields, validator=validator):
+        case Record(shapes=shapes, validator=validator):
             names = {alias: name for name, alias in (validator.aliases or {}).items()}
-            return _path({one.name: one.shape for one in fields}, [names.get(steps[0], steps[0]), *steps[1:]])
+            return _path(shapes, [names.get(steps[0], steps[0]), *steps[1:]])
         case Mapping() if isinstance(place, Mapping):
             field = steps[0]
             rest = _path(place[field], steps[1:]) if field in place else ""
@@ -461,7 +459,7 @@ def _input(shape: Shape, plain: Any, *, needs_instance: bool) -> Any:
         case Nullable():
             return None if plain is None else _input(shape.parts[0], plain, needs_instance=needs_instance)
         case Union():
-            member = next(one for one in shape.parts if one.name == plain[0])
+            member = shape.member(plain[0])
             needs_instance |= not all(one is member or _excludes(one, member, plain[1]) for one in shape.parts)
             return _input(member, plain[1], needs_instance=needs_instance)
         case Items() | Fixed():
@@ -499,9 +497,8 @@ def _record_input(record: Record, plain: Mapping[str, Any], *, needs_instance: b
     is_known = validator.is_native or dataclasses.is_dataclass(cls) or issubclass(cls, (dict, tuple))
     if not (is_known or validator.uses_pydantic):
         return record.structure(plain)
-    shapes = {field.name: field.shape for field in record.fields}
     needs_instance |= validator.refuses_nested_dicts or not is_known
-    fields = _inputs(shapes, plain, needs_instance=validator.refuses_nested_dicts or issubclass(cls, tuple))
+    fields = _inputs(record.shapes, plain, needs_instance=validator.refuses_nested_dicts or issubclass(cls, tuple))
     if cls is dict or not needs_instance:
         return validator.as_input(fields)
     return cls(**fields) if issubclass(cls, tuple) else validator.build(fields)  # pydantic validates every named tuple

@@ -72,6 +72,8 @@ class Record(Shape):
     """
 
     fields: Sequence[Field] = ()
+    shapes: Mapping[str, Shape] = {}
+    """The shape of each field, by its name."""
     arguments: Sequence[Shape] = ()
     validator: Any
     _twins: Sequence[Record] = ()
@@ -104,11 +106,12 @@ class Record(Shape):
         self._checked_fields = checked
         self._unstored_fields = unstored_fields
         self._has_own_defaults = bool(checked) and has_written_constructor(self.classes[0])
-        shapes = [field.shape for field in fields]
+        shapes = {field.name: field.shape for field in fields}
         self.fields = fields
-        self.parts = shapes
+        self.shapes = shapes
+        self.parts = list(shapes.values())
         self._required = {field.name for field in fields if field.is_required}
-        self._allowed = {field.name for field in fields} if is_strict else None
+        self._allowed = set(shapes) if is_strict else None
         self._generate(sorted(fields, key=itemgetter(0)))
         self.is_complete = True
         for twin in self._twins:
@@ -305,7 +308,7 @@ class Record(Shape):
             return Mismatch(self.name, plain)
         if missing := (required or self._required) - plain.keys():
             return TypeError(f"the data for {self.name} lacks the required field {min(missing)}")
-        unknown = plain.keys() - {field.name for field in self.fields}
+        unknown = plain.keys() - self.shapes.keys()
         return TypeError(f"{self.name} has no field {min(map(str, unknown)):.60}")
 
 

@@ -13,7 +13,7 @@ from typing import Any
 from replog.service.calls.methods import Method
 from replog.service.calls.optional_fields import fields_not_in, maps_in, may_be_record, records_in
 from replog.service.values.record_codecs import Record
-from replog.service.values.value_codecs import Nullable, Shape, Union, pack, unpack
+from replog.service.values.value_codecs import Shape, Union, pack, unpack
 
 
 class OmittedField(TypeError):
@@ -40,11 +40,10 @@ class OmittedFieldCheck:
 
     def _reset_field(self, shape: Shape, old: Any, new: Any, *, is_in_argument: bool) -> str:
         """Return the name of an omitted field that ``old`` stores and ``new`` does not, or ""."""
-        if isinstance(shape, Nullable):
-            shape = shape.parts[0]
+        shape = shape.present
         match shape, old, new:
-            case Union(), [old_member, old_value], [member, value] if member == old_member:
-                shape = next(part for part in shape.parts if part.name == member)
+            case Union() as union, [old_member, old_value], [member, value] if member == old_member:
+                shape = union.member(member)
                 old = old_value
                 new = value
         if not (isinstance(shape, Record) and type(old) is type(new) is dict):

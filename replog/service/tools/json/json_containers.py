@@ -71,7 +71,7 @@ def _new_form(shape: Shape) -> Form:
 
 def is_enum(shape: Shape) -> bool:
     """Return whether a shape is that of a whole ``Enum`` class, as opposed to a ``Literal``."""
-    cls = shape.classes[0] if shape.classes else object
+    cls = shape.first_class
     return issubclass(cls, enum.Enum) and shape.name == cls.__name__
 
 

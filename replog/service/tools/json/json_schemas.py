@@ -128,7 +128,7 @@ def _with_limits(shape: Shape, schema: Schema) -> Schema:
 def _limited(shape: Shape, branch: Schema, keyword: str, limit: Any) -> Schema | None:
     """Return one branch of a schema with a constraint, or None if no value of the branch meets it."""
     kind = branch.get("type", "")
-    cls = shape.classes[0] if shape.classes else object
+    cls = shape.first_class
     branch = {key: value for key, value in branch.items() if key != "examples"}  # they may violate the constraint
     if "enum" in branch:
         kept = [data for data in branch["enum"] if _is_accepted(shape, data)]

@@ -101,16 +101,12 @@ def select_keys(
     return KeyRange(*entries), is_whole
 
 
-def _present(shape: Shape) -> Shape:
-    return shape.parts[0] if isinstance(shape, Nullable) else shape
-
-
 def _is_tuple(shape: Shape) -> bool:
-    return any(issubclass(cls, tuple) for cls in _present(shape).classes)
+    return any(issubclass(cls, tuple) for cls in shape.present.classes)
 
 
 def _prefix(shape: Shape, text: str) -> bytes:
-    shape = _present(shape)
+    shape = shape.present
     if shape is ANY:  # the index has no value that the prefix could match
         shape = STR
     if not (_is_tuple(shape) or shape.classes in (STR.classes, BYTES.classes)):
@@ -126,7 +122,7 @@ def _leading(shape: Shape, text: str, subject: str) -> Any:
     """
     if not _is_tuple(shape) or text.lstrip().startswith("{"):
         return json_form.from_text(shape, text, subject)
-    shape = _present(shape)
+    shape = shape.present
     if not text.lstrip().startswith("["):
         return tuple(json_form.from_text(part, text, subject) for part in shape.parts[:1])
     items = json_form.loads(text, subject, is_exact=True)

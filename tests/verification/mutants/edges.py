@@ -207,7 +207,7 @@ MUTANTS = (
     _mutant(
         SINK,
         "the log sink retries a failed write without a pause",
-        "                if error and not self._is_ending:\n",
+        "                if error:\n",
         "                if False:\n",
     ),
     _mutant(

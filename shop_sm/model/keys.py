@@ -2,7 +2,7 @@
 
     p <sku>                          Product            includes stock, so an order touches one key per line
     a <sku> 00 <reference>           Adjustment         a product's stock ledger shares one prefix
-    q <sku>                          LastCount          the product's stock rests on a count of the shelves
+    q <sku>                          LastCount          present once the product's shelves have been counted
     c <customer>                     Customer
     g <digest of a customer id>      customer id        the opaque ID that replaces a forgotten personal one
     n <name>                         customer id        keeps names unique

@@ -58,10 +58,12 @@ class Flags:
 def has_unknown_numbers(header: str, cells: Collection[str]) -> bool:
     """Return whether a column with these distinct cells has only numbers, and nothing shows that they are labels."""
     words = re.findall("[A-Z]?[a-z]+|[A-Z]+(?![a-z])|[0-9]+|#", header.partition("(")[0])
-    if LABEL_HEADER.search(" ".join(words).lower()) or any(map(LABEL_CELL.fullmatch, cells)):
+    has_label_header = LABEL_HEADER.search(" ".join(words).lower())
+    if has_label_header or any(map(LABEL_CELL.fullmatch, cells)):
         return False
     filled = [cell for cell in cells if keyword(cell) not in NO_WORDS]
-    return any(map(is_figure, filled)) and all(is_number(cell.removesuffix("%")) for cell in filled)
+    are_numbers = all(is_number(cell.removesuffix("%")) for cell in filled)
+    return are_numbers and any(map(is_figure, filled))
 
 
 PRODUCT_FLAGS = Flags(

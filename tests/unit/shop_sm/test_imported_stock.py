@@ -118,9 +118,10 @@ def test_a_newer_stock_figure_may_include_the_cancelled_goods(log: MemoryLog, ru
     [
         ("2023-03-02", "yes", 10),
         ("2023-12-20", "2023-12-31", 10),
-        ("2023-12-20", "2024-01-01 11:00", 10),
-        ("2023-03-02", "2024-01-01 13:00", 9),
-        ("2024-01-02", "yes", 9),
+        ("2023-12-20", "2024-01-01 11:00 +0000", 10),
+        ("2023-03-02", "2024-01-01T13:00Z", 9),
+        ("2024-01-03", "yes", 9),
+        ("2023-12-20", "2024-01-01 13:00", None),
         ("2023-12-20", "2024-01-01", None),
         ("2023-12-20", "yes", None),
         ("2023-03-02", "partly", None),
@@ -139,6 +140,21 @@ def test_an_order_that_arrives_shipped_takes_what_left_after_the_count(
         assert (codes, free_mugs(log)) == ([0, 0], free)
 
 
+@pytest.mark.parametrize(("placed", "free"), [("01 09:00", 9), ("01 09:00 +0100", 8), ("02 09:00", 8)])
+def test_a_local_time_does_not_make_an_order_later_than_the_stock_figure(
+    log: MemoryLog, run_import: Import, placed: str, free: int
+) -> None:
+    run_import("order", orders("status", "paid").replace("2023-03-02", f"2024-01-{placed}"))
+    assert free_mugs(log) == free
+
+
+def test_sales_at_a_till_leave_at_their_own_time(log: MemoryLog, run_import: Import) -> None:
+    run_import("product", "sku,counted\nmug,10\n", *COUNT)
+    content = "order,date,sku,quantity,price\n1,2023-12-20,mug,1,5\n2,2024-01-02,mug,2,5\n"
+    assert run_import("order", content).code == ExitCode.REFUSED
+    assert (run_import("order", content, "--column=date=date", "--column=shipped=date").code, free_mugs(log)) == (0, 8)
+
+
 def test_shopifys_time_of_fulfilment_is_read(log: MemoryLog, run_import: Import) -> None:
     run_import("product", "sku,counted\nmug,10\n", *COUNT)
     content = shopify("paid,fulfilled,0,20,0,0,mug,Mug,2,10,fulfilled,2024-01-01 09:00:00 +0100")
@@ -148,7 +164,7 @@ def test_shopifys_time_of_fulfilment_is_read(log: MemoryLog, run_import: Import)
 def test_an_open_line_without_a_product_is_refused_after_a_count(log: MemoryLog, run_import: Import) -> None:
     run_import("product", "sku,counted\nmug,10\n", *COUNT)
     content = shopify("paid,,0,20,0,0,{},Beaker,2,10,")
-    assert [run_import("order", content.format(sku)).code for sku in ("", "mug")] == [ExitCode.REFUSED, 0]
+    assert [run_import("order", content.format(sku)).code for sku in ("", "MUG", "mug")] == [4, 4, 0]
     assert free_mugs(log) == 8
 
 
@@ -215,7 +231,7 @@ class Warehouse:
 
 
 def time_text(at_ms: int) -> str:
-    return datetime.datetime.fromtimestamp(at_ms / 1000, datetime.UTC).isoformat()
+    return datetime.datetime.fromtimestamp(at_ms / 1000, datetime.timezone(datetime.timedelta(hours=1))).isoformat()
 
 
 @pytest.mark.parametrize("seed", range(12))

@@ -3,6 +3,8 @@
 ``fixed_history.xz`` holds 1,800 encoded commands of the simulator's workload, as one MessagePack list. They are stored,
 so that the workload may change. Commit 3504eb19 computed the digests of versions 1 to 3, and 4ff6cca6 that of 4.
 
+``tracked_history.xz`` has the same form, and adds the commands of cluster version 16.
+
 ``refusal_history.xz`` holds commands that reach every refusal, alone and in pairs. ``refusal_history.py`` recorded it
 with commit 10206fa4.
 """
@@ -36,8 +38,8 @@ REFUSAL_DIGESTS = {
 """The digest for each shop version and cluster version. These never change either."""
 
 
-def digest_of_history(version: int, cluster: int) -> str:
-    payloads = msgspec.msgpack.decode(lzma.decompress(Path(__file__).with_name("fixed_history.xz").read_bytes()))
+def digest_of_history(version: int, cluster: int, name: str = "fixed_history.xz") -> str:
+    payloads = msgspec.msgpack.decode(lzma.decompress(Path(__file__).with_name(name).read_bytes()))
     shop, digest = ShopUnderTest(version=version, cluster=cluster), hashlib.sha256()
     for number, payload in enumerate(payloads, 1):
         shop.wait(30)
@@ -59,3 +61,9 @@ def test_every_refusal_gives_the_recorded_reply_and_rows(version: int, cluster: 
     for (_, payload), reply, recorded in zip(history.steps, replies, history.replies[version, cluster], strict=True):
         assert reply == recorded, decode_command(payload)
     assert digest == REFUSAL_DIGESTS[version, cluster]
+
+
+def test_cluster_version_16_gives_the_recorded_replies_and_rows() -> None:
+    assert digest_of_history(4, 16) == "DIGEST1"
+    assert digest_of_history(4, 16, "tracked_history.xz") == "DIGEST2"
+    assert refusal_history.replay(refusal_history.load(), 4, 16)[1] == "DIGEST3"

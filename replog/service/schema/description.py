@@ -110,8 +110,7 @@ def _steps(layout: Layout) -> list[int]:
     steps = {1, layout.version, *(index._since for index in layout.indexes)}
     steps |= {migration.to for table in layout.tables.values() for migration in table._migrations}
     steps |= {handler.since for handlers in handlers_of(layout).values() for handler in handlers}
-    forms = [form for method in layout.methods.values() for form in method.forms()]
-    steps |= {version for form in forms for version in (form.since, form.until, form.internal) if version}
+    steps |= {version for form in layout.forms() for version in (form.since, form.until, form.internal) if version}
     if layout.previous is not None:
         steps |= {layout.previous.version + 1, *_steps(layout.previous)}
     return sorted(steps)

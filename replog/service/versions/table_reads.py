@@ -48,7 +48,7 @@ class TableReads:
         self._preparation = preparation
         self._new = new
         dropped = layout.at(old).tables.keys() - self._layout.tables.keys()
-        self._converted = {name for name, one in self._layout.tables.items() if layout.is_converted(one, old, new)}
+        self._converted = layout.converted_tables(old, new)
         before, after = (
             {
                 name_of(index.prefix): bytecode_of(index)

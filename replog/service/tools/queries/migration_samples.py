@@ -25,8 +25,8 @@ def sample_rows(context: QueryContext, given: dict[str, Any]) -> bytes:
     new = given["version"]
     layout = context.layout.at(new)
     with entered(Frame(layout, context.frame.state, new, None)) as frame:
-        converted = [table for _, table in sorted(layout.tables.items()) if layout.is_converted(table, old, new)]
-        return json.dumps([sample for table in converted for sample in _samples(frame, table)]).encode()
+        converted = sorted(layout.converted_tables(old, new))
+        return json.dumps([sample for name in converted for sample in _samples(frame, layout.tables[name])]).encode()
 
 
 def _samples(frame: Frame, table: Table[Any, Any]) -> Iterator[dict[str, Any]]:

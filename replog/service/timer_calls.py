@@ -59,7 +59,7 @@ def prepare_timer(frame: Frame, method: Method, args: tuple[Any, ...], kwargs: d
     older: list[Method] = []
     if method.name not in frame.layout.simple_methods:
         version = min(version, method.until - 1) if method.until else version
-        forms = [form for form in frame.layout.methods[method.name].forms() if form.since <= version]
+        forms = frame.layout.methods[method.name].forms_at(version)
         method, older = _encoder(method, forms[0]) if forms else method, [form for form in forms[1:] if form.until]
     name, payload = method.encode_timer(args, kwargs)
     for form in older:

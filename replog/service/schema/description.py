@@ -171,7 +171,7 @@ def methods_at(layout: Layout, version: int) -> dict[str, Facts]:
     """
     methods = {}
     for name, newest in layout.at(version).methods.items():
-        forms = [form for form in newest.forms() if form.since <= version]
+        forms = newest.forms_at(version)
         for form in forms[:1] + [form for form in forms[1:] if form.until]:
             key = f"{name}{UNTIL}{form.until}" if 0 < form.until <= version else name
             methods[key] = dict(_cached_method_facts(form, version))
@@ -206,7 +206,7 @@ def _cached_method_facts(method: Method, version: int) -> tuple[tuple[str, Fact]
 
 def _method_facts(method: Method, version: int) -> Iterator[tuple[str, Fact]]:
     """Describe a method. Its parameters are described as the fields of a record."""
-    yield "kind", Fact("command" if method.is_command else "query")
+    yield "kind", Fact(method.kind)
     if 0 < method.internal <= version:
         yield INTERNAL, Fact("true")
     yield "arguments", Fact(RECORD)

@@ -152,7 +152,7 @@ class ConvertedMethod(Method):
 
         def arguments(replacement_of: Callable[[_Conversion], Replacement]) -> tuple[Any, ...]:
             resolver = newest._resolver.replacing({one.hint: replacement_of(one) for one in conversions})
-            marker = Marker("command" if newest.is_command else "query", newest.since, until, "", newest.internal)
+            marker = Marker(newest.kind, newest.since, until, "", newest.internal)
             return newest.name, newest.function, marker, resolver, newest.part
 
         def replacement(one: _Conversion) -> Replacement:

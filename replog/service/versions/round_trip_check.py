@@ -23,7 +23,7 @@ from .converted_methods import ConvertedMethod
 
 def check_timer_arguments(frame: Frame, method: Method, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     """Raise ``TypeError`` if a timer for ``method`` would store a row through ``down``, and lose a value."""
-    form = next((one for one in frame.layout.methods[method.name].forms() if one.since <= frame.version), None)
+    form = next(iter(frame.layout.methods[method.name].forms_at(frame.version)), None)
     if not isinstance(form, ConvertedMethod) or not form.argument_tables:
         return
     newest = frame.layout.methods[method.name]

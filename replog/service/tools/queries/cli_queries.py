@@ -30,7 +30,7 @@ def list_methods(context: QueryContext, given: dict[str, Any]) -> bytes:
     """Return the public methods of the active version, as JSON."""
     version = context.frame.version
     methods = sorted(context.frame.layout.methods.items())
-    forms = (next((one for one in method.forms() if one.since <= version), method) for _, method in methods)
+    forms = (next(iter(method.forms_at(version)), method) for _, method in methods)
     public = (form for form in forms if form.is_public and not is_hidden_method(context.layout, form.name, version))
     return json.dumps([_listing(form) for form in public]).encode()
 
@@ -141,7 +141,7 @@ def _listing(method: Method) -> dict[str, Any]:
     ]
     return {
         "name": method.name,
-        "kind": "command" if method.is_command else "query",
+        "kind": method.kind,
         "since": method.since,
         "parameters": parameters,
         "result": method.result.name,

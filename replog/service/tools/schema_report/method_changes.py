@@ -79,15 +79,16 @@ def _successors(gone: list[str], added: list[str], old: dict[str, Facts], new: d
 def _propose_keywords(comparison: Comparison, name: str, keywords: str) -> None:
     """Propose to add ``keywords`` to the decorator of the method ``name``."""
     method = comparison.layout.methods[name]
-    kind = "command" if method.is_command else "query"
     is_renamed = name.rpartition(".")[2] != method.function.__name__
     present = "..., " if method.since > 1 or method.until or method.internal or is_renamed else ""
-    comparison.edit(name, "add keywords", f"@replog.{kind}({present}{keywords})\ndef {method.function.__name__}(...)")
+    comparison.edit(
+        name, "add keywords", f"@replog.{method.kind}({present}{keywords})\ndef {method.function.__name__}(...)"
+    )
 
 
 def _report_added(comparison: Comparison, name: str, *, is_gated: bool) -> None:
     method = comparison.layout.methods[name]
-    subject = f"{'command' if method.is_command else 'query'} {name}"
+    subject = f"{method.kind} {name}"
     if is_gated or is_library(method.function) or "previous" in comparison.keywords:
         comparison.report("safe", subject, "is new")
     elif advice := _why_version_is_needed(comparison, name):

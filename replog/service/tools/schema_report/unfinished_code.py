@@ -34,9 +34,9 @@ def report_undefined_names(comparison: Comparison) -> None:
         subject = f"part {part._replog_path[:-1]}"
         used += [(subject, function) for one in part._replog_migrations for function in (one.up, one.down)]
     for name, method in layout.methods.items():
-        kind = "command" if method.is_command else "query"
         used += [
-            (f"{kind} {name}", one) for one in dict.fromkeys(form.function for form in method.forms() if form.until)
+            (f"{method.kind} {name}", one)
+            for one in dict.fromkeys(form.function for form in method.forms() if form.until)
         ]
     for subject, function in used:
         if inspect.isfunction(function) and (names := _undefined_names(as_written(function))):
@@ -57,7 +57,7 @@ def report_early_timers(comparison: Comparison) -> None:
     if layout.at(active) is not layout:
         return
     for name, method in layout.methods.items():
-        deployed = next((form for form in method.forms() if form.since <= active), None)
+        deployed = next(iter(method.forms_at(active)), None)
         if not method.is_command or (deployed is not None and not has_other_parameters(deployed, method)):
             continue
         if setters := timer_setters(comparison, method, comparison.layout.methods):
@@ -118,7 +118,7 @@ def _running(comparison: Comparison, method: Method, roots: Container[str]) -> I
         form.function
         for one in layout.methods.values()
         if one.part is method.part and one.name in roots
-        for form in [form for form in one.forms() if form.since <= comparison.active][:1]
+        for form in one.forms_at(comparison.active)[:1]
     ]
     for function in reached:
         if tests.isdisjoint(names := _attributes(function)):

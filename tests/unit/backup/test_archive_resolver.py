@@ -143,6 +143,14 @@ def test_a_restore_to_a_time_says_that_another_clusters_chain_may_hide_a_hole(lo
     assert segments[2].path.name in text
 
 
+def test_an_unconfirmed_chain_does_not_rule_out_the_segments_that_it_overlaps(logs, folder, restore):
+    logs.own.write(folder, 1, 14)
+    logs.later.write(folder, 15, 20)
+    (own,) = logs.own.write(folder, 17, 19)
+    text, restored = refusal(restore, time_ms=logs.own.times_ms[19])
+    assert (own.path.name in text, restored.stood.applied_through) == (True, 14)
+
+
 def test_a_restore_to_a_time_just_before_a_new_chain_is_complete(logs, folder, restore):
     logs.own.write(folder, 1, 14, has_digests=False)
     logs.own.write(folder, 15, 17, 21, has_digests=False)

@@ -54,15 +54,11 @@ def _limit_files(proc: Path) -> Iterator[Path]:
             file_name = "memory.limit_in_bytes"
         else:
             continue
-        for root, mount_point in _mounts(proc, file_system):
+        path = PurePosixPath(group)
+        for mount in mounts(proc):
+            has_limits = mount.kind == file_system and (mount.kind == "cgroup2" or "memory" in mount.options)
             # A container often mounts only its own subtree. A cgroup outside the cgroup namespace starts with "/..".
-            path = PurePosixPath(group)
-            if path.is_relative_to(root) and ".." not in (relative := path.relative_to(root)).parts:
-                yield from (Path(mount_point, level, file_name) for level in (relative, *relative.parents))
-
-
-def _mounts(proc: Path, file_system: str) -> Iterator[tuple[str, str]]:
-    """Yield the root cgroup and the mount point of each mount of this type that can hold the memory controller."""
-    for mount in mounts(proc):
-        if mount.kind == file_system and (mount.kind == "cgroup2" or "memory" in mount.options):
-            yield mount.root, mount.point
+            if has_limits and path.is_relative_to(mount.root):
+                relative = path.relative_to(mount.root)
+                if ".." not in relative.parts:
+                    yield from (Path(mount.point, level, file_name) for level in (relative, *relative.parents))

@@ -15,7 +15,6 @@ from contextlib import aclosing, suppress
 import attrs
 
 from replog.client import Client
-from replog.errors import Rejected
 from replog.recipes.checkpoint import INCOMPLETE_EDGE, Checkpoint, Writer
 from replog.recipes.record import Trimmed
 
@@ -41,7 +40,7 @@ class CheckpointFields:
         """Describe the writer of a new checkpoint at ``position``. Raise ``Rejected`` if another store has one."""
         while True:
             previous = await self._client.call(self._log.checkpoint)
-            self._check_replaceable(previous)
+            self._own.check_replaces(previous)
             if (
                 previous is not None
                 and previous.writer is not None
@@ -56,10 +55,6 @@ class CheckpointFields:
             # If another store has taken a checkpoint meanwhile, its trim may have ended the check.
             if previous == await self._client.call(self._log.checkpoint):
                 return attrs.evolve(self._own, fields=(*self._own.fields, INCOMPLETE_EDGE))
-
-    def _check_replaceable(self, previous: Checkpoint | None) -> None:
-        if previous is not None and (other := self._own.other_store(previous.writer or Writer())):
-            raise Rejected(f"the log's checkpoint {other}, or call discard_checkpoint if the other store is gone")
 
     def _trusts(self, checkpoint: Checkpoint) -> bool:
         return checkpoint.writer is None or self._own.trusts(checkpoint.writer)

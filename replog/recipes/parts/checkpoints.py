@@ -15,11 +15,11 @@ from typing import Final
 import attrs
 from crc32c import crc32c
 
-from replog.apply.deploys.versions import CHECKPOINT_KINDS
+from replog.apply.deploys.versions import CHECKPOINT_KINDS, CHECKPOINT_OWNERS
 from replog.errors import Rejected
 from replog.recipes.checkpoint import Checkpoint, Writer
 from replog.service.calls.methods import command, query
-from replog.service.context import allow_on_full_disk, next_id
+from replog.service.context import allow_on_full_disk, has_cluster_version, next_id
 from replog.service.service import Part
 from replog.service.tables.table import Table
 
@@ -105,6 +105,8 @@ class Checkpoints(Part):
         current = self.current()
         allow_on_full_disk()
         self.of_kind(header.kind)
+        if header.writer is not None and has_cluster_version(CHECKPOINT_OWNERS):
+            header.writer.check_replaces(current)  # another store may have finished since this one looked
         if (header.size, header.checksum) != (size, checksum):
             raise Rejected(
                 f"the uploaded checkpoint has {header.size:,} bytes and the checksum {header.checksum:08x}, but its "

@@ -2,7 +2,11 @@
 
 import tempfile
 
+import pytest
 from crc32c import crc32c
+
+import replog
+from replog.recipes.checkpoint import Writer
 
 from .log_fixtures import FastSandbox, Journal, ListStore, Note
 
@@ -19,6 +23,16 @@ def upload(sandbox, *chunks):
     for chunk in chunks:
         sandbox.call(NOTES._checkpoints.add_chunk, number, chunk)
     sandbox.call(NOTES._finish_upload, number, len(data), crc32c(data), 0)
+
+
+def test_of_two_stores_that_begin_the_first_checkpoint_only_one_class_finishes():
+    (sandbox := FastSandbox(Journal())).call(NOTES.append, Note("a"))
+    first, other, same = (sandbox.call(NOTES._begin_upload, 1, writer=Writer(class_name=name)) for name in "ABA")
+    sandbox.call(NOTES._finish_upload, first, 0, 0, 1)
+    with pytest.raises(replog.Rejected):
+        sandbox.call(NOTES._finish_upload, other, 0, 0, 1)
+    sandbox.call(NOTES._finish_upload, same, 0, 0, 1)
+    assert sandbox.call(NOTES._checkpoints.current).id == same
 
 
 async def test_a_shorter_checkpoint_replaces_a_partial_download_without_emptying_the_file(monkeypatch):

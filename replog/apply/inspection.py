@@ -135,16 +135,6 @@ def answer(request: bytes, node: Inspected) -> bytes:
     return ANSWER_PREFIX + msgspec.msgpack.encode(found)
 
 
-def fits_snapshot(request: bytes) -> bool:
-    """Return whether a ``Snapshot`` can answer ``request``. It has the rows, but neither the timers nor the schema."""
-    if not request.startswith(REQUEST_PREFIX):
-        return True
-    try:
-        return not isinstance(_decode(request[PREFIX_BYTES:]), AskTimers)
-    except msgspec.DecodeError:
-        return False
-
-
 def _rows(question: AskRows, node: Inspected) -> StoredRows:
     rows: list[tuple[bytes, bytes]] = []
     size = 0

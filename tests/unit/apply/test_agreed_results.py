@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import random
+
+import msgspec
 import pytest
 
 from replog.apply.applier import Applier
 from replog.apply.deploys.revealed_record import RevealedRecord
+from replog.apply.deploys.schema_query import SCHEMA_QUERY, SchemaRequest
+from replog.apply.inspection import REQUEST_PREFIX, AskSummary, AskTimers
+from replog.apply.timers.failed_timers import FAILED_TIMERS_QUERY
+from replog.apply.timers.timer_table import PARKED_START
 from replog.paxos.ballot import Slot
+from replog.state_machine import Command, State
 from replog.storage.state.memory_store import MemoryStateStore
 
 from .test_verified_results import KEY, SESSION, Log, Machine, flush
@@ -74,6 +82,48 @@ def test_a_stale_read_skips_a_slot_that_a_sole_voter_has_flushed_but_not_verifie
     applier.allow_flush(slot)
     flush(applier)
     assert applier.query(b"", is_verified=True) == b"a"
+
+
+def schedule_or_fail(_machine: Machine, state: State, command: Command) -> bytes:
+    """Set the timer that a command names, or cancel it if the time is 0. A timer that fires fails, and is parked."""
+    if command.payload.startswith(b"fired"):
+        raise ValueError(command.payload)
+    name, at_ms = command.payload.split()
+    if int(at_ms):
+        state.schedule(name, int(at_ms), b"fired %d" % command.slot)
+    else:
+        state.cancel(name)
+    return b""
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_stale_read_sees_the_timers_of_the_last_verified_slot(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Machine, "apply", schedule_or_fail)
+    encode = msgspec.msgpack.encode
+    requests = [
+        FAILED_TIMERS_QUERY,
+        REQUEST_PREFIX + encode(AskSummary()),
+        REQUEST_PREFIX + encode(AskTimers(b"", "", 100)),
+        REQUEST_PREFIX + encode(AskTimers(PARKED_START, "", 100)),
+        SCHEMA_QUERY + encode(SchemaRequest("timers", start=b"b", count=100)),
+    ]
+    draw = random.Random(seed)
+    log = Log()
+    applier = started(log, RevealedRecord())
+    expected = {log.old.applied_through: [log.old.query(request) for request in requests]}
+    for _ in range(30):
+        slot = log.add(b"%c %d" % (draw.choice(b"abcd"), draw.choice((0, 1_000, 2_000, 3_000))))
+        expected[slot] = [log.old.query(request) for request in requests]
+        log.catch_up(applier)
+        assert applier.can_skip_unverified
+        answers = [applier.query(request, is_verified=True) for request in requests]
+        assert answers == expected[applier.verified_through]
+        applier.long_queries.begin(slot, FAILED_TIMERS_QUERY, is_verified=True)
+        while (answer := applier.long_queries.resume(slot)) is None:
+            pass
+        assert answer == answers[0]
+        applier.agree(Slot(slot - draw.randint(0, 4)))
+    assert log.old.timers_fired
 
 
 def test_a_session_is_known_while_results_wait_for_a_quorum() -> None:

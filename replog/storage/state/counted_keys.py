@@ -22,12 +22,12 @@ from .environment import StateEnvironment
 from .row_checksums import DATA
 from .write_buffer import Changes, Row, Window, apply_change
 
-BYTES_MAX: Final = 32 * 2**20
+COUNTED_KEYS_BYTES_MAX: Final = 32 * 2**20
 _KEY_OVERHEAD_BYTES: Final = 128
 """An upper bound for the memory of one cached key, beyond its bytes."""
 _BLOCK_OVERHEAD_BYTES: Final = 2048
 """An upper bound for the memory of an empty block. It also limits the number of blocks, and so the time to add one."""
-_REFUSED_BYTES_MAX: Final = 32 * BYTES_MAX
+_REFUSED_BYTES_MAX: Final = 32 * COUNTED_KEYS_BYTES_MAX
 """A full cache is emptied once it has had no room for this much, so that it follows a change of the workload.
 
 Evicting the oldest block instead would make every read of a range that exceeds the cache a miss.
@@ -53,7 +53,7 @@ class _Block:
 
 
 class CountedKeys:
-    """The verified keys of some ranges of a state file's data, within ``BYTES_MAX`` of memory."""
+    """The verified keys of some ranges of a state file's data, within ``COUNTED_KEYS_BYTES_MAX`` of memory."""
 
     def __init__(self, environment: StateEnvironment) -> None:
         self._environment = environment
@@ -63,7 +63,7 @@ class CountedKeys:
         self._blocks: list[_Block] = []
         """In ascending order, and without overlaps."""
         self._size_bytes = 0
-        """The sum of the blocks' sizes. It never stays above ``BYTES_MAX``."""
+        """The sum of the blocks' sizes. It never stays above ``COUNTED_KEYS_BYTES_MAX``."""
         self._refused_bytes = 0
         """The sum of the sizes of the blocks for which there was no room."""
 
@@ -99,7 +99,7 @@ class CountedKeys:
             added_bytes = (len(block.rows) - rows_before) * (len(key) + _KEY_OVERHEAD_BYTES)
             block.size_bytes += added_bytes
             self._size_bytes += added_bytes
-            if len(block.rows) > _BLOCK_ROWS_MAX or self._size_bytes > BYTES_MAX:
+            if len(block.rows) > _BLOCK_ROWS_MAX or self._size_bytes > COUNTED_KEYS_BYTES_MAX:
                 del self._blocks[bisect_left(self._blocks, block.start, key=_START)]
                 self._size_bytes -= block.size_bytes
 
@@ -120,7 +120,7 @@ class CountedKeys:
             stop = min(stop, self._blocks[at].start)
         keys = list(map(_KEY, rows[: bisect_left(rows, (stop,))]))
         size_bytes = _BLOCK_OVERHEAD_BYTES + len(keys) * _KEY_OVERHEAD_BYTES + len(b"".join(keys))
-        if self._size_bytes + size_bytes <= BYTES_MAX:
+        if self._size_bytes + size_bytes <= COUNTED_KEYS_BYTES_MAX:
             self._blocks.insert(at, _Block(start, stop, list(zip(keys, repeat(b""))), size_bytes))
             self._size_bytes += size_bytes
         else:

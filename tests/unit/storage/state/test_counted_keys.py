@@ -46,7 +46,7 @@ def read_keys(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
 
 
 def limit_memory(monkeypatch: pytest.MonkeyPatch, bytes_max: int) -> None:
-    monkeypatch.setattr(counted_keys, "BYTES_MAX", bytes_max)
+    monkeypatch.setattr(counted_keys, "COUNTED_KEYS_BYTES_MAX", bytes_max)
     monkeypatch.setattr(counted_keys, "_REFUSED_BYTES_MAX", 4 * bytes_max)
 
 
@@ -215,7 +215,7 @@ def test_the_cache_stays_within_its_memory(
 ) -> None:
     """Long keys come between short ones, so that no single key shows their size."""
     bytes_max = 200_000
-    monkeypatch.setattr(counted_keys, "BYTES_MAX", bytes_max)
+    monkeypatch.setattr(counted_keys, "COUNTED_KEYS_BYTES_MAX", bytes_max)
 
     def write_keys(first: int) -> None:
         store.write({b"row/%05d" % number + bytes(number % 3 * 240): b"" for number in range(first, first + 500)})

@@ -71,7 +71,7 @@ def prepare_timer(frame: Frame, method: Method, args: tuple[Any, ...], kwargs: d
                 frame.state.cancel(earlier_name)
     if version > 1 and (older or frame.state.versions.cluster >= VERSIONED_TIMERS):
         payload = with_version(payload, version)
-    return name if len(name) <= _NAME_BYTES_MAX else _shortened(name), payload
+    return _shortened(name), payload
 
 
 def _shortened(name: bytes) -> bytes:

@@ -5,6 +5,7 @@
 - ``pages`` reads a table or an index one page at a time.
 - ``row_batches`` decodes many rows at once for a query, or copies them into its reply.
 - ``index_functions`` inspects the function of an index.
+- ``index_input`` decodes only those fields of a written row that the index functions read.
 - ``atomic`` undoes a part of a command.
 - ``row_loans`` detects a row that a command changed in place and did not store.
 - ``row_contents`` lets that check skip the encoding of a row that is unchanged since its assignment.

@@ -28,6 +28,11 @@ def contents_lister(row: Shape) -> ListContents:
     return SourceCode(row.name).function("list_contents", "row", [f"return [{_source(row, 'row', 0)}]"])
 
 
+def is_fully_listed(row: Shape) -> bool:
+    """Return whether the list covers all of such a row. Its codec then runs no code of the application."""
+    return _UNKNOWN not in _source(row, "row", 0)
+
+
 def has_contents(row: object, contents: list[object], list_contents: ListContents) -> bool:
     """Return whether a row still consists of the objects that ``list_contents`` has found in it earlier."""
     try:

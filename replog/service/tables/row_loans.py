@@ -50,7 +50,7 @@ def check_overwrite(frame: Frame, stored_key: bytes, new_row: object) -> None:
 
 
 def _is_changed(frame: Frame, table: Any, row: object, data: bytes, contents: list[object] | None) -> bool:
-    if table._migrations and checks_writes(frame, table):  # ``down`` would hide a change of a new field
+    if checks_writes(frame, table):  # ``down`` would hide a change of a new field
         return not reads_back(table._codec.row, row, lambda: table._decode_row(data))
     if contents and has_contents(row, contents, table._codec.list_contents):
         return False

@@ -7,6 +7,7 @@ order in which the fields are checked.
 
 from __future__ import annotations
 
+import copy
 import enum
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -29,7 +30,7 @@ from .record_kinds import (
     restored,
     slot_setter,
 )
-from .source_code import SourceCode, indented, is_plain_name
+from .source_code import SourceCode, attribute_source, indented, is_plain_name
 from .value_codecs import SCALARS, Constraint, Dynamic, Mismatch, Shape, pack, unpack
 
 LOCAL_ERRORS: Final = (MemoryError, OSError, RecursionError)
@@ -135,9 +136,7 @@ class Record(Shape):
         code = SourceCode(self.name)
         leads_to_cycle = any(part.leads_to_cycle for part in self.parts)
         self.skips_constructor = not leads_to_cycle and self._can_skip_constructor()
-        variables = {
-            f"_{one.name}" if is_plain_name(f"_{one.name}") else f"field{i}": one for i, one in enumerate(fields)
-        }
+        variables = _variables(fields)
         self._unstructure = code.function("unstructure", "value", self._unstructure_lines(variables, code))
         self._structure = code.function("structure", "plain", self._structure_lines(variables, code))
         if not leads_to_cycle:
@@ -152,10 +151,9 @@ class Record(Shape):
         conversions = []
         omissions = []
         for variable, field in variables.items():
-            read = f"value.{field.name}" if is_plain_name(field.name) else f"getattr(value, {field.name!a})"
             conversions += [
                 "try:",
-                f"    {variable} = {read}",
+                f"    {variable} = {attribute_source('value', field.name)}",
                 f"    {variable} = {field.shape.unstructure_source(variable, code)}",
                 f"except {mismatch} as error:",
                 f"    raise error.within({'.' + field.name!a}) from None",
@@ -201,7 +199,7 @@ class Record(Shape):
                 raise TypeError(f"{problem} gives the field {name} another value; {advice}")
         if self._has_own_defaults and has_current_rules():
             self._check_defaults(value, arguments)
-        for field in self._unstored_fields if self._unstored_fields and has_current_rules() else ():
+        for field in self._unstored_fields if has_current_rules() else ():
             if (field.default is not ABSENT or stored is None or self._allowed is not None) and _is_lost(
                 field, value, again, partial(self.construct, **arguments)
             ):
@@ -223,6 +221,14 @@ class Record(Shape):
                     )
 
     # --- decoding ---
+
+    def partial_structure(self, names: set[str]) -> Callable[[Any], Any]:
+        """Return a ``structure`` that sets only the named fields. The record must skip its constructor."""
+        assert self.skips_constructor, self.name
+        part = copy.copy(self)
+        part.fields = [field for field in self.fields if field.name in names]
+        code = SourceCode(self.name)
+        return code.function("structure", "plain", part._structure_lines(_variables(part.fields), code))
 
     def _structure_lines(self, variables: Mapping[str, Field], code: SourceCode) -> list[str]:
         """Return the body of ``structure``. It checks the names, then the optional fields, then the required ones."""
@@ -372,6 +378,11 @@ def _is_lost(field: DeclaredField, record: Any, again: Any, recreate: Callable[[
 def _has_no_equality(value: object) -> bool:
     """Return whether a value is a helper object such as a lock, which no copy could equal."""
     return type(value).__eq__ is object.__eq__ and not (value is None or isinstance(value, enum.Enum))
+
+
+def _variables(fields: Sequence[Field]) -> dict[str, Field]:
+    """Return the fields by the names of their local variables in generated code."""
+    return {f"_{one.name}" if is_plain_name(f"_{one.name}") else f"field{i}": one for i, one in enumerate(fields)}
 
 
 def _conversion_lines(field: Field, variable: str, target: str, code: SourceCode) -> list[str]:

@@ -13,6 +13,7 @@ from unittest.mock import Mock
 import attrs
 import pytest
 
+from replog.errors import Unavailable
 from replog.gateway.callers import local_caller
 from replog.gateway.problems import Kind, Problem
 from replog.net import local_accounts
@@ -21,7 +22,7 @@ from replog.net.link import Link, LinkClosed
 from replog.net.local_accounts import account_refusal
 from replog.wire.codec import Welcome
 from tests.polling import eventually
-from tests.unit.node.in_process_cluster import running_cluster
+from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the account")
 
@@ -73,6 +74,20 @@ async def test_a_node_refuses_another_account_unless_it_is_insecure(
         link.close()
         assert ("usermod" in welcome.refusal) != insecure
         assert bool(welcome.cluster) == insecure
+
+
+async def test_a_running_client_goes_on_once_its_account_is_admitted(tmp_path: Path, user_at: Mock) -> None:
+    """The refusal names no cluster, which must not read as another cluster."""
+    user_at.return_value = 0
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
+        assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
+        await cluster[1].stop()
+        user_at.return_value = STRANGER
+        await cluster[1].start()
+        with pytest.raises(Unavailable, match="usermod"):
+            await client.query(b"a", timeout=0.5)
+        user_at.return_value = 0
+        assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
 
 
 @pytest.mark.slow

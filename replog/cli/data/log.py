@@ -107,7 +107,7 @@ async def _tail(
     acknowledged = await ask_acknowledged(endpoints, report.cluster_id) if report.leader else None
     first, last = bounds(report, from_slot, lines, acknowledged=acknowledged or 0)
     if acknowledged is None and not is_endless:
-        print_note("there is no leader, so the newest slots may be missing")
+        print_note("no leader answers reads, so the newest slots may be missing")
     if first > last and not is_endless and method is None:
         return
     async with connect(endpoints, name="replog log tail") as client:

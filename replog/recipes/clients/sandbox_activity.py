@@ -83,6 +83,8 @@ class Activity:
                     await self._settle_if_quiet(changes)
                 with anyio.move_on_after(RECHECK_S if is_settling else math.inf):
                     await changed.wait()
+                # Under asyncio, anyio cancels no task whose wait has ended. A change in every turn would starve that.
+                await anyio.lowlevel.checkpoint_if_cancelled()
                 changed = anyio.Event()
 
     async def _settle_if_quiet(self, changes: int) -> None:

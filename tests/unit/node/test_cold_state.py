@@ -28,6 +28,7 @@ from replog.service.tools.queries import data_queries
 from replog.storage.datadir.create import FOUNDING_VERSION
 from replog.storage.state import environment
 from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.row_checksums import DATA
 from replog.wire.client_messages import Query, QueryAnswers
 from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeRequest, UpgradeState
 from replog.wire.watch_messages import WatchCancel, WatchChanges, WatchNext, WatchStart
@@ -161,6 +162,8 @@ def shared_node(request, tmp_path_factory):
 @pytest.fixture
 def cold(shared_node):
     shared_node.reads.clear()
+    shared_node.store._counted._clear()
+    shared_node.store._environment.read_cache[DATA].clear()
     shared_node.node.driver.index_scrubber.due_s = float("inf")
     return shared_node
 

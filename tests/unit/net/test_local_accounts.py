@@ -76,6 +76,13 @@ async def test_a_node_refuses_another_account_unless_it_is_insecure(
         assert bool(welcome.cluster) == insecure
 
 
+@pytest.mark.parametrize("group", [0, STRANGER + 1])
+async def test_the_advice_never_grants_the_group_of_root(user_at: Mock, monkeypatch: pytest.MonkeyPatch, group) -> None:
+    monkeypatch.setattr(os, "getegid", lambda: group)
+    refusal = await account_refusal(("127.0.0.1", 1), ("127.0.0.1", 2))
+    assert f"usermod -aG {group or 'replog'} " in refusal
+
+
 async def test_a_running_client_goes_on_once_its_account_is_admitted(tmp_path: Path, user_at: Mock) -> None:
     """The refusal names no cluster, which must not read as another cluster."""
     user_at.return_value = 0

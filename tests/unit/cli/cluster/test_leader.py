@@ -196,3 +196,14 @@ def test_an_unconfirmed_transfer_exits_with_outcome_unknown(replog: Replog) -> N
     assert done.code == 6
     assert "n2 was not seen leading" in done.err
     assert "next:  it is safe to repeat the request" in done.err
+
+
+@pytest.mark.slow
+def test_a_transfer_does_not_follow_a_node_that_may_be_a_copy(replog: Replog) -> None:
+    with fake_cluster(3) as nodes:
+        hand_over_to(nodes, 3)
+        nodes[1].status = {"may_be_copy": True}
+        done = replog("leader", "transfer", "--endpoints", nodes[1].address)
+    assert (done.code, nodes[0].questions, nodes[2].questions) == (3, [], [])
+    assert "no peer has accepted" in done.err
+    assert "voters up" not in done.err

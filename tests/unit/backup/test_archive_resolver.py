@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from replog.apply import offline_replay
 from replog.backup import segment_file
 from replog.backup.archive_listing import ArchiveListing, list_archive
 from replog.backup.archive_resolver import ArchiveResolver, check_archive
@@ -188,6 +189,15 @@ def test_a_digest_in_a_segment_after_the_target_confirms_a_chain(logs, folder, r
     logs.own.write(folder, 1, 20)
     (first,) = logs.own.write(folder, 21, 26, has_digests=False)
     logs.own.write(folder, 27, 30, previous=first)
+    restored = restore(slot=23)
+    assert (restored.stood.digest.hex(), restored.warnings) == (logs.own.digests[23], ())
+
+
+def test_the_slots_that_confirm_the_last_of_two_chains_are_not_restored(logs, folder, restore, monkeypatch):
+    monkeypatch.setattr(offline_replay, "UNFLUSHED_KEYS_MAX", 0)  # the slots after the target reach the disk
+    logs.own.write(folder, 1, 14)
+    logs.own.write(folder, 15, 20)
+    logs.own.write(folder, 21, 30)
     restored = restore(slot=23)
     assert (restored.stood.digest.hex(), restored.warnings) == (logs.own.digests[23], ())
 

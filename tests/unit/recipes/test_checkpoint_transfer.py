@@ -7,6 +7,7 @@ from crc32c import crc32c
 
 import replog
 from replog.recipes.checkpoint import Writer
+from tests.unit.service.cluster_versions import unfinalized
 
 from .log_fixtures import FastSandbox, Journal, ListStore, Note
 
@@ -33,6 +34,14 @@ def test_of_two_stores_that_begin_the_first_checkpoint_only_one_class_finishes()
         sandbox.call(NOTES._finish_upload, other, 0, 0, 1)
     sandbox.call(NOTES._finish_upload, same, 0, 0, 1)
     assert sandbox.call(NOTES._checkpoints.current).id == same
+
+
+def test_below_cluster_version_16_the_last_of_two_stores_replaces_the_first_checkpoint():
+    (sandbox := unfinalized(Journal(), 15)).call(NOTES.append, Note("a"))
+    first, other = (sandbox.call(NOTES._begin_upload, 1, writer=Writer(class_name=name)) for name in "AB")
+    sandbox.call(NOTES._finish_upload, first, 0, 0, 1)
+    sandbox.call(NOTES._finish_upload, other, 0, 0, 1)
+    assert sandbox.call(NOTES._checkpoints.current).id == other
 
 
 async def test_a_shorter_checkpoint_replaces_a_partial_download_without_emptying_the_file(monkeypatch):

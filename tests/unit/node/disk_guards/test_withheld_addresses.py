@@ -9,6 +9,7 @@ import attrs
 import pytest
 import trio
 
+from replog.backup.archiver import ArchiveOptions, Archiver
 from replog.client.admin.requests import ask_statuses
 from replog.client.admin.status_poll import poll_cluster
 from replog.client.admin.upgrade import _LeaderFinder
@@ -67,7 +68,11 @@ async def test_admin_commands_do_not_follow_a_copy_to_the_original_cluster(tmp_p
         copy = cluster[1]
         copy.config = attrs.evolve(copy.config, members=original[1].config.members | {copy.number: copy.address})
         await copy.start()
-        assert list(await ask_statuses([copy.address])) == [copy.address]
+        statuses = await ask_statuses([copy.address])
+        assert list(statuses) == [copy.address]
+        archiver = Archiver([copy.address], tmp_path / "archive", ArchiveOptions(), print, print)
+        archiver._learn_members(statuses[copy.address])
+        assert archiver._members == (copy.address,)
         observation = await poll_cluster([copy.address], timeout_s=DEADLINE_S, follows_copies=False)
         assert [member.address for member in observation.report.members if member.up] == [copy.address]
         await original.wait_until_connected()

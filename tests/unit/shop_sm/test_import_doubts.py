@@ -205,6 +205,17 @@ def test_naming_one_column_settles_no_other(run_import: Import, noun: str, conte
     assert run_import(noun, content, "--column", option, "--column", f"ignore={last_header}").code == 0
 
 
+@pytest.mark.parametrize(
+    ("noun", "content"),
+    [("order", orders("order_discount", "20")), ("product", "sku,name,price,Stock\njug,Jug,10,8\n")],
+)
+def test_a_column_that_is_read_cannot_be_called_harmless(run_import: Import, noun: str, content: str) -> None:
+    last_header = content.partition("\n")[0].rpartition(",")[2]
+    refused = run_import(noun, content, "--column", f"ignore={last_header}")
+    [options] = advised(refused)
+    assert (refused.code, run_import(noun, content, *options).code) == (ExitCode.USAGE, 0)
+
+
 def test_a_sale_that_ends_is_refused_until_the_regular_price_is_chosen(log: MemoryLog, run_import: Import) -> None:
     content = "Type,SKU,Name,Sale price,Regular price,Date sale price ends\nsimple,jug,Jug,6,10,2999-01-01\n"
     [options] = advised(run_import("product", content))

@@ -140,12 +140,45 @@ def test_an_order_that_arrives_shipped_takes_what_left_after_the_count(
         assert (codes, free_mugs(log)) == ([0, 0], free)
 
 
-@pytest.mark.parametrize(("placed", "free"), [("01 09:00", 9), ("01 09:00 +0100", 8), ("02 09:00", 8)])
+@pytest.mark.parametrize(
+    ("placed", "free"),
+    [("01 09:00", 9), ("01 09:00 +0100", 8), ("01 09:00 +0000", 8), ("01T09:00Z", 8), ("02 09:00", 8)],
+)
 def test_a_local_time_does_not_make_an_order_later_than_the_stock_figure(
     log: MemoryLog, run_import: Import, placed: str, free: int
 ) -> None:
     run_import("order", orders("status", "paid").replace("2023-03-02", f"2024-01-{placed}"))
     assert free_mugs(log) == free
+
+
+def test_an_export_does_not_turn_a_local_time_into_utc(log: MemoryLog, shop: Shop, run_import: Import) -> None:
+    run_import("order", orders("status", "paid").replace("2023-03-02", "2024-01-01 09:00"))
+    content = shop("order", "export").out
+    log.shop = euro_shop()
+    assert (run_import("order", content).code, free_mugs(log)) == (0, 9)
+
+
+def test_a_local_time_may_be_among_the_committed_units(log: MemoryLog, run_import: Import) -> None:
+    run_import("product", "sku,counted,committed\nmug,10,1\n", *COUNT)
+    run_import("order", orders("status", "paid").replace("2023-03-02", "2024-01-01 09:00"))
+    assert free_mugs(log) == 9
+
+
+def test_a_new_count_settles_shipments_on_both_sides_of_the_last(log: MemoryLog, run_import: Import) -> None:
+    run_import("product", "sku,counted\nmug,10\n", *COUNT)
+    rows = "1,2023-12-20,mug,1,5,2023-12-21\n1,2023-12-20,mug,2,5,2024-01-01T09:00Z\n"
+    content = "order,date,sku,quantity,price,shipped\n" + rows
+    refused = run_import("order", content)
+    assert (refused.code, "count it again" in refused.err) == (ExitCode.REFUSED, True)
+    log.shop.wait(12 * HOUR_MS)
+    run_import("product", "sku,counted\nmug,8\n", "--counted-as=again")
+    assert (run_import("order", content).code, free_mugs(log)) == (0, 8)
+
+
+def test_one_shipped_row_does_not_ship_a_cancelled_order(log: MemoryLog, run_import: Import) -> None:
+    content = "order,date,sku,quantity,price,status,shipped\n1,2023-03-02,cup,1,5,{0},yes\n1,2023-03-02,mug,1,5,{0},\n"
+    codes = [run_import("order", content.format(status), "--update").code for status in ("paid", "cancelled")]
+    assert (codes, free_mugs(log)) == ([0, ExitCode.REFUSED], 9)
 
 
 def test_sales_at_a_till_leave_at_their_own_time(log: MemoryLog, run_import: Import) -> None:
@@ -195,8 +228,9 @@ class Order:
 class Warehouse:
     """The shelves and the orders of an old shop that keeps selling. It knows nothing of the new shop's books."""
 
-    def __init__(self, rng: random.Random) -> None:
+    def __init__(self, rng: random.Random, zone_hours: int) -> None:
         self.rng = rng
+        self.zone = datetime.timezone(datetime.timedelta(hours=zone_hours))
         self.shelves = dict.fromkeys(SKUS, 50)
         self.orders: dict[str, Order] = {}
 
@@ -225,20 +259,19 @@ class Warehouse:
             order = self.orders[name]
             status = "cancelled" if order.is_cancelled else "shipped" if is_wrongly_shipped else "paid"
             for line in order.lines:
-                shipped = time_text(line.left_ms) if line.left_ms else "no"
-                content += f"{name},{time_text(order.placed_ms)},{line.sku},{line.units},5,{status},{shipped}\n"
+                shipped = self.time_text(line.left_ms) if line.left_ms else "no"
+                content += f"{name},{self.time_text(order.placed_ms)},{line.sku},{line.units},5,{status},{shipped}\n"
         return content
 
-
-def time_text(at_ms: int) -> str:
-    return datetime.datetime.fromtimestamp(at_ms / 1000, datetime.timezone(datetime.timedelta(hours=1))).isoformat()
+    def time_text(self, at_ms: int) -> str:
+        return datetime.datetime.fromtimestamp(at_ms / 1000, self.zone).isoformat()
 
 
 @pytest.mark.parametrize("seed", range(12))
 def test_the_stock_follows_a_warehouse(log: MemoryLog, shop: Shop, run_import: Import, seed: int) -> None:
     """Whenever all orders are imported as they are now, each product's free units are those of the warehouse."""
     rng = random.Random(seed)
-    old = Warehouse(rng)
+    old = Warehouse(rng, zone_hours=seed % 2)
     log.shop = ShopUnderTest(version=4)
     movable: list[str] = []  # the orders that the new shop has not worked on
 

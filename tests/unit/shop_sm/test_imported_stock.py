@@ -181,6 +181,34 @@ def test_one_shipped_row_does_not_ship_a_cancelled_order(log: MemoryLog, run_imp
     assert (codes, free_mugs(log)) == ([0, ExitCode.REFUSED], 9)
 
 
+def test_a_new_count_outdates_what_left_after_the_last(log: MemoryLog, run_import: Import) -> None:
+    run_import("product", "sku,counted\nmug,10\n", *COUNT)
+    content = orders("status,shipped", "paid,2024-01-01T09:00Z")
+    run_import("order", content)
+    log.shop.wait(12 * HOUR_MS)
+    run_import("product", "sku,counted\nmug,7\n", "--counted-as=again")
+    assert (run_import("order", content.replace("mug", "cup"), "--update").code, free_mugs(log)) == (0, 7)
+
+
+def test_an_order_from_after_the_last_stock_figure_can_be_cancelled(log: MemoryLog, run_import: Import) -> None:
+    run_import("product", "sku,name,price,stock\nmug,Mug,10,12\n", "--update")
+    for status, free in [("paid", 11), ("cancelled", 12)]:
+        content = orders("status", status).replace("2023-03-02", "2024-01-05")
+        assert (run_import("order", content, "--update").code, free_mugs(log)) == (0, free)
+
+
+def test_the_stock_is_never_in_doubt_before_finalizing(log: MemoryLog, run_import: Import) -> None:
+    log.shop = euro_shop(15)
+    codes = [run_import("order", orders("status", status), "--update").code for status in ("paid", "refunded")]
+    assert (codes, free_mugs(log)) == ([0, 0], 9)
+
+
+def test_a_refund_that_leaves_a_rest_restocks_goods_that_never_left(log: MemoryLog, run_import: Import) -> None:
+    run_import("order", shopify("paid,unfulfilled,0,20,0,0,mug,Mug,2,10,pending"))
+    refunded = shopify("refunded,unfulfilled,0,20,15,0,mug,Mug,2,10,pending")
+    assert (run_import("order", refunded, "--update").code, free_mugs(log)) == (0, 11)
+
+
 def test_sales_at_a_till_leave_at_their_own_time(log: MemoryLog, run_import: Import) -> None:
     run_import("product", "sku,counted\nmug,10\n", *COUNT)
     content = "order,date,sku,quantity,price\n1,2023-12-20,mug,1,5\n2,2024-01-02,mug,2,5\n"

@@ -24,10 +24,14 @@ _OPEN_ENDS: Final = {
 }
 
 
-def encode_bound(bound: Any, name: str, has_keys: HasKeys) -> bytes:
+def encode_bound(bound: Any, name: str, has_keys: HasKeys, comparable: set[bytes]) -> bytes:
     """Encode a bound of a range in the table or index ``name``.
 
     The earliest and the latest time and the two infinities are open ends, which lie outside the values of all kinds.
+
+    Args:
+        comparable: The starts of encoded bounds, each through the tag of an item, that are known to fit the keys. This
+            function adds to it. The two bounds of a range share one set, so a kind of value costs one read.
 
     Raises:
         TypeError: Some keys equal the bound up to an item, and have another kind of value there.
@@ -36,8 +40,12 @@ def encode_bound(bound: Any, name: str, has_keys: HasKeys) -> bytes:
     if not follows_rule(CHECKED_LOOKUPS):
         return encoded
     for offset, item in _items_in(bound, 0):
+        if item is None:
+            continue
         head = encoded[:offset]
-        if item is None or _is_comparable(head, encoded[offset : offset + 1], has_keys):
+        tag = encoded[offset : offset + 1]
+        if head + tag in comparable or _is_comparable(head, tag, has_keys):
+            comparable.add(head + tag)
             continue
         local = item.replace(tzinfo=None) if isinstance(item, datetime) else item
         if local in _OPEN_ENDS:

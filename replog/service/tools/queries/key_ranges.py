@@ -6,6 +6,7 @@ import enum
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from decimal import Decimal
+from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -93,8 +94,9 @@ def select_keys(
 
     value = encoded(wanted.value, "value", json_form.from_text, keys.encode) or b""
     shared = b"" if wanted.prefix is None else _prefix(shape, wanted.prefix)
-    start = encoded(wanted.start, "start", _leading, source._encode_bound)
-    stop = encoded(wanted.stop, "stop", _leading, source._encode_bound)
+    encode_bound = partial(source._encode_bound, comparable=set())
+    start = encoded(wanted.start, "start", _leading, encode_bound)
+    stop = encoded(wanted.stop, "stop", _leading, encode_bound)
     if index is None:
         return KeyRange(*with_prefix(base, shared + value, start, stop)), False
     entries, is_whole = index._entry_range(shared, value, start, stop)

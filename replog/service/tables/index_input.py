@@ -14,7 +14,9 @@ from collections.abc import Callable
 from functools import lru_cache
 from itertools import pairwise
 from types import FunctionType
-from typing import Any, Final
+from typing import Any, Final, TypedDict
+
+import msgspec
 
 from replog.service.values.record_codecs import Record
 from replog.service.values.value_codecs import Shape
@@ -22,11 +24,12 @@ from replog.service.values.value_codecs import Shape
 from .index import Index
 from .row_contents import is_fully_listed
 
-_Decode = Callable[[Any], Any]
+_Decode = Callable[[bytes], Any]
 
 WHOLE_ROW: Final = "*"
 """Stands for any use of a row other than reading one attribute."""
-_READERS_OF_LOCALS: Final = ("locals", "vars", "eval", "exec")
+_READERS_OF_LOCALS: Final = ("locals", "vars", "eval", "exec", "f_locals", "super")
+"""With these, a function reaches its argument without naming it. ``super()`` does so in Python 3.11."""
 
 
 @lru_cache(maxsize=1024)
@@ -42,13 +45,27 @@ def index_input_decoders(layout: Any) -> dict[tuple[str, Shape], _Decode | None]
 
 
 def _decoder(row: Shape, indexes: list[Index[Any, Any, Any]]) -> _Decode | None:
-    """Return a function that makes the input of these indexes from plain data, or None if they need whole rows."""
+    """Return a function that makes the input of these indexes from a stored row, or None if they need whole rows."""
     if not isinstance(row, Record) or not is_fully_listed(row):  # decoding another type can fail, which must show
+        return None
+    row_class: Any = row.classes[0]
+    if row_class.__getattribute__ is not object.__getattribute__:  # reading one field may then read others
         return None
     names = set()
     for index in indexes:
         names |= attributes_read(index._value_of, 1 if index._takes_key else 0)
-    return row.partial_structure(names) if names <= row.shapes.keys() else None
+    return _partial_decoder(row, names) if names <= row.shapes.keys() else None
+
+
+def _partial_decoder(row: Record, names: set[str]) -> _Decode:
+    """Return a function that decodes the named fields of a stored row, and skips the others.
+
+    It must read the bytes. The strings of the assigned row itself could pass a test with ``is`` that decoded ones fail.
+    """
+    fields = TypedDict("fields", dict.fromkeys(names, Any), total=False)  # type: ignore[misc]
+    unpack_fields = msgspec.msgpack.Decoder(tuple[int, fields]).decode
+    structure = row.partial_structure(names)
+    return lambda data: structure(unpack_fields(data)[1])
 
 
 def attributes_read(function: Callable[..., Any], position: int) -> set[str]:

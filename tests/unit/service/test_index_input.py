@@ -1,6 +1,7 @@
 """An index function gets a written row as it will be read back, although only some of its fields are decoded."""
 
 import functools
+import inspect
 import operator
 import random
 from collections.abc import Sequence
@@ -14,11 +15,17 @@ import pytest
 import replog
 from replog.service.tables.index_input import WHOLE_ROW, attributes_read, index_input_decoders
 from replog.service.values import keys
+from replog.service.values.value_codecs import pack
 from replog.testing import Sandbox
 
 
+class Priced:
+    def sort_key(self) -> str:
+        return str(self.price)
+
+
 @dataclass(frozen=True)
-class Row:
+class Row(Priced):
     name: str
     amount: float
     at: datetime
@@ -29,11 +36,26 @@ class Row:
     def title(self) -> str:
         return f"{self.name} {self.price}"
 
+    def sort_key(self) -> str:
+        return super().sort_key()  # Python 3.11 passes ``self`` without an instruction that loads it
+
+
+@dataclass(frozen=True)
+class Nicknamed:
+    name: str = "nobody"
+    nickname: str = ""
+
+    def __getattribute__(self, name: str):
+        return object.__getattribute__(self, name) or object.__getattribute__(self, "name")
+
 
 @attrs.frozen
 class Checked:
     name: str
     tags: list[str] = attrs.field(validator=attrs.validators.max_len(1))
+
+
+NOBODY = "nobody"
 
 
 def rebinding(row):
@@ -54,6 +76,9 @@ FUNCTIONS = [
     (lambda *rows, other=1: rows[0].price, {WHOLE_ROW}),
     (operator.attrgetter("price"), {WHOLE_ROW}),
     (rebinding, {"tags", WHOLE_ROW}),
+    (Row.sort_key, {WHOLE_ROW}),
+    (lambda row: str(inspect.currentframe().f_locals), {WHOLE_ROW}),
+    (lambda row: row.name is NOBODY, {"name"}),  # never true for a row that was read
 ]
 
 
@@ -71,7 +96,8 @@ def random_row(rng: random.Random) -> Row:
     zone = rng.choice([None, UTC, timezone(timedelta(hours=1), "named")])
     at = datetime(2030, 1, 1, tzinfo=zone, fold=rng.randrange(2))
     tags = rng.choice([(), [], ("a",), ["a", "b"]])
-    return Row(rng.choice("aB"), rng.choice([1, 1.0, -0.0]), at, tags, Decimal(rng.choice(["1.0", "1.00", "2"])))
+    price = Decimal(rng.choice(["1.0", "1.00", "2"]))
+    return Row(rng.choice(["a", "B", NOBODY]), rng.choice([1, 1.0, -0.0]), at, tags, price)
 
 
 @pytest.mark.parametrize("function", [function for function, _ in FUNCTIONS])
@@ -99,7 +125,10 @@ def test_only_rows_of_plain_fields_are_decoded_in_part() -> None:
         by_name = rows.index(lambda row: row.name)
         checked = replog.Table[int, Checked]()
         checked_by_name = checked.index(lambda row: row.name)
+        nicknamed = replog.Table[int, Nicknamed]()
+        by_nickname = nicknamed.index(lambda row: row.nickname)
 
     decoders = {name: decode for (name, _), decode in index_input_decoders(Rows._replog_layout).items()}
     assert decoders["checked"] is None
-    assert vars(decoders["rows"]({"name": "a", "amount": 1.0})) == {"name": "a"}
+    assert decoders["nicknamed"] is None
+    assert vars(decoders["rows"](pack((1, {"name": "a", "amount": 1.0})))) == {"name": "a"}

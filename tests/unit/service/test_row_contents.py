@@ -13,6 +13,8 @@ import attrs
 import pytest
 
 import replog
+from replog import testing
+from replog.apply.deploys.versions import CHECKED_DOWN_WRITES
 from replog.service.tables.row_contents import contents_lister, has_contents
 from replog.service.values.annotations import Resolver
 from replog.service.values.record_kinds import nested_values
@@ -116,3 +118,23 @@ def test_a_command_fails_only_if_the_assigned_row_has_another_encoding() -> None
     sandbox.call(Orders.replace_price_after_storing, Decimal("1.0"))
     with pytest.raises(replog.CommandFailed, match="in place"):
         sandbox.call(Orders.replace_price_after_storing, Decimal("1.00"))
+
+
+def without_last(numbers: list[int]) -> list[int]:
+    numbers.pop()
+    return numbers
+
+
+class Lists(replog.Service, version=2, min_version=1):
+    lists = replog.Table[int, list[int]]()
+    lists.migrate(to=2, old=list[int], up=lambda numbers: [*numbers, 0], down=without_last)
+
+    @replog.command
+    def store(self) -> None:
+        self.lists[1] = [1, 2, 0]
+
+
+def test_a_down_that_changes_its_row_fails_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", CHECKED_DOWN_WRITES - 1)
+    with pytest.raises(replog.CommandFailed, match="in place"):
+        Sandbox(Lists(), version=1).call(Lists.store)

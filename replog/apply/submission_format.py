@@ -243,6 +243,7 @@ class Certificate(ControlEntry, frozen=True, tag=14):
     Attributes:
         previous_digest: The digest in the digest certificate that this one extends. This one is void unless that is
             the newest.
+        slot: The last confirmed slot. With 0, the entry confirms nothing, and records that the voters have tied (V16).
         code: The fingerprint of the nodes that computed the digest; empty if they had several.
         basis: A ``deploys.verified_results.Basis``.
     """

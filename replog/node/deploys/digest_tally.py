@@ -10,9 +10,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from replog.apply.deploys.revealed_record import Point
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
-from replog.paxos.messages import DigestChain
+from replog.paxos.messages import DigestChain, Revealed
 
 
 class Agreement(NamedTuple):
@@ -50,6 +52,28 @@ def best_trusted(base: Point, chains: Mapping[NodeId, DigestChain], preferred: C
     newest = (next(_agreements(base, chains, node), None) for node in chains)
     found = [agreement for agreement in newest if agreement is not None]
     return max(found, key=lambda one: (any(node in preferred for node in one.nodes), len(one.nodes)), default=None)
+
+
+def best_revealed(
+    base: Point, chains: Mapping[NodeId, DigestChain], records: Mapping[NodeId, Revealed]
+) -> Agreement | None:
+    """Return what ``best_trusted`` would if each node were trusted only as far as it has revealed its results."""
+    revealed = {
+        node: replace(chain, trusted_through=min(chain.trusted_through, records[node].slot))
+        for node, chain in chains.items()
+        if node in records
+    }
+    return best_trusted(base, revealed, ())
+
+
+def most_supported(slot: Slot, chains: Mapping[NodeId, DigestChain], voters: Collection[NodeId]) -> NodeId:
+    """Return the first node of ``chains`` whose digest after ``slot`` the most voters share."""
+
+    def count_votes(node: NodeId) -> int:
+        point = Point(slot, chains[node].digests.get(slot, b""))
+        return len(set(voters).intersection(supporters(point, chains)))
+
+    return max(chains, key=count_votes)
 
 
 def _agreements(base: Point, chains: Mapping[NodeId, DigestChain], reference: NodeId) -> Iterator[Agreement]:

@@ -119,10 +119,29 @@ def test_the_entries_are_those_of_the_rows_as_they_are_read_back(function) -> No
     assert set(sandbox.rows(b"rows#by_value/")) == expected
 
 
+@dataclass(frozen=True)
+class Titled:
+    title: str
+
+
+def test_an_index_gets_a_row_that_has_passed_through_its_migration() -> None:
+    class Rows(replog.Service, version=2, min_version=1):
+        rows = replog.Table[int, Titled]()
+        rows.migrate(to=2, old=str, up=Titled, down=lambda row: row.title)
+        by_title = rows.index(lambda row: row.title)
+
+        @replog.command
+        def store(self) -> list[int]:
+            self.rows[1] = Titled("a")
+            return [key for key, _ in self.by_title.find("a")]
+
+    assert Sandbox(Rows(), version=1).call(Rows.store) == [1]
+
+
 def test_only_rows_of_plain_fields_are_decoded_in_part() -> None:
     class Rows(replog.Service):
         rows = replog.Table[int, Row]()
-        by_name = rows.index(lambda row: row.name)
+        by_name = rows.index(lambda key, row: row.name)
         checked = replog.Table[int, Checked]()
         checked_by_name = checked.index(lambda row: row.name)
         nicknamed = replog.Table[int, Nicknamed]()

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -95,6 +96,20 @@ def test_other_types_are_encoded_again(hint: Any, row: Any) -> None:
     row = row or Derived([])
     list_contents = contents_lister(Resolver({}).shape(hint, "a row"))
     assert not has_contents(row, list_contents(row), list_contents)
+
+
+def test_a_lookalike_record_and_an_appended_end_marker_are_changes() -> None:
+    list_contents = contents_lister(Resolver({}).shape(list[Line], "a row"))
+    lines: list[Any] = [Line(Decimal(1), [])]
+    contents = list_contents(lines)
+    lines[0] = SimpleNamespace(**attrs.asdict(lines[0], recurse=False))
+    assert not has_contents(lines, contents, list_contents)
+
+    list_contents = contents_lister(Resolver({}).shape(list[int], "a row"))
+    numbers: list[Any] = [1]
+    contents = list_contents(numbers)
+    numbers.append(...)
+    assert not has_contents(numbers, contents, list_contents)
 
 
 def test_a_deeply_nested_type_can_be_a_row() -> None:

@@ -126,6 +126,22 @@ def test_a_stale_read_sees_the_timers_of_the_last_verified_slot(seed: int, monke
     assert log.old.timers_fired
 
 
+def test_a_new_timer_in_an_unverified_slot_costs_one_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Machine, "apply", schedule_or_fail)
+    log = Log()
+    log.add(b"a %d" % 2**60)
+    read_keys = []
+    get_record = MemoryStateStore.get_record
+
+    def collecting(store: MemoryStateStore, key: bytes) -> bytes | None:
+        read_keys.append(key)
+        return get_record(store, key)
+
+    monkeypatch.setattr(MemoryStateStore, "get_record", collecting)
+    assert started(log, RevealedRecord()).can_skip_unverified
+    assert [key for key in read_keys if key.startswith((b"timer/name/", b"timer/time/"))] == [b"timer/name/a"]
+
+
 def test_a_session_is_known_while_results_wait_for_a_quorum() -> None:
     """A busy leader always has such results, and must still let a client without the write role close its session."""
     log = Log()

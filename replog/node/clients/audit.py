@@ -54,9 +54,11 @@ class Audit:
         self.proposed_change = facts
         self._log.info("audit_proposed", **facts)
 
-    def on_change_chosen(self) -> None:
-        """Write the audit event for a membership change that this node proposed and that is now committed."""
+    def on_change_chosen(self, version: int) -> None:
+        """Write the audit event for the membership ``version``, which this node proposed and which is now committed."""
         assert self.proposed_change is not None
+        if self.proposed_change["version"] != version:
+            return  # that was an earlier change, and the newest still waits for a digest certificate (V15)
         self._log.info("audit_done", **self.proposed_change)
         self.proposed_change = None
 

@@ -83,6 +83,14 @@ def test_a_wait_for_lost_records_does_not_advise_starting_members_that_run():
     assert "`replog upgrade proceed --without n1 --without n2`" in report.next_steps[1]
 
 
+def test_a_member_that_has_just_started_is_not_said_to_have_lost_its_record():
+    waiting = attrs.evolve(NEW, awaited_members=("n3",), unreported_members=("n3",))
+    report = report_of(up(1, versions=waiting), up(2, versions=NEW), up(3, versions=NEW))
+    assert report.verdict == "halted"
+    (step,) = report.next_steps
+    assert step.startswith("wait for n3")
+
+
 def test_a_wait_under_an_unchanged_fingerprint_does_not_advise_the_code_that_already_runs():
     waiting = attrs.evolve(OLD, awaited_members=("n3",))
     report = report_of(up(1, versions=waiting), up(2, versions=OLD), down(3))

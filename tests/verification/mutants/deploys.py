@@ -99,6 +99,13 @@ MUTANTS = (
         SCENARIOS,
     ),
     _mutant(
+        "V15: the voters change while the guard ends",
+        CERTIFIER,
+        "state.is_guarded and is_guard_steady",
+        "state.is_guarded",
+        SCENARIOS,
+    ),
+    _mutant(
         "V16: a deploy ends a tie",
         LEDGER,
         "self.tied_through = slot",

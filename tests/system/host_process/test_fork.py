@@ -153,7 +153,7 @@ def test_the_lock_error_names_the_process_that_inherited_the_lock(tmp_path: Path
     code = (
         "import subprocess, sys; from pathlib import Path; from replog.storage.datadir.layout import DirectoryLock\n"
         "lock = DirectoryLock(Path(sys.argv[1]))\n"
-        "print(subprocess.Popen(['sleep', '60'], pass_fds=[lock._descriptor], stdout=subprocess.DEVNULL).pid)"
+        "print(subprocess.Popen(['sleep', '60'], pass_fds=[lock._file_descriptor], stdout=subprocess.DEVNULL).pid)"
     )
     taker = subprocess.Popen([sys.executable, "-c", code, str(tmp_path)], stdout=subprocess.PIPE, text=True)
     heir = int(taker.communicate(timeout=DEADLINE_S)[0])

@@ -41,7 +41,7 @@ def test_a_replay_reads_no_header_far_before_its_backup(logs, folder, restore, c
 
 def scrubber(folder, last, troubles):
     running = Archiver(["127.0.0.1:9"], folder, ArchiveOptions(look_every_s=0), print, troubles.append)
-    running._last = last
+    running._last_segment = last
     return running._scrub_forever
 
 

@@ -19,7 +19,7 @@ def with_the_only_copy_on_node_3(membership, seed=0):
     corrupt = SimpleNamespace(damaged={4}, is_intact=lambda _: False)
     intact = SimpleNamespace(damaged=set(), is_intact=lambda _: True)
     hosts = {
-        node: SimpleNamespace(node=node, checker=checker, disk=disk, durable_through=0, replica=None)
+        node: SimpleNamespace(node=node, checker=checker, disk=disk, durable_through=0, is_leading=False)
         for node, disk in enumerate((corrupt, corrupt, intact), 1)
     }
     return FaultTargets(Scheduler(seed, None), None, hosts, membership)
@@ -44,6 +44,6 @@ def test_every_member_may_be_removed_except_the_one_with_the_last_copy():
     for seed in range(200):
         targets = with_the_only_copy_on_node_3(membership, seed)
         leader = targets.hosts[1]
-        leader.replica, leader.put = SimpleNamespace(is_leading=True, status=lambda: status), requests.append
+        leader.is_leading, leader.replica, leader.put = True, SimpleNamespace(status=lambda: status), requests.append
         MemberFaults(targets, DiskFaults(targets))._change_members()
     assert {node for one in requests for node in NODES - {*one.voters, *one.learners}} == {1, 2}

@@ -194,7 +194,7 @@ def test_the_number_of_stored_digests_is_bounded() -> None:
     for slot in range(16, 160_000, 16):
         role.on_digest(Slot(slot), b"a")
         role.on_peer_digest(role._peers[N2], Slot(slot + 8), b"a")
-    assert (len(role._own), len(role._heard)) == (1024, 1024)
+    assert (len(role._own_digests), len(role._peer_digests)) == (1024, 1024)
 
 
 def test_a_node_forgets_earlier_digests_when_its_state_is_replaced() -> None:

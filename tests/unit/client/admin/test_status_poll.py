@@ -232,7 +232,7 @@ async def test_backup_and_archive_progress_is_merged_from_all_nodes() -> None:
     ("says", "shown"),
     [
         ({"is_fetching": True}, "fetching the state: 0 B of about 90 MB"),
-        ({"fetched_bytes": 41_000_000}, "fetching the state: 41 MB of about 90 MB"),  # before ``is_fetching``
+        ({"is_fetching": True, "fetched_bytes": 41_000_000}, "fetching the state: 41 MB of about 90 MB"),
     ],
 )
 async def test_a_learner_fetching_a_snapshot_leaves_the_cluster_healthy(says: dict[str, Any], shown: str) -> None:

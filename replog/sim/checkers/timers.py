@@ -80,6 +80,7 @@ class TimerModel:
         if (due := self._due()) is not None:
             self._report(f"{due} does not fire in slot {slot} at {self._time_ms}")
         self._may_fire = 0
+        self._firing = None  # a migration step that succeeds next is not that timer
 
     def _due(self) -> Timer | None:
         first = min(self._pending.values(), default=None) if self._may_fire else None

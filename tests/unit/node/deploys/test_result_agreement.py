@@ -10,7 +10,8 @@ import pytest
 
 import replog
 from replog.apply.outcomes import Replies
-from replog.node.interface.events import PeerOpened
+from replog.apply.submission_format import Tick
+from replog.node.interface.events import PeerOpened, StateJobDone
 from replog.paxos.messages import Computed, Progress
 from replog.recipes import Store
 from replog.storage.datadir.create import FOUNDING_VERSION
@@ -50,3 +51,23 @@ async def test_only_a_subclass_of_a_built_in_machine_waits_for_the_flush_of_a_so
     async with replog.open_replica(formatted(tmp_path, 1, unused_ports[:1]), machine()) as replica:
         await replica.call(machine.kv.put, "key", "value")
         assert replica._node.driver.agreement.is_flushing_first == is_user_code
+
+
+def test_a_sole_voter_begins_no_flush_for_a_slot_without_results() -> None:
+    """A slot such as a digest certificate's is applied while the flush of the previous command runs."""
+    cluster = Drivers(1, founding_version=FOUNDING_VERSION, codes={1: "code"})
+    node = cluster.leader()
+    applier = node.driver.applier
+    cluster.until(lambda: not applier.code_state.is_guarded and applier.is_flushed)
+    node.held_jobs = []
+    node.submit(b"a")
+    cluster.settle()
+    assert node.driver.replica.submit(msgspec.msgpack.encode(Tick())) is None
+    node.turn()
+    cluster.settle()
+    assert applier.applied_through > applier.last_effective > applier.durable_through
+    flush = node.held_jobs.pop()
+    node.driver.put(StateJobDone(flush, flush.perform(node.store), None))
+    cluster.settle()
+    assert node.received(Replies)
+    assert node.held_jobs == []

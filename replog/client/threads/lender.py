@@ -82,7 +82,7 @@ class Loan:
         self._callers: set[Request] = set()
         """The requests whose threads are inside ``run``."""
         self._is_interrupted = False
-        """Whether an exception has ended a ``run``, which may have left the lock held for ever."""
+        """Whether an exception has ended a ``run``, which may have left the lock held permanently."""
         self._lock = threading.Lock()
         self._wait_s_max = wait_s_max
         self._wait_for_data = _readable(link.fileno(), wakeup.fileno())

@@ -100,7 +100,7 @@ class Resolver:
         self._records: dict[Any, Record] = {}
         """The codec of each record class and its type arguments. One that is being defined is still empty."""
         self._replacements: Mapping[Any, Replacement] = {}
-        """What stands in for each class that a migration changes."""
+        """The replacement for each class that a migration changes."""
 
     def strict(self) -> Resolver:
         resolver = Resolver(self._scope, self._variables, is_strict=True)

@@ -28,7 +28,7 @@ _KEY_OVERHEAD_BYTES: Final = 128
 _BLOCK_OVERHEAD_BYTES: Final = 2048
 """An upper bound for the memory of an empty block. It also limits the number of blocks, and so the time to add one."""
 _REFUSED_BYTES_MAX: Final = 32 * COUNTED_KEYS_BYTES_MAX
-"""A full cache is emptied once it has had no room for this much, so that it follows a change of the workload.
+"""A full cache is emptied once it has refused this many bytes, so that it follows a change of the workload.
 
 Evicting the oldest block instead would make every read of a range that exceeds the cache a miss.
 """
@@ -65,7 +65,7 @@ class CountedKeys:
         self._size_bytes = 0
         """The sum of the blocks' sizes. It never stays above ``COUNTED_KEYS_BYTES_MAX``."""
         self._refused_bytes = 0
-        """The sum of the sizes of the blocks for which there was no room."""
+        """The sum of the sizes of the blocks that did not fit in the cache."""
 
     def window(self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes) -> Window:
         """Return the first stored keys of a range, as a ``Read`` does. The caller must ignore their values."""

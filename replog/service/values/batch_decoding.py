@@ -26,7 +26,7 @@ from .ordered_sets import OrderedSet
 from .pydantic_models import ModelRecord
 from .record_codecs import Field, Record, may_hold_sets
 from .record_kinds import declared_fields, fields_with_record_factory, has_foreign_constructor, slot_setter
-from .value_codecs import Choice, Converted, Exact, Fixed, Float, Integer, Items, Nullable, Pairs, Shape
+from .value_codecs import Choice, Converted, Exact, Fixed, Float, Integer, IsoTime, Items, Nullable, Pairs, Shape
 
 _Convert = Callable[[Iterable[Any]], Iterable[Any]]
 _Setter = Callable[[Any, Any], None]
@@ -105,6 +105,8 @@ class _Planner:
             return Plan(_FLOAT)
         if type(shape) is Converted:
             return Plan(shape._stored.classes[0], partial(map, shape._load))
+        if type(shape) is IsoTime:
+            return Plan(Annotated[str, msgspec.Meta(max_length=shape.usual_length_max)], partial(map, shape._load))
         if type(shape) is Choice and set(map(type, shape.plains)) == {str}:
             values = dict(zip(shape.plains, shape.values, strict=True))
             return Plan(Literal[tuple(values)], partial(map, values.__getitem__))

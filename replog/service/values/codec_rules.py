@@ -62,5 +62,10 @@ def has_current_rules() -> bool:
 
 def has_rules_of_version_12() -> bool:
     """Return whether the codecs follow the rules of cluster version 12: in a client, or once it is active."""
+    return has_rules_of_version(CODECS_OF_RELEASE_0_4)
+
+
+def has_rules_of_version(version: int) -> bool:
+    """Return whether the codecs follow the rules of this cluster version: in a client, or once it is active."""
     frame = running.get(None)
-    return frame is None or frame.state.versions.cluster >= CODECS_OF_RELEASE_0_4
+    return frame is None or frame.state.versions.cluster >= version

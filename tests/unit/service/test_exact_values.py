@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import enum
 import itertools
@@ -179,6 +180,40 @@ def test_a_value_that_would_change_is_refused_from_cluster_version_11_on(hint: A
         round_trip(hint, value)
     with in_command(11), pytest.raises(Mismatch):
         round_trip(hint, value)
+
+
+@pytest.mark.parametrize("offset_us", [1, -1, 500_000, -999_999, 1_000_001, -3_600_000_001])
+@pytest.mark.parametrize("naive", [datetime(2030, 1, 1), datetime.max, time(9), time(0, 0, 0, 5)])
+def test_every_python_keeps_a_fractional_utc_offset_from_cluster_version_16_on(naive: Any, offset_us: int) -> None:
+    value = naive.replace(tzinfo=timezone(timedelta(microseconds=offset_us)))
+    cls, text = type(value), value.isoformat()
+    for hint, wrap in ((cls, lambda one: one), (Box[cls], Box), (list[cls | None], lambda one: [one])):
+        shape = Resolver(globals()).shape(hint, "value")
+        with in_command(16):
+            plain = shape.unstructure(wrap(value))
+            assert text in repr(plain)
+            assert repr(shape.structure(plain)) == repr(wrap(value))
+        with in_command(15):
+            assert repr(shape.structure(plain)) == repr(wrap(cls.fromisoformat(text)))
+        assert repr(shape.structure(plain)) == repr(wrap(value))  # in a client
+
+
+def test_a_long_reply_keeps_a_utc_offset_of_less_than_a_second() -> None:
+    times = [datetime(2030, 1, 1, tzinfo=timezone(timedelta(microseconds=count))) for count in range(50)]
+
+    class Clock(replog.Service):
+        @replog.query
+        def read(self) -> list[datetime]:
+            return times
+
+    assert [one.utcoffset() for one in Sandbox(Clock()).call(Clock.read)] == [one.utcoffset() for one in times]
+
+
+def test_a_client_sends_no_utc_offset_that_its_python_would_lose_below_cluster_version_16() -> None:
+    value = time(9, tzinfo=timezone(timedelta(microseconds=1)))
+    is_lost = time.fromisoformat(value.isoformat()).utcoffset() != value.utcoffset()
+    with pytest.raises(Mismatch) if is_lost else contextlib.nullcontext():
+        assert round_trip(time, value).utcoffset() == value.utcoffset()
 
 
 def test_a_time_in_a_repeated_hour_keeps_its_instant() -> None:

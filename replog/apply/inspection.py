@@ -20,7 +20,7 @@ from .execution.state_access import scan_range
 from .machine_hooks import MachineHooks
 from .repairs import timer_etag
 from .timers import failed_timers
-from .timers.timer_table import PARKED_START, TimerTable
+from .timers.timer_table import PARKED_START, Timer, TimerTable
 
 REQUEST_PREFIX: Final = b"\xc1replog?"
 PREFIX_BYTES: Final = len(REQUEST_PREFIX)
@@ -33,6 +33,7 @@ _PAGE_BYTES: Final = 2**20
 TIMER_CURSOR_BYTES_MAX: Final = 8 + TIMER_NAME_BYTES_MAX
 
 _Limit = Annotated[int, msgspec.Meta(ge=1, le=PAGE_ROWS_MAX)]
+_TimerName = Annotated[bytes, msgspec.Meta(max_length=TIMER_NAME_BYTES_MAX)]
 
 
 class AskSummary(msgspec.Struct, array_like=True, frozen=True, tag=0):
@@ -52,12 +53,20 @@ class AskRows(msgspec.Struct, array_like=True, frozen=True, tag=1):
 class AskTimers(msgspec.Struct, array_like=True, frozen=True, tag=2):
     """Asks for ``StoredTimers`` from the position ``start`` on, and with ``method`` only for those that call it.
 
-    The parked timers follow the pending ones from ``PARKED_START`` on. No answer has both kinds.
+    The parked timers follow the pending ones from ``PARKED_START`` on. No answer has both kinds. ``etag`` selects one
+    timer. A node of release 0.12 ignores it.
     """
 
     start: Annotated[bytes, msgspec.Meta(max_length=TIMER_CURSOR_BYTES_MAX)]
     method: str
     limit: _Limit
+    etag: str = ""
+
+
+class AskNamedTimers(msgspec.Struct, array_like=True, frozen=True, tag=3):
+    """Asks for the ``StoredTimers`` with these names, pending or parked. It needs ``NAMED_TIMER_QUERIES``."""
+
+    names: Annotated[list[_TimerName], msgspec.Meta(max_length=PAGE_ROWS_MAX)]
 
 
 class Summary(msgspec.Struct, array_like=True, frozen=True):
@@ -88,13 +97,13 @@ class StoredTimer(msgspec.Struct, array_like=True, frozen=True):
 
 
 class StoredTimers(msgspec.Struct, array_like=True, frozen=True):
-    """Timers in firing order, and the position of the next one, which is None at the end."""
+    """Timers in the order asked for, and the position of the next one, which is None at the end."""
 
     timers: list[StoredTimer]
     next: bytes | None
 
 
-Question = AskSummary | AskRows | AskTimers
+Question = AskSummary | AskRows | AskTimers | AskNamedTimers
 _decode: Final = msgspec.msgpack.Decoder(Question).decode
 
 
@@ -130,6 +139,9 @@ def answer(request: bytes, node: Inspected) -> bytes:
             found = _rows(question, node)
         case AskTimers():
             found = _timers(question, node)
+        case AskNamedTimers():
+            named = filter(None, map(node.timers.get, question.names))
+            found = StoredTimers([_stored_timer(timer, node) for timer in named], None)
         case _:
             assert_never(question)
     return ANSWER_PREFIX + msgspec.msgpack.encode(found)
@@ -156,9 +168,13 @@ def _timers(question: AskTimers, node: Inspected) -> StoredTimers:
         if len(found) == question.limit or node.ends_page(count, size):
             return StoredTimers(found, timer.position)
         size += len(timer.payload)
-        method = node.hooks.method_name(timer.payload)
-        if question.method in ("", method):
-            payload = timer.payload[: failed_timers.PAYLOAD_BYTES_KEPT]
-            error = node.timers.error_of(timer.name)
-            found.append(StoredTimer(timer_etag(timer), timer.due_ms, timer.name, method, payload, error))
+        if question.method in ("", node.hooks.method_name(timer.payload)) and question.etag in ("", timer_etag(timer)):
+            found.append(_stored_timer(timer, node))
     return StoredTimers(found, None)
+
+
+def _stored_timer(timer: Timer, node: Inspected) -> StoredTimer:
+    method = node.hooks.method_name(timer.payload)
+    payload = timer.payload[: failed_timers.PAYLOAD_BYTES_KEPT]
+    error = node.timers.error_of(timer.name)
+    return StoredTimer(timer_etag(timer), timer.due_ms, timer.name, method, payload, error)

@@ -74,6 +74,12 @@ def prepare_timer(frame: Frame, method: Method, args: tuple[Any, ...], kwargs: d
     return _shortened(name), payload
 
 
+def timer_name(method: Method, arguments: dict[str, Any]) -> bytes:
+    """Return the name under which a timer for this call is stored, unless earlier code has set it."""
+    name, _ = method.encode_timer((), arguments)
+    return _shortened(name)
+
+
 def _shortened(name: bytes) -> bytes:
     if len(name) <= _NAME_BYTES_MAX:
         return name

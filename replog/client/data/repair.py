@@ -96,21 +96,37 @@ class RepairClient:
         as_id = _TIMER_ID.fullmatch(which)
         if arguments and (as_id or not is_service):
             raise ConfigError("only the name of a service's method can be followed by arguments.")
-        method = which if is_service and not as_id else ""
-        after = Timer(int(as_id[1]), b"", b"").position.hex() if as_id else ""
-        end = Timer(int(as_id[1]) + 1, b"", b"").position.hex() if as_id else "g"  # above every cursor
-        found = []
-        while after < end:
-            page = await self._reader.timers(method=method, after=after, limit=PAGE_ROWS_MAX)
-            for timer in page.timers:
-                name = timer.id if as_id else bytes_text(timer.name)
-                if _has_arguments(timer, arguments) if method else name == which:
-                    found.append(timer)
-            next_kind = PARKED_CURSOR if after < PARKED_CURSOR else end
-            after = end if found and not method else page.next or next_kind
+        if as_id:
+            return await self._find_id(which, at_ms=int(as_id[1]))
+        method = which if is_service else ""
+
+        def fits(timer: PendingTimer) -> bool:
+            return _has_arguments(timer, arguments) if is_service else bytes_text(timer.name) == which
+
+        found = list(filter(fits, await self._reader.look_up_timers(which, arguments)))
+        if found:
+            return found
+        after: str | None
+        for after in ("", PARKED_CURSOR):  # earlier code may have named the timer otherwise
+            while after is not None:
+                page = await self._reader.timers(method=method, after=after, limit=PAGE_ROWS_MAX)
+                found += filter(fits, page.timers)
+                after = page.next
         if method and not found:
             await self._reader.check_method(method)
         return found
+
+    async def _find_id(self, id: str, at_ms: int) -> list[PendingTimer]:
+        """Search the timers of one millisecond. An id has only a hash of the name, so no index leads to its timer."""
+        after = Timer(at_ms, b"", b"").position.hex()
+        end = Timer(at_ms + 1, b"", b"").position.hex()
+        while after < end:
+            page = await self._reader.timers(id=id, after=after, limit=PAGE_ROWS_MAX)
+            for timer in page.timers:
+                if timer.id == id:
+                    return [timer]
+            after = page.next or end
+        return []
 
     async def begin_import(self, table: str, options: ImportOptions, spool: ImportSpool) -> TableImport:
         """Return an import into a table, which has yet to check and write its rows."""

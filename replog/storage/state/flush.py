@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from itertools import islice
+from operator import itemgetter
+from typing import Any, Final
 
 import lmdb
 
@@ -56,10 +58,9 @@ def _need_bytes(environment: StateEnvironment, changes: tuple[Changes, Changes])
 
 def _runs(pairs: Changes) -> Iterator[tuple[list[Row], list[bytes]]]:
     """Yield the rows to store and the keys to delete, in sorted batches of bounded size."""
-    keys = list(pairs)
-    for first in range(0, len(keys), _SORT_RUN):
-        run = sorted(keys[first : first + _SORT_RUN])
-        puts = [(key, value) for key in run if (value := pairs[key]) is not None]
+    changes = iter(pairs.items())
+    while run := sorted(islice(changes, _SORT_RUN), key=itemgetter(0)):
+        puts: list[Any] = [change for change in run if change[1] is not None]
         has_deletes = len(puts) < len(run)
-        deletes = [key for key in run if pairs[key] is None] if has_deletes else []
+        deletes = [key for key, value in run if value is None] if has_deletes else []
         yield puts, deletes

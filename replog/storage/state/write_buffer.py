@@ -13,7 +13,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
-from types import EllipsisType
+from types import EllipsisType, NoneType
 from typing import Final
 from weakref import ref
 
@@ -128,7 +128,7 @@ class Generation:
         self._runs: list[list[bytes]] = []
         """The first ``_sorted_count`` keys of ``pairs``, sorted. Later runs have newer keys. No run is empty."""
         self._sorted_count = 0
-        self._view: Callable[[], GenerationView | None] = _no_view
+        self._view: Callable[[], GenerationView | None] = NoneType  # calling it returns None, as a dead reference does
         """A weak reference to the newest view, which lives as long as it or an older view is in use."""
 
     def open_generation_view(self) -> GenerationView:
@@ -229,10 +229,6 @@ class Generation:
         sorted_count = len(self.pairs)
         self._runs = runs
         self._sorted_count = sorted_count
-
-
-def _no_view() -> None:
-    return None
 
 
 class GenerationView:

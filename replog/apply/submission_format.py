@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import functools
 import hashlib
+from collections.abc import Iterator
 from typing import Annotated, Final, get_args
 
 import attrs
@@ -328,6 +329,22 @@ def holds_only_verification(value: bytes) -> bool:
     except MalformedValue:
         return False
     return isinstance(batch, Batch) and all(data.startswith(_VERIFICATION_STARTS) for data in batch.submissions)
+
+
+def digest_certificates_in(value: bytes) -> Iterator[Certificate]:
+    """Yield the log entries in a slot's value that declare a state digest correct. Malformed ones are skipped."""
+    try:
+        batch = decode_value(value)
+    except MalformedValue:
+        return
+    start = first_bytes_of(Certificate)
+    for data in batch.submissions if isinstance(batch, Batch) else ():
+        try:
+            entry = decode_submission(data) if data.startswith(start) else None
+        except MalformedSubmission:
+            continue
+        if isinstance(entry, Certificate):
+            yield entry
 
 
 def session_of(submission: Submission) -> int:

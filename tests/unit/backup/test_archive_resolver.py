@@ -6,23 +6,29 @@ import hashlib
 import random
 import re
 import shutil
+from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from replog.apply import offline_replay
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
+from replog.apply.submission_format import Certificate, FoundCluster
 from replog.backup import segment_file
 from replog.backup.archive_listing import ArchiveListing, list_archive
 from replog.backup.archive_resolver import ArchiveResolver, check_archive
+from replog.backup.archive_retention import plan_expiry
 from replog.backup.replay_source import stored_source
 from replog.backup.restore import RestoreTarget, restore_backup
-from replog.backup.segment_file import Segment, SegmentFacts
+from replog.backup.retention import Verifier, list_backups
+from replog.backup.segment_file import Segment, SegmentFacts, SegmentWriter
 from replog.errors import Damaged, Refused
 from tests.call_counts import count_lines
 from tests.unit.cli.conftest import replog
 from tests.unit.node.machines import Ledger
 
+from .sample_backups import ReplicaHistory, save
 from .untidy_archives import BACKUP_SLOTS, LAST, KnownLog, generate, tear
 
 __all__ = ["replog"]
@@ -59,6 +65,10 @@ def restore(logs, folder):
 def advised_slot(error):
     found = re.search(r"--slot (\d+)", " ".join(getattr(error, "__notes__", [])))
     return found and int(found[1])
+
+
+def advised_chains(error):
+    return re.findall(r"--trust-chain (\S+)", " ".join(getattr(error, "__notes__", [])))
 
 
 def refusal(restore, **target):
@@ -99,12 +109,10 @@ def check_seed(seed, logs, folder, restore):
         assert slot >= reachable or has_lookalike or not all(file.segment.facts.digest for file in intact)
         again = restore(start, **{**target, "slot": slot})
         assert again.stood.applied_through == slot
-        assert again.stood.digest.hex() == own.digests[slot] or f"after slot {start} " in str(again.warnings)
+        assert again.stood.digest.hex() == own.digests[slot]
         return "doubted" if is_doubted else "advised"
     slot = restored.stood.applied_through
-    if restored.stood.digest.hex() != own.digests[slot]:
-        assert f"a new chain begins after slot {start} " in str(restored.warnings), "foreign slots were restored"
-        return "foreign"
+    assert restored.stood.digest.hex() == own.digests[slot], "foreign slots were restored"
     assert min(wanted, held) <= slot <= wanted, "a restore has left out archived slots"
     return "complete"
 
@@ -134,22 +142,23 @@ def test_an_overlap_joins_two_chains_without_a_digest(logs, folder, restore):
     assert check_archive(list_archive(folder)) == ([], [])
 
 
-def test_a_restore_to_a_time_says_that_another_clusters_chain_may_hide_a_hole(logs, folder, restore):
+@pytest.mark.parametrize("has_digests", [True, False])
+@pytest.mark.parametrize("later_slots", [(), (17, 19), (18, 21)], ids=str)
+def test_another_clusters_chain_does_not_show_that_a_time_is_reached(logs, folder, restore, later_slots, has_digests):
     """The other cluster's slot 15 is after the target, so the replay seems to have reached it at slot 14."""
-    segments = logs.own.write(folder, 1, 14, 17, 21, has_digests=False)
-    segments[1].path.unlink()
-    logs.later.write(folder, 15, 16, has_digests=False)
-    text, restored = refusal(restore, time_ms=logs.own.times_ms[30])
-    assert restored.stood.applied_through == 14
-    assert segments[2].path.name in text
-
-
-def test_an_unconfirmed_chain_does_not_rule_out_the_segments_that_it_overlaps(logs, folder, restore):
     logs.own.write(folder, 1, 14)
-    logs.later.write(folder, 15, 20)
-    (own,) = logs.own.write(folder, 17, 19)
+    (other,) = logs.later.write(folder, 15, 20, has_digests=has_digests)
+    if later_slots:
+        logs.own.write(folder, *later_slots)
     text, restored = refusal(restore, time_ms=logs.own.times_ms[19])
-    assert (own.path.name in text, restored.stood.applied_through) == (True, 14)
+    assert (other.path.name in text, restored.stood.applied_through) == (True, 14)
+
+
+def test_a_confirmed_chain_shows_that_a_time_is_reached(logs, folder, restore):
+    logs.own.write(folder, 1, 15)
+    logs.own.write(folder, 16, 20)
+    restored = restore(time_ms=logs.own.times_ms[15] + 1)
+    assert (restored.stood.digest.hex(), restored.warnings) == (logs.own.digests[15], ())
 
 
 def test_a_restore_to_a_time_just_before_a_new_chain_is_complete(logs, folder, restore):
@@ -202,13 +211,87 @@ def test_the_slots_that_confirm_the_last_of_two_chains_are_not_restored(logs, fo
     assert (restored.stood.digest.hex(), restored.warnings) == (logs.own.digests[23], ())
 
 
-def test_the_first_chain_after_the_backup_needs_no_digest(logs, folder, restore):
-    logs.own.write(folder, 1, 10)
-    logs.own.write(folder, 11, 20, has_digests=False)
-    assert restore().stood.applied_through == 20
-    logs.later.write(folder, 11, 20)
-    for target in ({}, {"slot": 15}):
+@pytest.mark.slow
+@pytest.mark.parametrize("has_digests", [True, False])
+@pytest.mark.parametrize("is_anchored", [True, False])
+def test_another_clusters_chain_right_after_the_backup_is_refused(logs, folder, restore, is_anchored, has_digests):
+    if is_anchored:
+        logs.own.write(folder, 1, 10)
+    older, _ = logs.later.write(folder, 7, 10, 20, has_digests=has_digests)
+    older.path.unlink()
+    for target in ({}, {"slot": 15}, {"time_ms": logs.later.times_ms[15]}):
         assert refusal(restore, **target)[1].stood.digest.hex() == logs.own.digests[10]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start", BACKUP_SLOTS)
+@pytest.mark.parametrize("size", [1, 2, 3, 10])
+def test_a_pruned_archive_needs_no_digest(logs, folder, restore, start, size):
+    """The backup's slot is at each place in a segment. Slot 14 has no timestamp."""
+    segments = logs.own.write(folder, 1, *range(size, 31, size), has_digests=False)
+    backups = folder.with_name("backups")
+    backups.mkdir()
+    shutil.copy(logs.own.backup(start), backups)
+    for segment in plan_expiry(folder, list_backups(backups), None, Verifier()).segments:
+        segment.path.unlink()
+    assert start < size + 2 or not segments[0].path.exists()
+    restored = restore(start)
+    assert (restored.stood.digest.hex(), restored.warnings) == (logs.own.digests[30], ())
+
+
+@pytest.mark.parametrize("firsts", [(11,), (1, 11), (1, 21), (11, 16, 21)], ids=str)
+def test_chains_without_a_digest_are_refused_at_once_until_trusted(logs, folder, restore, firsts, monkeypatch):
+    for first, end in pairwise([*firsts, 31]):
+        logs.own.write(folder, first, end - 1, has_digests=False)
+    with monkeypatch.context() as patch:
+        patch.delattr("replog.backup.restore.load_into")
+        with pytest.raises(Refused) as raised:
+            restore()
+    chains = advised_chains(raised.value)
+    with pytest.raises(Refused):
+        restore(trusted_chains=chains[:-1])
+    restored = restore(trusted_chains=chains)
+    assert (restored.stood.digest.hex(), restored.warnings) == (logs.own.digests[30], ())
+
+
+def test_a_digest_certificate_confirms_a_chain(quick_path, folder):
+    life = ReplicaHistory(quick_path / "state")
+    life.slot(FoundCluster(NEWEST_CLUSTER_VERSION, 1))
+    life.open()
+    facts = save(life, backup := quick_path / "one.backup")
+    life.slot(life.commands(1, b"a"))
+    applier = life.applier
+    life.slot(Certificate(applier.code_state.certified_digest, applier.applied_through, applier.digest, "code", 0))
+    life.store.close()
+    folder.mkdir()
+    writer = SegmentWriter(folder, facts.cluster_id, None)
+    for slot in (facts.slot + 1, facts.slot + 2):
+        writer.add(slot, life.log[slot])
+    writer.finish()
+    point = RestoreTarget(archive=folder, make_machine=Ledger)
+    restored = restore_backup(backup, quick_path / "restored", node=1, founders=(1,), point=point)
+    assert restored.stood.digest == applier.digest
+
+
+def test_a_digest_refutes_a_trusted_chain(logs, folder, restore):
+    (segment,) = logs.later.write(folder, 11, 20)
+    with pytest.raises(Refused, match="differs") as raised:
+        restore()
+    assert not advised_chains(raised.value)
+    with pytest.raises(Refused, match="differs"):
+        restore(trusted_chains=[segment.path.name])
+
+
+@pytest.mark.slow
+def test_the_printed_option_trusts_a_chain_on_every_host(logs, folder, replog):
+    (segment,) = logs.own.write(folder, 11, 20, has_digests=False)
+    words = ["restore", logs.own.backup(10), folder.with_name("one"), "--archive", folder]
+    words += ["--state-machine", "tests.unit.node.machines:Ledger", "--json"]
+    done = replog(*words)
+    option = f"--trust-chain {segment.path.name}"
+    assert (done.code, option in done.err, folder.with_name("one").exists()) == (4, True, False)
+    done = replog(*words, *option.split())
+    assert (done.code, done.fields["digest"], done.err.count(option)) == (0, logs.own.digests[20], 2)
 
 
 def test_damage_in_a_chain_of_another_cluster_refuses_nothing(logs, folder, restore):

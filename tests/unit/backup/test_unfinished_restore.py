@@ -50,13 +50,14 @@ class History:
                 self.digests[slot] = life.applier.digest.hex()
             segment = writer.finish(self.digests)
 
-    def replace_archive(self, log: dict[int, bytes]) -> None:
+    def replace_archive(self, log: dict[int, bytes]) -> str:
+        """Leave one segment without a digest in the archive, and return its name."""
         shutil.rmtree(archive := self.folder / "archive")
         archive.mkdir()
         writer = SegmentWriter(archive, CLUSTER.hex(), None)
         for slot, value in log.items():
             writer.add(slot, value)
-        writer.finish({})
+        return writer.finish({}).path.name
 
     def restore(self, build, backup: str = "a.backup", **limit) -> str:
         point = RestoreTarget(archive=self.folder / "archive", make_machine=build, **limit)
@@ -121,16 +122,16 @@ def test_a_run_that_meets_a_version_which_its_build_lacks_saves_its_state(quick_
 @pytest.mark.slow
 def test_the_saved_state_is_not_taken_past_the_end_of_the_archive(history: History) -> None:
     history.saved_slot_after(Ledger)
-    history.replace_archive({5: history.log[5]})
-    assert history.restore(Ledger) == history.digests[5]
+    name = history.replace_archive({5: history.log[5]})
+    assert history.restore(Ledger, trusted_chains=[name]) == history.digests[5]
 
 
 def test_the_saved_state_does_not_continue_with_another_log(history: History) -> None:
     history.saved_slot_after(Ledger)
     other = sample_history(history.folder / "other", commands=6, began_later_ms=1)
-    history.replace_archive({slot: other.log[slot] for slot in (5, 6, 7)})
+    name = history.replace_archive({slot: other.log[slot] for slot in (5, 6, 7)})
     with pytest.raises(Refused, match="another cluster"):
-        history.restore(Ledger)
+        history.restore(Ledger, trusted_chains=[name])
 
 
 @pytest.mark.slow

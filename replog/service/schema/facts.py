@@ -89,10 +89,7 @@ def facts_of(
             for at, fact in field_facts(field, path, inner, described):
                 yield at, fact._replace(is_addition=True) if is_addition else fact
     elif isinstance(shape, value_codecs.Choice):
-        yield path, Fact(FLAGS if isinstance(shape, value_codecs.Bits) else CHOICE, code=shape.name)
-        for value in (*shape.values, *shape.aliases):
-            name, content = (value.name, value.value) if isinstance(value, enum.Enum) else (value, value)
-            yield f"{path} == {name!a}", Fact(ascii(content) if _is_described(content, path) else "a member")
+        yield from _choice_facts(shape, path)
     elif isinstance(shape, value_codecs.Union):
         yield path, Fact(UNION, code=shape.name)
         for member in shape.parts:
@@ -105,6 +102,14 @@ def facts_of(
             yield from facts_of(part, f"{path}[{position}]", inner, described)
         for position, field in enumerate(shape.fields if isinstance(shape, Record) else ()):
             yield f"{path}.{field.name}{_POSITION}", Fact(str(position))
+
+
+def _choice_facts(shape: value_codecs.Choice, path: str) -> Iterator[tuple[str, Fact]]:
+    """Yield a fact for an enum or a ``Literal``, and one for each of its members."""
+    yield path, Fact(FLAGS if isinstance(shape, value_codecs.Bits) else CHOICE, code=shape.name)
+    for value in (*shape.values, *shape.aliases):
+        name, content = (value.name, value.value) if isinstance(value, enum.Enum) else (value, value)
+        yield f"{path} == {name!a}", Fact(ascii(content) if _is_described(content, path) else "a member")
 
 
 def field_facts(

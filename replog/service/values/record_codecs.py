@@ -181,9 +181,8 @@ class Record(Shape):
         advice = "compute the field before you create the object, for example in a classmethod"
         if not (self._checked_fields or has_current_rules()) or mode.get() is Mode.DISPLAY:
             return
-        frame = running.get(None)
         arguments = {field.alias: getattr(value, field.name) for field in self.fields}
-        stored = (frame.stored_records or {}).get(id(value)) if frame is not None else None
+        stored = _stored_record(value)
         try:
             again = self.construct(**arguments)
         except Exception as error:
@@ -197,12 +196,13 @@ class Record(Shape):
             after = getattr(again, name, None)
             if before is not after and before != after:
                 raise TypeError(f"{problem} gives the field {name} another value; {advice}")
-        if self._has_own_defaults and has_current_rules():
+        if not has_current_rules():
+            return
+        if self._has_own_defaults:
             self._check_defaults(value, arguments)
-        for field in self._unstored_fields if has_current_rules() else ():
-            if (field.default is not ABSENT or stored is None or self._allowed is not None) and _is_lost(
-                field, value, again, partial(self.construct, **arguments)
-            ):
+        for field in self._unstored_fields:
+            is_checked = field.default is not ABSENT or stored is None or self._allowed is not None
+            if is_checked and _is_lost(field, value, again, partial(self.construct, **arguments)):
                 raise TypeError(
                     f"{self.name} cannot be encoded: its field {field.name} has init=False, so it is not stored, and "
                     "each decoding would give it another value; remove init=False, or exclude the field from comparison"
@@ -233,22 +233,15 @@ class Record(Shape):
     def _structure_lines(self, variables: Mapping[str, Field], code: SourceCode) -> list[str]:
         """Return the body of ``structure``. It checks the names, then the optional fields, then the required ones."""
         required = {variable: field for variable, field in variables.items() if field.is_required}
-        refusal = f"raise {code.name_of(self, 'record')}._malformed(plain)"
-        is_unknown = (
-            "" if self._allowed is None else f" or not {code.name_of(self._allowed, 'names')}.issuperset(plain)"
-        )
-        lines = [f"if type(plain) is not dict{is_unknown}:", f"    {refusal}"]
-        if required:
-            reads = (f"{variable} = plain[{field.name!a}]" for variable, field in required.items())
-            lines += ["try:", *indented(reads), "except KeyError:", f"    {refusal} from None"]
+        lines = self._name_check_lines(required, code)
         parameters = _parameters(self.construct, self.fields)
         if self.skips_constructor:
             parameters = _Parameters((), (), {field.alias: field.default for field in declared_fields(self.classes[0])})
         if parameters is None:
             lines.append("arguments = {}")
-        targets = {
-            one: f"arguments[{field.alias!a}]" if parameters is None else one for one, field in variables.items()
-        }
+            targets = {variable: f"arguments[{field.alias!a}]" for variable, field in variables.items()}
+        else:
+            targets = dict(zip(variables, variables, strict=True))
         for variable, field in variables.items():
             if not field.is_required:
                 lines += _optional_field_lines(field, variable, targets[variable], code)
@@ -259,13 +252,34 @@ class Record(Shape):
         if self.skips_constructor:
             by_name = {field.name: variable for variable, field in variables.items()}
             return [*lines, *self._filling_lines({field.name: by_name[field.name] for field in self.fields}, code)]
-        arguments = "**arguments" if parameters is None else parameters.arguments(variables)
+        return [*lines, *self._construction_lines(variables, parameters, code)]
+
+    def _name_check_lines(self, required: Mapping[str, Field], code: SourceCode) -> list[str]:
+        """Return statements that check the names in ``plain``, and read the required fields into their variables."""
+        refusal = f"raise {code.name_of(self, 'record')}._malformed(plain)"
+        is_malformed = "type(plain) is not dict"
+        if self._allowed is not None:
+            is_malformed += f" or not {code.name_of(self._allowed, 'names')}.issuperset(plain)"
+        lines = [f"if {is_malformed}:", f"    {refusal}"]
+        if required:
+            reads = (f"{variable} = plain[{field.name!a}]" for variable, field in required.items())
+            lines += ["try:", *indented(reads), "except KeyError:", f"    {refusal} from None"]
+        return lines
+
+    def _construction_lines(
+        self, variables: Mapping[str, Field], parameters: _Parameters | None, code: SourceCode
+    ) -> list[str]:
+        """Return statements that call the constructor. Without ``parameters``, the fields are in ``arguments``."""
+        if parameters is None:
+            arguments = "**arguments"
+            given = "arguments"
+        else:
+            arguments = parameters.arguments(variables)
+            by_alias = ", ".join(f"{field.alias!a}: {variable}" for variable, field in variables.items())
+            given = f"{{{by_alias}}}"
         construction = f"{code.name_of(self.construct, 'cls')}({arguments})"
-        by_alias = ", ".join(f"{field.alias!a}: {variable}" for variable, field in variables.items())
-        given = "arguments" if parameters is None else f"{{{by_alias}}}"
         is_remembered = self._unstored_fields and self._allowed is None
         return [
-            *lines,
             "try:",
             f"    return {code.name_of(_remembered, 'remembered') if is_remembered else ''}({construction})",
             "except Exception as error:",
@@ -347,6 +361,14 @@ class _StoredRecords(dict[int, _Stored]):
 
 def _references(stored: _Stored) -> int:
     return sys.getrefcount(stored.record)
+
+
+def _stored_record(value: Any) -> _Stored | None:
+    """Return the entry for ``value`` in ``Frame.stored_records``, or None."""
+    frame = running.get(None)
+    if frame is None or frame.stored_records is None:
+        return None
+    return frame.stored_records.get(id(value))
 
 
 def _remembered(record: Any, *, was_refused: bool = False) -> Any:

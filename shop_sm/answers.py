@@ -383,7 +383,7 @@ class ShelvesAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class StockDoubts(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=21):
-    """The cause and the way out for each doubtful order of a ``StockDoubtsQuery``, by its ID."""
+    """The cause and the way out for each doubtful order or product of a ``StockDoubtsQuery``, by its ID."""
 
     doubts: dict[str, str]
 

@@ -7,7 +7,7 @@ from typing import Literal
 
 import msgspec
 
-from .commands import ImportDetailedOrder, Wanted
+from .commands import ImportDatedProduct, ImportDetailedOrder, Wanted
 from .order_status import Status
 
 IdKind = Literal["order", "customer", "sku"]
@@ -195,9 +195,9 @@ class ShelvesQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2
 
 
 class StockDoubtsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=25):
-    """Find which of up to 256 orders an import must refuse, because their effect on the stock is unclear."""
+    """Find which of up to 256 orders or products an import must refuse, because the stock would be in doubt."""
 
-    orders: list[ImportDetailedOrder]
+    records: list[ImportDetailedOrder | ImportDatedProduct]
 
 
 Query = (

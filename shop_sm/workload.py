@@ -29,6 +29,7 @@ from .commands import (
     ForgetAddress,
     ForgetCustomer,
     IfUnchanged,
+    ImportDatedProduct,
     ImportDetailedOrder,
     ImportedLine,
     ImportOrder,
@@ -36,6 +37,7 @@ from .commands import (
     MarkRead,
     Once,
     OpenFeed,
+    OrderTimes,
     PayByCard,
     PaymentStep,
     PayOrder,
@@ -275,6 +277,11 @@ def counted_goods(random: random_module.Random, client: int, number: int) -> lis
     departure = Departure(left_ms={"cup": (10**12, 10**12)})
     status = random.choice([Status.PAID, Status.SHIPPED, Status.CANCELLED, Status.REFUNDED])
     steps.append(ReplaceOrder(ImportDetailedOrder(order, "", lines, "USD", 10**12, status=status, ship_to="3 Street")))
+    at_ms = 10**12 + random.randint(0, 9)
+    times = OrderTimes((at_ms, at_ms + 1), None, at_ms + 1, saved_ms=at_ms + 2)
+    figure = ImportDatedProduct(PutProduct(f"jar-{number % 5}", "Jar", 300, "USD"), stock=client, saved_ms=at_ms + 5)
+    jars = [ImportedLine(figure.product.sku, 1, 300)]
+    steps += [figure, ImportDetailedOrder(f"{order}-jar", "", jars, "USD", at_ms, status=status, times=times)]
     return [
         CountStock("cup", random.randint(-6, 3), f"count-{client}-{number}", committed=number % 3),
         ImportDetailedOrder(

@@ -159,6 +159,17 @@ def check_last_count(view: StateView, key: bytes, value: bytes, books: Books) ->
         yield f"the count in {key!r} has negative committed units, or is of an unknown product"
 
 
+def check_stock_figure(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
+    figure = records.decode_stock_figure(value)
+    if figure.first_saved_ms > figure.last_saved_ms or view.get(keys.PRODUCT + key[1:]) is None:
+        yield f"the stock figure in {key!r} has its times out of order, or is of an unknown product"
+
+
+def check_order_file(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
+    records.decode_order_file(value)
+    yield from ()
+
+
 def check_customer(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     customer = records.decode_customer(value)
     books.book("customer count", b"", 1)  # S9
@@ -363,6 +374,8 @@ CHECKS: dict[bytes, Callable[[StateView, bytes, bytes, Books], Iterator[str]]] =
     keys.PRODUCT: check_product,
     keys.ADJUSTMENT: check_adjustment,
     keys.LAST_COUNT: check_last_count,
+    keys.STOCK_FIGURE: check_stock_figure,
+    keys.ORDER_FILE: check_order_file,
     keys.CUSTOMER: check_customer,
     keys.FORMER_ID: check_former_id,
     keys.PAYMENT: check_payment,

@@ -3,6 +3,8 @@
     p <sku>                          Product            includes stock, so an order touches one key per line
     a <sku> 00 <reference>           Adjustment         a product's stock ledger shares one prefix
     q <sku>                          LastCount          present once the product's shelves have been counted
+    h <sku>                          StockFigure        dates the last imported stock figure
+    j <number>                       OrderFile          dates each imported file of orders
     c <customer>                     Customer
     g <digest of a customer id>      customer id        the opaque ID that replaces a forgotten personal one
     n <name>                         customer id        keeps names unique
@@ -37,6 +39,8 @@ import hashlib
 PRODUCT = b"p"
 ADJUSTMENT = b"a"
 LAST_COUNT = b"q"
+STOCK_FIGURE = b"h"
+ORDER_FILE = b"j"
 CUSTOMER = b"c"
 FORMER_ID = b"g"
 NAME = b"n"
@@ -125,6 +129,14 @@ def adjustments(sku: str) -> bytes:
 
 def last_count(sku: str) -> bytes:
     return LAST_COUNT + sku.encode()
+
+
+def stock_figure(sku: str) -> bytes:
+    return STOCK_FIGURE + sku.encode()
+
+
+def order_file(number: int) -> bytes:
+    return ORDER_FILE + number.to_bytes(DUE_BYTES, "big")
 
 
 def imported_stock(number: int) -> str:

@@ -474,8 +474,9 @@ def test_an_import_that_needs_new_fields_waits_for_finalizing(
 
 
 def test_update_adds_what_an_earlier_import_could_not_store(log: MemoryLog, shop: Shop, run_import: Import) -> None:
-    log.shop.do(c.ImportOrder("#1", "", [c.ImportedLine("mug", 1, 1_200, "Mug")], "EUR", MONDAY_MS, 0, Status.PLACED))
-    content = shopify("pending,fulfilled,2,12,0,12,mug,Mug,1,12,").replace("2023-03-02", "2024-01-01")
+    placed_ms = MONDAY_MS - 7 * 86_400_000
+    log.shop.do(c.ImportOrder("#1", "", [c.ImportedLine("mug", 1, 1_200, "Mug")], "EUR", placed_ms, 0, Status.PLACED))
+    content = shopify("pending,fulfilled,2,12,0,12,mug,Mug,1,12,").replace("2023-03-02", "2023-12-25")
     assert [run_import("order", content, *options).code for options in ((), ("--update",), ())] == [4, 0, 0]
     shop("order", "pay", "#1")
     assert (exported(shop, "order", "status"), sales(shop, "tax_minor")) == (["shipped"], 200)

@@ -30,7 +30,7 @@ class Files:
 
     def orders(self, text: str, **options: Any) -> list[ImportOrder]:
         self._path.write_text(text, encoding="utf-8")
-        with open_spool() as spool:
+        with open_spool(saved_ms=0) as spool:
             self.notes = "\n".join(read_orders(self._path, Options(**options), spool, lambda _name, _count: None)[1])
             return [one.order for one in spool]
 

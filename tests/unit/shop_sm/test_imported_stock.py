@@ -41,10 +41,11 @@ def free_mugs(log: MemoryLog) -> int:
 def test_a_count_and_open_orders_give_one_stock_in_any_order(
     log: MemoryLog, run_import: Import, counted: int, committed: int
 ) -> None:
+    shipped = ("paid,2023-03-03", "pending,2023-03-03")
     steps = [
         ("product", f"sku,counted,committed\nmug,{counted},{committed}\n", *COUNT),
         ("order", orders("status,shipped", "paid,")),
-        ("order", orders("status,shipped", "paid,", "pending,", "paid,", "paid,yes", "pending,yes", "cancelled,")),
+        ("order", orders("status,shipped", "paid,", "pending,", "paid,", *shipped, "cancelled,")),
     ]
     for sequence in itertools.permutations(steps):
         log.shop = euro_shop()
@@ -104,6 +105,7 @@ def test_a_refund_must_say_whether_the_goods_left(log: MemoryLog, run_import: Im
 
 def test_a_newer_stock_figure_may_include_the_cancelled_goods(log: MemoryLog, run_import: Import) -> None:
     run_import("order", orders("status", "paid"))
+    log.shop.wait(1_000)
     run_import("product", "sku,name,price,stock\nmug,Mug,10,10\n", "--update")
     for options in (["--dry-run"], []):
         refused = run_import("order", orders("status", "cancelled", "paid"), "--update", *options)
@@ -116,7 +118,7 @@ def test_a_newer_stock_figure_may_include_the_cancelled_goods(log: MemoryLog, ru
 @pytest.mark.parametrize(
     ("placed", "shipped", "free"),
     [
-        ("2023-03-02", "yes", 10),
+        ("2023-03-02", "yes", None),
         ("2023-12-20", "2023-12-31", 10),
         ("2023-12-20", "2024-01-01 11:00 +0000", 10),
         ("2023-03-02", "2024-01-01T13:00Z", 9),

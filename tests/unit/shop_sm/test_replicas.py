@@ -30,7 +30,13 @@ def test_the_commands_of_version_1_never_change() -> None:
     """``commands.txt`` lists their fields. Anything new needs a state machine version; see ``version_needed``."""
     written = [line.split() for line in WRITTEN.read_text().splitlines()]
     known = [f"{name}.{field}" for _, name, *fields in written for field in fields or [""]]
-    later = (*commands._VERSION_ADDED, commands.ImportedLine, commands.Departure, *get_args(commands.FinalizedCommand))
+    later = (
+        *commands._VERSION_ADDED,
+        commands.ImportedLine,
+        commands.Departure,
+        commands.OrderTimes,
+        *get_args(commands.FinalizedCommand),
+    )
     classes = inspect.getmembers(commands, inspect.isclass)
     structs = [(name, kind) for name, kind in classes if issubclass(kind, msgspec.Struct) and kind not in later]
     assert sorted(known) == sorted(

@@ -29,7 +29,8 @@ Step = c.PaymentStep
 TEA = [c.Wanted("tea", 1)]
 LINES = [c.ImportedLine("tea", 2, 119), c.ImportedLine("pot", 2, 238), c.ImportedLine("gone", 1, 0)]
 OPEN = c.ImportDetailedOrder("#1", "", LINES, "USD", MONDAY_MS, status=Status.PAID, ship_to="1 Secret Street")
-NEW_COMMANDS = [
+NEW_COMMANDS: list[c.SingleCommand] = [
+    c.ImportDatedProduct(c.PutProduct("tea", "Tea", 250, "USD"), stock=1, saved_ms=MONDAY_MS),
     OPEN,
     c.ForgetAddress("#1"),
     c.CountStock("tea", 0, "count"),

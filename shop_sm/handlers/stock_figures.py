@@ -1,0 +1,77 @@
+"""Bound the time at which an imported stock figure was exported. A product file does not state it.
+
+The figure is no newer than its file. It is no older than the order file that came with it, which is the next one to be
+imported. If a shop imports orders before it has any figure, the last of those files comes with its first figures.
+
+Say that the orders end on Monday, and the product file was saved on Wednesday. The figure then excludes the goods of
+Monday's orders, and not those of Thursday's. If a later order file has an order of Tuesday, that one is in doubt.
+"""
+
+from __future__ import annotations
+
+from replog.state_machine import State, StateView
+from shop_sm.commands import Interval, OrderTimes
+from shop_sm.model import keys, records
+from shop_sm.model.context import CommandContext
+from shop_sm.model.records import OrderFile, StockFigure
+
+from . import catalogue
+
+OUTDATED = "the shop has imported orders that may be newer than this file, so their goods could go on sale"
+
+
+def find_figure(view: StateView, sku: str) -> StockFigure | None:
+    """Return the record of a product's last figure. One from below cluster version 16 has only its ledger entry."""
+    stored = view.get(keys.stock_figure(sku))
+    if stored is not None:
+        return records.decode_stock_figure(stored)
+    _, entry = catalogue.last_import(view, sku)
+    return None if entry is None else StockFigure(entry.at_ms, entry.at_ms, order_file=1)
+
+
+def last_order_file(view: StateView) -> tuple[int, OrderFile | None]:
+    for key, value in view.scan(keys.ORDER_FILE, is_reverse=True):
+        return int.from_bytes(key[1:], "big"), records.decode_order_file(value)
+    return 0, None
+
+
+def exported_within(view: StateView, figure: StockFigure, times: OrderTimes | None) -> Interval:
+    """Return when a figure's last file may have been exported, for an order with these times."""
+    stored = view.get(keys.order_file(figure.order_file))
+    earliest_ms = figure.last_saved_ms
+    if stored is not None and times is not None:
+        companion = records.decode_order_file(stored)
+        if times.saved_ms > max(companion.imported_ms, companion.saved_ms):  # not a further part of that export
+            earliest_ms = min(earliest_ms, companion.newest_ms)
+    return earliest_ms, figure.last_saved_ms
+
+
+def is_older_than_orders(view: StateView, saved_ms: int) -> bool:
+    """Return whether a file may be older than an order that the shop has imported."""
+    _, last = last_order_file(view)
+    return last is not None and last.newest_ms > saved_ms
+
+
+def record_figure(state: State, sku: str, saved_ms: int, *, is_repeat: bool) -> None:
+    """Record a figure's file. A repeated figure in a newer file may be a new export, or the old one saved again."""
+    known = find_figure(state, sku)
+    first_saved_ms = saved_ms
+    if known is not None and is_repeat:
+        if saved_ms <= known.last_saved_ms:
+            return
+        first_saved_ms = known.first_saved_ms
+    number, last = last_order_file(state)
+    came_after_its_orders = known is None and last is not None and not last.had_figures
+    figure = StockFigure(first_saved_ms, saved_ms, number if came_after_its_orders else number + 1)
+    state.put(keys.stock_figure(sku), records.encode(figure))
+
+
+def record_order_file(state: State, times: OrderTimes, context: CommandContext) -> None:
+    """Record the file of an imported order, unless the previous order came from it too."""
+    number, last = last_order_file(state)
+    if last is not None and last.saved_ms == times.saved_ms and last.newest_ms >= times.newest_ms:
+        return
+    newest_ms = times.newest_ms if last is None else max(times.newest_ms, last.newest_ms)
+    had_figures = any(state.scan(keys.STOCK_FIGURE))
+    file = OrderFile(times.saved_ms, context.now_ms, newest_ms, had_figures)
+    state.put(keys.order_file(number + 1), records.encode(file))

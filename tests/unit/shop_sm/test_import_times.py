@@ -1,0 +1,353 @@
+"""Files leave times open. An import gives the warehouse's stock, or writes nothing and names a way out that works."""
+
+from __future__ import annotations
+
+import datetime
+import os
+import random
+import time
+from pathlib import Path
+
+import attrs
+import pytest
+
+from replog.cli_kit import ExitCode
+from shop_sm import commands as c
+from shop_sm.results import InvalidField
+from shop_sm.tools.csv_files import time_bounds
+
+from .conftest import CommandResult, Shop
+from .memory_log import MemoryLog
+from .shop_under_test import HOUR_MS, MONDAY_MS, ShopUnderTest
+from .test_imported_stock import SKUS, Line, Order, Warehouse
+from .test_tracked_orders import shop_rows
+
+pytestmark = pytest.mark.slow
+
+MINUTE_MS = 60_000
+DAY_MS = 24 * HOUR_MS
+SHOPIFY = (
+    "Name,Created at,Financial Status,Fulfillment Status,Fulfilled at,Cancelled at,"
+    "Lineitem sku,Lineitem quantity,Lineitem price\n"
+)
+
+
+@attrs.frozen
+class Style:
+    """How an old shop writes times. ``chars`` cuts off the zone at 19, and the time too at 10."""
+
+    chars: int = 25
+    dates_shipments: bool = True
+    dates_cancellations: bool = True
+
+
+EXACT = Style()
+
+
+class Migration:
+    """An old shop whose orders ship whole, the files that it exports, and the new shop that imports them."""
+
+    def __init__(self, log: MemoryLog, shop: Shop, folder: Path) -> None:
+        self.log = log
+        self.old = Warehouse(random.Random(0), zone_hours=0)
+        self.style = EXACT
+        self.saved_ms: dict[Path, int] = {}
+        self._shop = shop
+        self._folder = folder
+        self._cancelled_ms: dict[str, int] = {}
+
+    def place(self, *lines: Line) -> str:
+        self.wait(MINUTE_MS)
+        name = f"o{len(self.old.orders)}"
+        self.old.orders[name] = Order(self.log.shop.now_ms, list(lines or [Line("mug", 2)]))
+        return name
+
+    def ship(self, name: str) -> None:
+        self.wait(MINUTE_MS)
+        for line in self.old.orders[name].lines:
+            line.left_ms = self.log.shop.now_ms
+            self.old.shelves[line.sku] -= line.units
+
+    def cancel(self, name: str) -> None:
+        self.wait(MINUTE_MS)
+        self.old.orders[name].is_cancelled = True
+        self._cancelled_ms[name] = self.log.shop.now_ms
+
+    def wait(self, ms: int) -> None:
+        self.log.shop.wait(ms)
+
+    def save(self, content: str) -> Path:
+        self.wait(1_000)
+        path = self._folder / f"{len(self.saved_ms)}.csv"
+        path.write_text(content)
+        self.saved_ms[path] = self.log.shop.now_ms
+        return path
+
+    def copy(self, path: Path) -> Path:
+        return self.save(path.read_text())
+
+    def export_products(self) -> Path:
+        return self.save("sku,name,price,stock\n" + "".join(f"{sku},{sku},5,{self.old.free(sku)}\n" for sku in SKUS))
+
+    def export_orders(self, *names: str) -> Path:
+        content = SHOPIFY
+        for name in names or self.old.orders:
+            order = self.old.orders[name]
+            left_ms = order.lines[0].left_ms
+            head = [
+                name,
+                self._time_text(order.placed_ms),
+                "voided" if order.is_cancelled else "paid",
+                "fulfilled" if left_ms else "unfulfilled",
+                self._time_text(left_ms if self.style.dates_shipments else 0),
+                self._time_text(self._cancelled_ms.get(name, 0) if self.style.dates_cancellations else 0),
+            ]
+            for line in order.lines:
+                content += ",".join([*head, line.sku, str(line.units), "5\n"])
+                head = [name, head[1], "", "", "", ""]
+        return self.save(content)
+
+    def _time_text(self, at_ms: int) -> str:
+        return self.old.time_text(at_ms)[: self.style.chars] if at_ms else ""
+
+    def run(self, noun: str, path: Path, *options: str) -> CommandResult:
+        """Import a file, and check that a dry run predicts a refusal, and that a refusal writes nothing."""
+        self.wait(1_000)
+        before = shop_rows(self.log.shop)
+        dry, done = (
+            self._shop(noun, "import", path, "--currency=EUR", *options, *last) for last in (["--dry-run"], [])
+        )
+        assert dry.code == done.code, done.err
+        if done.code:
+            assert (done.code, shop_rows(self.log.shop)) == (ExitCode.REFUSED, before), done.err
+        return done
+
+    def accept(self, noun: str, path: Path, *options: str) -> None:
+        done = self.run(noun, path, *options)
+        assert done.code == 0, done.err
+
+    def count(self, *, with_committed: bool = False) -> None:
+        content = "sku,counted,committed\n"
+        for sku, units in self.old.shelves.items():
+            content += f"{sku},{units},{units - self.old.free(sku) if with_committed else 0}\n"
+        self.accept("product", self.save(content), f"--counted-as=count-{len(self.saved_ms)}")
+
+    def check_stock(self) -> None:
+        for sku in SKUS:
+            product = self.log.shop.product(sku)
+            assert product.on_hand - product.shortage == self.old.free(sku), sku
+        assert self.log.shop.violations() == []
+
+    def refuses_until_new_figures(self, orders: Path, cause: str) -> None:
+        refused = self.run("order", orders, "--update")
+        assert (refused.code, cause in refused.err) == (ExitCode.REFUSED, True), refused.err
+        self.accept("product", self.export_products(), "--update")
+        self.accept("order", orders, "--update")
+        self.check_stock()
+
+
+@pytest.fixture
+def log() -> MemoryLog:
+    return MemoryLog(ShopUnderTest(version=4))
+
+
+@pytest.fixture
+def move(log: MemoryLog, shop: Shop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Migration:
+    migration = Migration(log, shop, tmp_path)
+    monkeypatch.setattr(time_bounds, "saved_ms", migration.saved_ms.__getitem__)
+    return migration
+
+
+@pytest.mark.parametrize("style", [EXACT, Style(19, dates_shipments=False, dates_cancellations=False)])
+def test_files_that_are_imported_days_later_need_no_option(move: Migration, style: Style) -> None:
+    move.style = style
+    move.cancel(move.place())
+    move.ship(move.place())
+    waiting = move.place()
+    products, orders = move.export_products(), move.export_orders()
+    move.wait(DAY_MS)
+    move.place()
+    move.cancel(waiting)
+    move.wait(DAY_MS)
+    move.accept("product", products)
+    move.accept("order", orders)
+    move.accept("order", move.export_orders(), "--update")
+    move.check_stock()
+
+
+@pytest.mark.parametrize("nouns", [("product", "order"), ("order", "product")])
+def test_an_order_between_an_export_and_its_copy_is_in_doubt(move: Migration, nouns: tuple[str, str]) -> None:
+    move.place()
+    files = {"product": move.export_products(), "order": move.export_orders()}
+    move.place()
+    for noun in nouns:
+        move.accept(noun, move.copy(files[noun]))
+    move.refuses_until_new_figures(move.export_orders(), "newer than the orders that came with the products")
+
+
+def test_the_parts_of_one_export_import_in_any_order(move: Migration) -> None:
+    names = [move.place() for _ in range(3)]
+    parts = [move.export_orders(name) for name in names]
+    move.accept("product", move.export_products())
+    for part in parts:
+        move.accept("order", part)
+    move.check_stock()
+
+
+@pytest.mark.parametrize("chars", [10, 19])
+@pytest.mark.parametrize("is_placed_later", [False, True])
+def test_a_date_without_a_zone_may_be_on_either_side(move: Migration, chars: int, is_placed_later: bool) -> None:
+    move.style = Style(chars)
+    move.place()
+    move.accept("product", move.export_products())
+    if is_placed_later:
+        move.place()
+    move.wait(2 * HOUR_MS)
+    move.refuses_until_new_figures(move.export_orders(), "no time zone")
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+@pytest.mark.parametrize("is_cancelled_later", [False, True])
+def test_only_a_cancellation_after_the_export_restocks(
+    move: Migration, is_known: bool, is_cancelled_later: bool
+) -> None:
+    name = move.place()
+    if is_known:
+        move.accept("order", move.export_orders())
+        move.accept("product", move.export_products())
+    if not is_cancelled_later:
+        move.cancel(name)
+    move.accept("product", move.export_products(), "--update")
+    if is_cancelled_later:
+        move.cancel(name)
+    move.accept("order", move.export_orders(), "--update")
+    move.check_stock()
+
+
+def test_a_cancellation_without_a_date_is_in_doubt_if_its_file_outlasts_the_figure(move: Migration) -> None:
+    move.style = Style(dates_cancellations=False)
+    move.cancel(move.place())
+    move.accept("product", move.export_products())
+    move.place(Line("cup", 1))
+    move.refuses_until_new_figures(move.export_orders(), "cancelled")
+
+
+def test_a_cancellation_after_a_count_frees_its_committed_units(move: Migration) -> None:
+    move.cancel(move.place())
+    name = move.place()
+    move.accept("product", move.export_products())
+    move.count(with_committed=True)
+    move.cancel(name)
+    move.accept("order", move.export_orders())
+    move.check_stock()
+
+
+def test_goods_without_a_date_may_leave_after_any_time(move: Migration) -> None:
+    move.style = Style(dates_shipments=False)
+    name = move.place()
+    move.accept("product", move.export_products())
+    move.wait(90 * DAY_MS)
+    move.count()
+    move.ship(name)
+    orders = move.export_orders()
+    assert "count it again" in move.run("order", orders).err
+    move.count()
+    move.accept("order", orders)
+    move.check_stock()
+
+
+def test_a_count_is_as_old_as_its_sheet(move: Migration) -> None:
+    name = move.place()
+    move.accept("product", move.export_products())
+    sheet = move.save("sku,counted\nmug,50\n")
+    move.ship(name)
+    move.accept("product", sheet, "--counted-as=count")
+    move.accept("order", move.export_orders())
+    move.check_stock()
+
+
+@pytest.mark.parametrize("is_correction", [False, True])
+@pytest.mark.parametrize("line", [Line("mug", 5), Line("cup", 2)])
+def test_other_goods_in_an_open_order_may_be_an_edit(move: Migration, line: Line, is_correction: bool) -> None:
+    order = move.old.orders[move.place()]
+    products, orders = move.export_products(), move.export_orders()
+    order.lines = [line]
+    move.accept("product", move.export_products() if is_correction else products)
+    move.accept("order", orders)
+    move.refuses_until_new_figures(move.export_orders(), "edited")
+
+
+def test_a_product_file_that_is_saved_again_does_not_hide_an_order(move: Migration) -> None:
+    products = move.export_products()
+    move.accept("product", products)
+    move.place()
+    move.accept("product", move.copy(products))
+    move.refuses_until_new_figures(move.export_orders(), "same figure")
+
+
+def test_a_figure_that_is_older_than_an_imported_order_is_refused(move: Migration) -> None:
+    products = move.export_products()
+    move.place()
+    move.accept("order", move.export_orders())
+    assert "export the products again" in move.run("product", products).err
+    mug = c.PutProduct("mug", "mug", 500, "EUR")
+    assert isinstance(move.log.shop.do(c.ImportDatedProduct(mug, stock=50, saved_ms=MONDAY_MS)), InvalidField)
+    move.accept("product", products, "--column=stock=", "--column=ignore=stock")
+    move.accept("product", move.export_products(), "--update")
+    move.check_stock()
+
+
+def test_a_file_cannot_be_dated_back(tmp_path: Path) -> None:
+    started_ms = time.time_ns() // 1_000_000
+    path = tmp_path / "unpacked.csv"
+    path.write_text("sku\n")
+    os.utime(path, (0, 0))
+    assert min(time_bounds.saved_ms(path), time_bounds.saved_ms(Path("-"))) > started_ms - HOUR_MS
+
+
+def work(move: Migration, rng: random.Random) -> None:
+    """Let the old shop ship, cancel and take orders for minutes or for weeks."""
+    for _ in range(rng.randint(0, 3)):
+        for _ in range(rng.randint(0, 2)):
+            move.wait(rng.choice([MINUTE_MS, 5 * HOUR_MS, 35 * DAY_MS]))
+            if waiting := [name for name, order in move.old.orders.items() if order.waiting]:
+                rng.choice([move.ship, move.cancel])(rng.choice(waiting))
+        move.place(*(Line(sku, rng.randint(1, 3)) for sku in rng.sample(SKUS, rng.randint(1, 2))))
+
+
+@pytest.mark.parametrize("seed", range(24))
+def test_an_import_gives_the_warehouses_stock_or_is_refused(move: Migration, seed: int) -> None:
+    """Files with exact times are never refused, and each refusal ends with a new export or a count."""
+    rng = random.Random(seed)
+    move.old.zone = datetime.timezone(datetime.timedelta(hours=rng.choice([-12, -5, 0, 1, 14])))
+    is_unambiguous = seed % 4 == 0
+    if not is_unambiguous:
+        move.style = Style(rng.choice([10, 19, 25]), rng.random() < 0.5, rng.random() < 0.5)
+    move.place()
+    work(move, rng)
+    products = move.export_products()
+    if is_unambiguous or rng.random() < 0.5:
+        work(move, rng)
+    elif rng.random() < 0.5:  # both files wait for days, and are then copied to the new shop's machine
+        orders = move.export_orders()
+        work(move, rng)
+        products = move.copy(products)
+        move.accept("product", products)
+        move.accept("order", orders)
+    move.accept("product", products)
+    for _ in range(4):
+        orders = move.export_orders()
+        done = move.run("order", orders, "--update")
+        assert not (done.code and is_unambiguous), done.err
+        if "export the products again" in done.err:
+            move.run("product", move.export_products(), "--update")  # refused if orders have moved the stock
+            done = move.run("order", orders, "--update")
+        if done.code:
+            assert "--counted-as" in done.err
+            move.count()
+            move.accept("order", orders, "--update")
+        move.check_stock()
+        if rng.random() < 0.3:
+            move.place()
+            move.count(with_committed=rng.random() < 0.5)
+        work(move, rng)

@@ -6,9 +6,10 @@ import pytest
 
 from replog.apply import metadata
 from replog.apply.deploys.versions import RESTORED_FENCES
-from replog.apply.metadata import begin_new_timeline
+from replog.apply.metadata import Restored, begin_new_timeline
 from replog.embedding.bridge import Bridge
 from replog.node.driver.driver import Driver
+from replog.node.driver.fences import fence_of
 from tests.unit.node.drivers import Drivers
 from tests.unit.node.machines import Ledger
 
@@ -60,6 +61,20 @@ async def test_a_later_restore_of_the_same_state_has_larger_fences(later_s: floa
     fences = fences_after_restore(RESTORED_FENCES, 1.0) + fences_after_restore(RESTORED_FENCES, later_s)[1:]
     assert fences == sorted(set(fences))
     assert fences[-1] < 2**53
+
+
+def restored_fence(position: int, resumed_ms: int, *, slots: int) -> int:
+    """Return the fence of a term that begins ``slots`` slots after a restore."""
+    restored = Restored(bytes(16), position - GAP_SLOTS, 0, position, has_resumed=True, resumed_ms=resumed_ms)
+    return fence_of(position + slots, Mock(restored=restored, versions=Mock(cluster=RESTORED_FENCES)))
+
+
+def test_a_restore_of_a_much_older_backup_a_minute_later_has_larger_fences() -> None:
+    assert restored_fence(11_000_000, 0, slots=30_000) < restored_fence(1_000_000, 60_000, slots=1)
+
+
+def test_a_restore_of_a_restored_cluster_has_larger_fences_although_log_time_has_not_moved() -> None:
+    assert restored_fence(1_000, 5, slots=GAP_SLOTS) < restored_fence(1_001 + GAP_SLOTS, 5, slots=1)
 
 
 async def test_fences_stay_slots_while_a_member_may_run_release_0_12() -> None:

@@ -1,4 +1,4 @@
-"""Checks the fencing tokens of leaders' terms (``Replica.fence``)."""
+"""Checks the fencing tokens of leaders' terms (``node.driver.fences``)."""
 
 from __future__ import annotations
 
@@ -14,15 +14,16 @@ class FenceChecker:
     """
 
     def __init__(self) -> None:
-        self._fences: dict[Ballot, int] = {}
+        self.by_ballot: dict[Ballot, int] = {}
+        """The token of each term that has begun."""
 
     def on_term(self, ballot: Ballot, fence: int) -> None:
         """Check that the fencing token ``fence`` of the leader at ``ballot`` is ordered like its ballot."""
-        for other, other_fence in self._fences.items():
+        for other, other_fence in self.by_ballot.items():
             if (other < ballot, other == ballot) != (other_fence < fence, other_fence == fence):
                 raise violation(
                     "fences rise",
                     f"fencing tokens are not ordered like their leaders' ballots: ballot {ballot} has token {fence}, "
                     f"and ballot {other} has token {other_fence}",
                 )
-        self._fences[ballot] = fence
+        self.by_ballot[ballot] = fence

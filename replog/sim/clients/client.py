@@ -46,6 +46,8 @@ class ClientParameters:
 
     links: LinkFaultParameters
     options: ClientOptions
+    endpoints: Collection[NodeId] = ()
+    """The nodes whose addresses a client is given. If empty, it is given all members."""
     think_s: float = 0.01
     burst_max: int = 4
     outstanding_max: int = 8
@@ -132,6 +134,7 @@ class SimulatedClient:
             lambda: self._history.on_again(self.number, self._scheduler.now_s),
             self.count,
             self.name,
+            self._parameters.endpoints,
         )
         self._io_loop.session.submit_as(self._kind)
         self._io_loop.session.limit(self._parameters.submission_bytes_max)

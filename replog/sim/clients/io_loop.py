@@ -38,6 +38,7 @@ class SimIoLoop:
         on_again: Called on each reconnect, and on each resend when no reply has arrived since the previous one.
         count: Counts errors and recovery actions, by kind.
         name: The client identity from its certificate, or "" if it has no certificate.
+        endpoints: The nodes whose addresses the client is given. If empty, it is given all members.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class SimIoLoop:
         on_again: Callable[[], None],
         count: Counter[str],
         name: str,
+        endpoints: Collection[NodeId] = (),
     ) -> None:
         self.name = name
         self._scheduler = scheduler
@@ -61,7 +63,7 @@ class SimIoLoop:
         self._on_again = on_again
         self._count = count
         members = next(iter(hosts.values())).checker.members.newest.members
-        self._endpoints = Endpoints([address_of(node) for node in members], options, random)
+        self._endpoints = Endpoints([address_of(node) for node in endpoints or members], options, random)
         self._protocol = ClientProtocol(wake, self._new_secret, self._endpoints, options, random)
         self.session = self._protocol.session
         self.reads = self._protocol.reads

@@ -66,6 +66,8 @@ class HostOptions:
     """The probability that a restart uses the oldest code. If it is 0, even the first start uses the newest."""
     awaits_commits: bool = False
     """Whether the node starts like one whose local readers wait for new slots."""
+    listens_beyond_loopback: bool = False
+    """Whether the node starts like one that other hosts can reach. A new sole founder then waits before it votes."""
     flush_s: float = 0.001
     """The duration of a state store flush."""
     install_s: float = 0.0

@@ -7,6 +7,7 @@ from .mutation import Change, Mutant
 
 _NODES = "tests/unit/node/disk_guards/test_copies.py"
 _OWN_ADDRESS = "tests/unit/node/test_copy_check.py"
+_SIMULATED = "tests/unit/sim/test_copied_node.py"
 
 DECISION = Target("node/disk_guards/copy_decision.py", ("tests/unit/node/disk_guards/test_copy_decision.py",))
 GUARD = Target("node/disk_guards/copy_guard.py", ("tests/unit/node/disk_guards/test_copy_guard.py",))
@@ -19,6 +20,10 @@ LAYOUT = Target("storage/datadir/layout.py", (_OWN_ADDRESS,))
 HANDSHAKE = Target("node/runtime/handshake.py", (_NODES,))
 POSITION = Target("paxos/shared/peers.py", ("tests/unit/paxos/shared/test_peers.py",))
 UPDATES = Target("bootstrap/own_membership_updates.py", ("tests/unit/bootstrap/test_own_membership_updates.py",))
+WELCOME = Target("node/runtime/handshake.py", (_SIMULATED,))
+ANNOUNCEMENT = Target("node/runtime/incoming_message_handler.py", (_SIMULATED,))
+NOTICES = Target("node/driver/driver.py", (_SIMULATED,))
+CODEC = Target("wire/codec.py", (_SIMULATED,))
 
 
 def _mutant(target: Target, name: str, old: str, new: str) -> Mutant:
@@ -86,4 +91,12 @@ MUTANTS = (
     _mutant(
         UPDATES, "an abstaining copy moves its original's address", " or node.driver.peer_handler.distrusts_disk", ""
     ),
+    _mutant(
+        WELCOME, "a copy names its peers to a client", "if self._address_book.may_be_copy and not node:", "if False:"
+    ),
+    _mutant(
+        CODEC, "a copy's client learns the original's address", "node != self.node for node, _", "True for node, _"
+    ),
+    _mutant(NOTICES, "a copy announces a change of members", "if not address_book.may_be_copy:", "if True:"),
+    _mutant(ANNOUNCEMENT, "an early client never learns the members", "            self._announce_members()\n", ""),
 )

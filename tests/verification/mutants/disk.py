@@ -145,4 +145,18 @@ MUTANTS = (
         "            case Group() | InstallFloor() | Abstention():\n"
         "                self._report_durable(work)\n                try:\n",
     ),
+    _mutant(
+        "a write to a lost journal is acknowledged",
+        JOURNALED,
+        "        self.check_journal()\n",
+        "",
+        ("tests/unit/sim/test_lost_journal.py",),
+    ),
+    _mutant(
+        "a lost journal is checkpointed but stays open",
+        JOURNALED,
+        "        self.finish()\n",
+        "        self.checkpoint()\n",
+        ("tests/unit/sim/test_lost_journal.py",),
+    ),
 )

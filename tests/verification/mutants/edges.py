@@ -47,6 +47,8 @@ FOLLOWED = Target("client/log_subscription.py", ("tests/unit/client/test_follow.
 IDENTITY = Target(
     "node/disk_guards/wiped_disk_detector.py", ("tests/unit/node/disk_guards/test_wiped_disk_detector.py",)
 )
+FOUNDER = Target("node/disk_guards/wiped_disk_detector.py", ("tests/unit/sim/test_sole_founder.py",))
+FENCES = Target("node/driver/fences.py", ("tests/unit/node/driver/test_fences.py", "tests/unit/sim/test_restores.py"))
 SURVEY = Target("client/admin/status_poll.py", ("tests/unit/cli/test_reformatted_majority.py",))
 JOINING = Target("joining/join.py", ("tests/unit/node/test_cluster_identity.py",))
 RANKING = Target("paxos/leader/election.py", ("tests/unit/paxos/leader/test_apply_lag.py",))
@@ -316,4 +318,29 @@ MUTANTS = (
     _mutant(RANKING, "a laggard stalls for an unfit voter's progress", " > own and self.is_able(node)", " > own"),
     _mutant(SAMPLER, "a laggard is ready before it has been current", "not self._replica.is_lagging", "True"),
     _mutant(ROUNDS, "a candidate admits unlimited rounds", "or not replica.submissions_waiting", "or True"),
+    _mutant(
+        FOUNDER, "a wiped sole founder votes at once", "if self._is_sole_founder and self._is_new_founder:", "if False:"
+    ),
+    _mutant(
+        FOUNDER,
+        "a sole founder waits at every start",
+        "if self._is_sole_founder and self._is_new_founder:",
+        "if self._is_sole_founder:",
+    ),
+    _mutant(FENCES, "two restores repeat their fences", "restored.resumed_ms * 1000 + slot", "slot"),
+    _mutant(
+        FENCES,
+        "a restored fence depends on the backup's age",
+        "restored.resumed_ms * 1000 + slot",
+        "restored.id_floor + slot - restored.position",
+    ),
+    _mutant(
+        FENCES, "a restored fence depends on the clocks alone", "* 1000 + slot", "* 1000 + slot - restored.position"
+    ),
+    _mutant(
+        FENCES,
+        "a restored leader needs a client for its fence",
+        "return restored is not None and not",
+        "return False and not",
+    ),
 )

@@ -1,0 +1,13 @@
+"""Seeds whose nodes all run the newest release and the same deterministic code. Every other fault remains."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.sim import swarm
+
+
+@pytest.fixture
+def one_release(monkeypatch: pytest.MonkeyPatch) -> None:
+    for rate in ("OLD_CLUSTER_RATE", "PREVIOUS_CLUSTER_RATE", "UPGRADE_RATE", "DEPLOY_RATE", "NONDETERMINISM_RATE"):
+        monkeypatch.setattr(swarm, rate, 0.0)

@@ -12,6 +12,8 @@ from replog.apply.deploys.versions import read_versions
 from replog.apply.execution.snapshots import Snapshots
 from replog.paxos.ballot import Slot
 from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.memory_store import MemoryStateStore
+from tests.unit.storage.state_cases import DISKS
 
 KEYS = [b"%d" % number for number in range(8)]
 
@@ -45,3 +47,30 @@ def test_a_stale_read_sees_the_state_after_the_last_verified_slot(seed: int, tmp
                 snapshots.close(long_query)
             verified = draw.randint(verified, slot)
             unverified.forget_through(verified)
+
+
+@pytest.mark.parametrize("kind", sorted(DISKS))
+def test_a_write_during_a_flush_saves_the_newest_buffered_value(kind: str, tmp_path: Path) -> None:
+    with closing(DISKS[kind](tmp_path / "state")) as disk:
+        store = disk.store
+        store.write({b"changed": b"frozen", b"deleted": b"frozen", b"kept": b"frozen"})
+        store.begin_flush(Slot(1))
+        store.write({b"changed": b"newer", b"deleted": None})
+        snapshots = Snapshots(store)
+        snapshots.unverified.begin(3, read_versions(store))
+        writes = dict.fromkeys((b"changed", b"deleted", b"kept"), b"unverified")
+        snapshots.before_write(writes)
+        store.write(writes)
+        assert snapshots.unverified.state_before().get_all(list(writes)) == [b"newer", None, b"frozen"]
+
+
+def test_a_record_that_a_slot_writes_twice_is_restored_to_its_value_before_the_slot() -> None:
+    store = MemoryStateStore()
+    store.put_record(b"old", b"verified")
+    unverified = Snapshots(store).unverified
+    unverified.begin(2, read_versions(store))
+    for value in (b"first", b"second"):
+        unverified.put_record(b"old", value)
+        unverified.put_record(b"new", value)
+    before = unverified.state_before()
+    assert (before.get_record(b"old"), before.get_record(b"new")) == (b"verified", None)

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from datetime import timedelta
 from random import Random
+from unittest import mock
 
 import msgspec
 import pytest
 
 import replog
+from replog.apply import inspection
 from replog.apply.deploys.versions import PARKED_TIMERS
 from replog.apply.execution import state_access
 from replog.apply.repairs import TimerRepair, TimerRetry
 from replog.apply.submission_format import Erase
 from replog.client.data.repair import check_retry
 from replog.errors import Refused
+from replog.service.tools.queries import data_queries
 from replog.sim import run_seed
 from replog.testing import ParkedTimer, Sandbox
 from tests.unit.service.billing import SandboxClient, operator
@@ -131,6 +134,32 @@ async def test_nothing_is_parked_or_retried_until_the_upgrade_is_finalized() -> 
     assert (len(sandbox.timer_failures), sandbox.parked_timers) == (1, [])
     receipt = await SandboxClient(sandbox).submit(msgspec.msgpack.encode(TimerRetry(b"name", "etag")))
     assert b"malformed" in receipt.reply
+
+
+async def test_a_scan_finds_a_parked_timer_whose_name_the_running_code_cannot_compute() -> None:
+    reader, repairs = operator(with_parked("a", "b"))
+    _, b = await repairs.parked_timers("deposit")
+    with mock.patch.object(data_queries, "timer_name", return_value=b"another name"):
+        assert await reader.look_up_timers("deposit", {"account": "7", "text": "b"}) == []
+        assert await repairs.find_timer("deposit", {"account": "7", "text": "b"}) == b
+
+
+async def test_an_id_selects_its_timer_although_a_node_of_release_0_12_sends_all() -> None:
+    sandbox = Sandbox(Bank())
+    for text in "abc":
+        sandbox.call(Bank.plan, 7, text, 50)
+    reader, repairs = operator(sandbox)
+    timers = (await reader.timers()).timers
+    answer = inspection._timers
+
+    def ignore_etag(question: inspection.AskTimers, node: inspection.Inspected) -> inspection.StoredTimers:
+        return answer(msgspec.structs.replace(question, etag=""), node)
+
+    with mock.patch.object(inspection, "_timers", ignore_etag):
+        assert [await repairs.find_timer(timer.id, {}) for timer in timers] == timers
+        sandbox.call(Bank.unplan, 7, "a")
+        with pytest.raises(Refused, match="no such timer"):
+            await repairs.find_timer(timers[0].id, {})
 
 
 async def test_an_operator_lists_retries_and_cancels_parked_timers() -> None:

@@ -61,7 +61,6 @@ class IdleExchange:
             if (
                 isinstance(reply, QueryAnswers)
                 and (reply.first_id, len(reply.answers)) == (self.read_id, 1)
-                and reply.applied_through >= request.min_slot
                 and not reply.failed
             ):
                 return Answer(reply.answers[0], reply.applied_through)

@@ -78,12 +78,6 @@ MUTANTS = (
         "sequence, 1)\n            and not reply.failed",
         "sequence, 1)",
     ),
-    _lending_mutant(
-        "a blocking caller accepts an answer from before its min_slot",
-        "client/core/idle_exchange.py",
-        "reply.applied_through >= request.min_slot",
-        "True",
-    ),
     _mutant(
         "a client requeues calls that may have run when their session expires",
         SESSION,

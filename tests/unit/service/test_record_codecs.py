@@ -150,12 +150,12 @@ def _deepest_stack(convert: Callable[[Any], Any], value: Any) -> int:
     return max(depths)
 
 
-def test_each_level_of_a_recursive_record_takes_at_most_three_frames() -> None:
-    """Otherwise a deeply nested row that is already stored would raise ``RecursionError``."""
+def test_each_level_of_a_recursive_record_takes_three_frames() -> None:
+    """Otherwise a deeply nested value would raise ``RecursionError`` on only some replicas during an upgrade."""
     shape, short, long = Resolver(globals()).shape(Link, "value"), Link(None), Link(Link(None))
-    assert _deepest_stack(shape.unstructure, long) - _deepest_stack(shape.unstructure, short) <= 3
+    assert _deepest_stack(shape.unstructure, long) - _deepest_stack(shape.unstructure, short) == 3
     short, long = shape.unstructure(short), shape.unstructure(long)
-    assert _deepest_stack(shape.structure, long) - _deepest_stack(shape.structure, short) <= 3
+    assert _deepest_stack(shape.structure, long) - _deepest_stack(shape.structure, short) == 3
 
 
 @without_garbage_collection()

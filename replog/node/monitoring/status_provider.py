@@ -106,6 +106,7 @@ class AdminSource:
 
     async def _query_members(self, ask: AskAll) -> bytes:
         node = self._node
-        addresses = node.driver.peer_handler.address_book.addresses
+        address_book = node.driver.peer_handler.address_book
+        addresses = {} if address_book.may_be_copy else address_book.addresses
         own = [node.address, *(address for member, address in addresses.items() if member != node.node)]
         return _json({"schema": 1, "asked": node_name(node.node), **await ask([address for address in own if address])})

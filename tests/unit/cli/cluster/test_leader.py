@@ -184,7 +184,7 @@ def test_a_transfer_without_a_leader_exits_with_3(replog: Replog) -> None:
         nodes[1].mood = nodes[2].mood = "hangs_up"
         done = replog("leader", "transfer", "--endpoints", nodes[0].address)
     assert done.code == 3
-    assert "cannot transfer leadership, because there is no leader: 1 of 3 voters up, 2 needed" in done.err
+    assert "cannot transfer leadership, because no leader answers: 1 of 3 voters up, 2 needed" in done.err
 
 
 @pytest.mark.usefixtures("long_pauses")

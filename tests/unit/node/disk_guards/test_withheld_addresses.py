@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock, call
 
 import attrs
 import pytest
@@ -15,6 +15,7 @@ from replog.client.admin.status_poll import poll_cluster
 from replog.client.admin.upgrade import _LeaderFinder
 from replog.client.core.endpoints import Endpoints
 from replog.node.driver.driver import on_notice
+from replog.node.monitoring.status_provider import AdminSource
 from replog.paxos.ballot import NodeId
 from replog.paxos.effects import Notice, NoticeKind
 from replog.wire.upgrade_messages import ProceedRequest
@@ -73,10 +74,24 @@ async def test_admin_commands_do_not_follow_a_copy_to_the_original_cluster(tmp_p
         archiver = Archiver([copy.address], tmp_path / "archive", ArchiveOptions(), print, print)
         archiver._learn_members(statuses[copy.address])
         assert archiver._members == (copy.address,)
-        observation = await poll_cluster([copy.address], timeout_s=DEADLINE_S, follows_copies=False)
+        observation = await poll_cluster([copy.address], timeout_s=DEADLINE_S)
         assert [member.address for member in observation.report.members if member.up] == [copy.address]
         await original.wait_until_connected()
         assert sorted(await ask_statuses([original[1].address])) == sorted(original.endpoints)
+
+
+async def test_the_status_page_asks_the_members_only_once_a_peer_has_accepted_its_node(tmp_path: Path) -> None:
+    ask = AsyncMock(return_value={})
+    async with running_cluster(tmp_path, starts=False) as cluster:
+        await cluster[1].start()
+        source = AdminSource(cluster[1].node, ask, ask)
+        await source.status()
+        await source.history()
+        assert ask.call_args_list == [call([cluster[1].address])] * 2
+        await cluster[2].start()
+        await eventually(lambda: not cluster[1].node.driver.peer_handler.address_book.may_be_copy)
+        await source.status()
+        ask.assert_called_with(cluster.endpoints)
 
 
 async def test_a_node_that_has_met_no_peer_does_not_announce_a_change_of_members(tmp_path: Path) -> None:

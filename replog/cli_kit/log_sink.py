@@ -25,6 +25,7 @@ from typing import Final
 
 from replog.process.resource_limits import LOG_LINES_LOST as LOST
 from replog.process.resource_limits import losses
+from replog.process.thread_start import start_thread
 
 BYTES_MAX: Final = 4 * 2**20
 """The default limit on buffered log output."""
@@ -127,13 +128,10 @@ class LogSink(io.TextIOBase):
         """Start the writer thread if there is none. If that fails, write from the calling thread without blocking."""
         if self._thread is not None:
             return
-        thread = threading.Thread(target=self._write_forever, name="log", daemon=True)
         try:
-            thread.start()
+            self._thread = start_thread("log", self._write_forever)
         except RuntimeError:
             self._write_without_blocking()
-        else:
-            self._thread = thread
 
     def _write_without_blocking(self) -> None:
         """Write as much as the descriptor accepts without blocking, and leave the rest for the next call.

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import os
 import sys
-import threading
+import time
 from contextlib import suppress
 from typing import Final, NoReturn
 
 from replog.errors import ReplogError, leaves
+from replog.process.thread_start import start_thread
 
 EXIT_GRACE_S: Final = 5.0
 """How long the cancelled block and the failed replica may take to clean up before the process ends."""
@@ -34,10 +35,13 @@ def store_failure_in(error: BaseException | None) -> BaseException | None:
 
 def exit_soon(error: BaseException) -> None:
     """End the process after ``EXIT_GRACE_S``, even if its event loop or its disk hangs."""
-    timer = threading.Timer(EXIT_GRACE_S, _exit, [error])
-    timer.daemon = True
+
+    def exit_after_grace() -> None:
+        time.sleep(EXIT_GRACE_S)
+        _exit(error)
+
     try:
-        timer.start()
+        start_thread("replog exit", exit_after_grace)
     except RuntimeError:  # no thread can be started
         _exit(error)
 

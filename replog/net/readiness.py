@@ -12,11 +12,14 @@ import socket
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 import anyio
 import sniffio
 import trio
+
+from replog.process.thread_start import start_thread
 
 
 class Readiness(NamedTuple):
@@ -75,7 +78,7 @@ class SelectThread:
         with suppress(OSError):  # the pair is a TCP connection only on Windows
             wakeup.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         try:
-            threading.Thread(target=self._select_forever, args=(woken,), name="replog select", daemon=True).start()
+            start_thread("replog select", partial(self._select_forever, woken))
         except RuntimeError as error:
             wakeup.close()
             woken.close()

@@ -20,7 +20,7 @@ from typing import Final, Generic, TypeVar
 from replog.process.fork import end_child
 
 from . import fixed_stack
-from .fixed_stack import get_limit, set_limit, start_thread
+from .fixed_stack import get_limit, set_limit, start_fixed_stack_thread
 
 _T = TypeVar("_T")
 
@@ -66,7 +66,7 @@ class SuspendableCall(Generic[_T]):
         Raises the call's exception, or ``RuntimeError`` if the process cannot start a thread or the call is overdue.
         """
         if not self._has_thread:
-            start_thread(self._name, self._run)
+            start_fixed_stack_thread(self._name, self._run)
             self._has_thread = True
         self._switch()
         if self._error is not None:

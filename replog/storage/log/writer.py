@@ -26,6 +26,7 @@ from collections.abc import Callable
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
+from replog.process.thread_start import start_thread
 
 from .group_commit import (
     SPACE_RETRY_S,
@@ -86,7 +87,7 @@ class LogWriter:
         self._on_stalled = on_stalled
         self._stall_s = min(stall_s, threading.TIMEOUT_MAX)
         self._space_retry_s = space_retry_s
-        self._thread = threading.Thread(target=self._run, name="replog-log", daemon=True)
+        self._thread: threading.Thread | None = None
         self._write_lock = threading.Lock()
         """The lock that any thread holds while it writes to the store."""
         self._closing = threading.Event()
@@ -96,7 +97,7 @@ class LogWriter:
 
     def start(self) -> None:
         """Start the thread."""
-        self._thread.start()
+        self._thread = start_thread("replog-log", self._run)
 
     def submit(self, ticket: int, write: LogWrite) -> None:
         """Queue ``write`` to become durable after all earlier writes. Never blocks.
@@ -166,7 +167,7 @@ class LogWriter:
         A batch of writes that is waiting for disk space is dropped; none of it was written.
         """
         self._closing.set()
-        if self._thread.ident is None:  # it was never started
+        if self._thread is None:  # it was never started
             self._guarded(self._store.finish)
         elif self._thread.is_alive():
             self._group_commit.submit(Shutdown())

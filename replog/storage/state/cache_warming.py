@@ -11,11 +11,13 @@ import os
 import sys
 import threading
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from replog.process.cgroup import available_memory_bytes
 from replog.process.operating_system import disable_read_ahead
+from replog.process.thread_start import start_thread
 
 PIECE_BYTES: Final = 256 * 1024
 """The size of one read. A log write on the same disk waits for at most one."""
@@ -24,7 +26,7 @@ PIECE_BYTES: Final = 256 * 1024
 def start_warming(data_path: Path, used_bytes: int, stop: threading.Event) -> None:
     """Run ``warm_cache`` in a thread that nothing waits for."""
     with suppress(RuntimeError):  # the process is at its limit of threads
-        threading.Thread(target=warm_cache, args=(data_path, used_bytes, stop), name="replog-warm", daemon=True).start()
+        start_thread("replog-warm", partial(warm_cache, data_path, used_bytes, stop))
 
 
 def warm_cache(data_path: Path, used_bytes: int, stop: threading.Event) -> None:

@@ -198,6 +198,18 @@ async def test_failing_to_start_the_lookup_thread_raises_unknown_host(monkeypatc
     assert await names.addresses_of("localhost")
 
 
+async def test_a_lookup_whose_thread_has_died_is_repeated(resolver: FakeDns, monkeypatch: pytest.MonkeyPatch) -> None:
+    names = Resolver()
+    resolver.may_answer.set()
+    with monkeypatch.context() as patch:
+        patch.setattr(names, "_finish", lambda *_: None)  # as after a MemoryError
+        with trio.move_on_after(0.01):
+            await names.addresses_of(NAME)
+        await eventually(lambda: all(thread.name != f"look up {NAME}" for thread in threading.enumerate()))
+    with trio.fail_after(DEADLINE_S):
+        assert await names.addresses_of(NAME) == resolver.answer
+
+
 async def test_a_one_shot_request_distinguishes_a_slow_lookup_from_an_unknown_host(resolver: FakeDns) -> None:
     """A one-shot request distinguishes a slow lookup from an unknown host."""
     answer = await ask(f"{NAME}:9", StatusRequest(1), Status, timeout_s=0.01)

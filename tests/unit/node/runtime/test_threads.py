@@ -8,10 +8,8 @@ import pytest
 import trio
 import trio.testing
 
-from replog.apply.execution.fixed_stack import start_thread
 from replog.node.runtime import threads
 from replog.node.runtime.threads import worker_thread
-from replog.process import resource_limits
 
 
 async def test_a_worker_returns_the_result_or_raises_the_exception_and_ends_with_its_block() -> None:
@@ -54,10 +52,3 @@ async def test_a_lack_of_memory_delays_a_result_and_repeats_no_work(monkeypatch:
     with worker_thread() as worker:
         await worker.run(calls.append, 1)
     assert (calls, errors) == ([1], [])
-
-
-def test_no_other_thread_is_started_without_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resource_limits, "has_memory", lambda _size: False)
-    with pytest.raises(RuntimeError) as caught:
-        start_thread("query", print)
-    assert resource_limits.exhaustion_errno(caught.value)

@@ -41,7 +41,8 @@ def fail_over_beside_slow_follower(scheduler: Scheduler, voters: Sequence[Host],
     scheduler.run(scheduler.now_s + 1.0)
     others = [host for host in voters if host is not slow]
     before = leaders()
-    if before and slow not in before and all(_is_far_ahead(host, slow) for host in others):
+    is_voting = slow.is_up and slow.driver.replica.local_state.is_voting  # the others may need it for their quorum
+    if before and slow not in before and is_voting and all(_is_far_ahead(host, slow) for host in others):
         old = before[0]
         old.count["failover_beside_slow_follower"] += 1
         random.choice((lambda: old.crash("killed"), lambda: old.shut_down(old.start), old.pause))()

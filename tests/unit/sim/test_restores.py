@@ -106,7 +106,7 @@ def assert_rising(timelines: list[Timeline]) -> None:
     assert fences[-1] < 2**53
 
 
-@pytest.mark.parametrize("seed", long_except(range(12), in_ci=(0, 1)))
+@pytest.mark.parametrize("seed", long_except([*range(12), 37], in_ci=(0, 1)))
 def test_fences_rise_whichever_backup_is_restored(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Two restores of one backup are followed by a restore of the restored cluster, and then of an earlier backup."""
     monkeypatch.setattr(ProcessFaults, "_clock_jump", lambda _self: False)  # only time orders unrelated restores

@@ -46,3 +46,12 @@ def test_ids_and_the_stored_origin_are_those_of_the_previous_release_until_the_u
     restore(sandbox)
     assert new_ids(sandbox) == [1, 1, 1]
     assert read_restored(sandbox._store).resumed_ms == 0
+
+
+def test_a_restore_of_an_older_backup_a_moment_later_gives_higher_ids() -> None:
+    newer, older = Sandbox(Store()), Sandbox(Store())
+    for _ in range(20):
+        newer.call(Store.kv.put, "key", "value")
+    restore(newer, after=timedelta(hours=1))
+    restore(older, after=timedelta(hours=1, milliseconds=5))
+    assert min(new_ids(older)) > max(new_ids(newer))

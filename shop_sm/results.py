@@ -117,6 +117,12 @@ class PaymentTried(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1
     reference: str
 
 
+class ClockRead(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=52):
+    """The log time of a ``ReadClock``, in milliseconds since the Unix epoch."""
+
+    now_ms: int
+
+
 class AddressSet(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=16):
     order: str
 
@@ -476,6 +482,7 @@ SingleResult = (
     | ReadMarked
     | PaymentTried
     | AddressSet
+    | ClockRead
     | OrderImported
     | CustomerForgotten
     | PaymentRecorded

@@ -62,8 +62,19 @@ def record_figure(state: State, sku: str, saved_ms: int, *, is_repeat: bool) -> 
         first_saved_ms = known.first_saved_ms
     number, last = last_order_file(state)
     came_after_its_orders = known is None and last is not None and not last.had_figures
-    figure = StockFigure(first_saved_ms, saved_ms, number if came_after_its_orders else number + 1)
+    has_last_orders = came_after_its_orders and is_of_first_export(state, saved_ms, number)
+    figure = StockFigure(first_saved_ms, saved_ms, number if has_last_orders else number + 1)
     state.put(keys.stock_figure(sku), records.encode(figure))
+
+
+def is_of_first_export(view: StateView, saved_ms: int, order_file: int) -> bool:
+    """Return whether a file has the shop's first figures, or is a further part that was saved before their import."""
+    for key, value in view.scan(keys.STOCK_FIGURE):
+        _, entry = catalogue.last_import(view, key[1:].decode())
+        other = records.decode_stock_figure(value)
+        imported_ms = other.last_saved_ms if entry is None else entry.at_ms
+        return other.order_file == order_file and saved_ms <= imported_ms
+    return True
 
 
 def record_order_file(state: State, times: OrderTimes, context: CommandContext) -> None:

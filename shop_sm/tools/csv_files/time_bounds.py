@@ -16,13 +16,30 @@ ZONE_STEP_MS = 15 * 60_000
 """All time zones differ from UTC by a multiple of this."""
 
 
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def clock_lag_ms(asked_ms: int, log_time_ms: int, answered_ms: int) -> int:
+    """Return how far this machine's clock is at least behind the log time, or ahead of it as a negative number.
+
+    Less than a second counts as 0, so that the same file gets the same time at each import. So does a lead of more
+    than a day, which no drift explains.
+    """
+    behind_ms = log_time_ms - answered_ms
+    ahead_ms = asked_ms - log_time_ms
+    if behind_ms >= 1_000:
+        return behind_ms
+    return -ahead_ms if 1_000 <= ahead_ms <= DAY_MS else 0
+
+
 def saved_ms(path: Path) -> int:
     """Return the latest time at which a file can have been exported. For a pipe, that is now.
 
     An archive or a copy can set the modification time back, but not the time of the last status change.
     """
     if not path.is_file():
-        return time.time_ns() // 1_000_000
+        return now_ms()
     status = path.stat()
     return max(status.st_mtime_ns, status.st_ctime_ns) // 1_000_000
 

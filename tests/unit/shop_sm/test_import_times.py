@@ -13,7 +13,7 @@ import pytest
 
 from replog.cli_kit import ExitCode
 from shop_sm import commands as c
-from shop_sm.results import InvalidField
+from shop_sm.results import InvalidField, Refusal
 from shop_sm.tools.csv_files import time_bounds
 
 from .conftest import CommandResult, Shop
@@ -52,7 +52,7 @@ class Migration:
         self.old = Warehouse(random.Random(0), zone_hours=0)
         self.style = EXACT
         self.saved_ms: dict[Path, int] = {}
-        self._shop = shop
+        self.shop = shop
         self._folder = folder
         self._cancelled_ms: dict[str, int] = {}
 
@@ -114,9 +114,7 @@ class Migration:
         """Import a file, and check that a dry run predicts a refusal, and that a refusal writes nothing."""
         self.wait(1_000)
         before = shop_rows(self.log.shop)
-        dry, done = (
-            self._shop(noun, "import", path, "--currency=EUR", *options, *last) for last in (["--dry-run"], [])
-        )
+        dry, done = (self.shop(noun, "import", path, "--currency=EUR", *options, *last) for last in (["--dry-run"], []))
         assert dry.code == done.code, done.err
         if done.code:
             assert (done.code, shop_rows(self.log.shop)) == (ExitCode.REFUSED, before), done.err
@@ -294,6 +292,110 @@ def test_a_figure_that_is_older_than_an_imported_order_is_refused(move: Migratio
     assert isinstance(move.log.shop.do(c.ImportDatedProduct(mug, stock=50, saved_ms=MONDAY_MS)), InvalidField)
     move.accept("product", products, "--column=stock=", "--column=ignore=stock")
     move.accept("product", move.export_products(), "--update")
+    move.check_stock()
+
+
+SHIP = [c.ShipOrder("here")]
+MOVEMENTS: dict[str, tuple[list[c.Command], list[c.Command]]] = {
+    "was shipped": ([], [*SHIP]),
+    "for the order here": ([], [*SHIP, c.DeliverOrder("here")]),
+    "came back": ([*SHIP], [c.ReturnLines("here", "back", [c.Wanted("mug", 1)])]),
+    "under delivery": ([], [c.AdjustStock("mug", 5, "delivery")]),
+    "under newer": ([], [c.CountStock("mug", -1, "newer", "Counted 49")]),
+}
+
+
+def sell_here(move: Migration) -> None:
+    move.accept("product", move.export_products())
+    order = c.PlaceOrder("here", "ann", [c.Wanted("mug", 2)])
+    book(move, [c.RegisterCustomer("ann", "Ann"), order, c.PayOrder("here", 1_000, "EUR", "pay")])
+
+
+def book(move: Migration, commands: list[c.Command]) -> None:
+    for command in commands:
+        move.wait(MINUTE_MS)
+        assert not isinstance(move.log.shop.do(command), Refusal)
+
+
+@pytest.mark.parametrize("cause", MOVEMENTS)
+def test_a_count_is_refused_if_its_goods_have_moved_since(move: Migration, cause: str) -> None:
+    earlier, later = MOVEMENTS[cause]
+    sell_here(move)
+    book(move, earlier)
+    sheet, other = move.save("sku,counted\nmug,50\n"), move.save("sku,counted\ncup,7\n")
+    book(move, later)
+    assert cause in move.run("product", sheet, "--counted-as=count").err
+    move.accept("product", other, "--counted-as=count")
+    move.accept("product", move.save("sku,counted\nmug,48\n"), "--counted-as=count")
+
+
+def test_orders_that_move_no_goods_leave_a_count_valid(move: Migration) -> None:
+    sell_here(move)
+    sheet = move.save("sku,counted\nmug,50\n")
+    book(move, [c.CancelLines("here", "less", [c.Wanted("mug", 1)])])
+    move.place()
+    move.accept("order", move.export_orders())
+    for reference in ("count", "again"):
+        move.accept("product", sheet, f"--counted-as={reference}")
+        assert move.log.shop.product("mug").on_hand == 47
+
+
+def test_a_count_is_refused_if_the_old_shop_has_sold_and_shipped_since(move: Migration) -> None:
+    move.accept("product", move.export_products())
+    sheet = move.save("sku,counted\nmug,50\n")
+    move.wait(DAY_MS)
+    move.ship(move.place())
+    move.accept("order", move.export_orders())
+    assert "was shipped" in move.run("product", sheet, "--counted-as=count").err
+
+
+def test_a_slow_clock_does_not_date_a_file_back(move: Migration, monkeypatch: pytest.MonkeyPatch) -> None:
+    lag_ms = 10 * MINUTE_MS
+    monkeypatch.setattr(time_bounds, "now_ms", lambda: move.log.shop.now_ms - lag_ms)
+    monkeypatch.setattr(time_bounds, "saved_ms", lambda path: move.saved_ms[path] - lag_ms)
+    name = move.place()
+    move.accept("product", move.export_products())
+    move.accept("order", move.export_orders())
+    move.check_stock()
+    book(move, [c.ShipOrder(name)])
+    move.ship(name)
+    move.count()
+    move.check_stock()
+    move.style = Style(dates_shipments=False)
+    later = move.place()
+    move.count()
+    move.ship(later)
+    done = move.shop("order", "import", move.export_orders(later), "--currency=EUR")
+    assert "left before or after" in done.err
+
+
+def test_a_fast_clock_does_not_hide_a_shipment(move: Migration, monkeypatch: pytest.MonkeyPatch) -> None:
+    lead_ms = 10 * MINUTE_MS
+    monkeypatch.setattr(time_bounds, "now_ms", lambda: move.log.shop.now_ms + lead_ms)
+    monkeypatch.setattr(time_bounds, "saved_ms", lambda path: move.saved_ms[path] + lead_ms)
+    sell_here(move)
+    sheet = move.save("sku,counted\nmug,50\n")
+    book(move, [*SHIP])
+    assert "was shipped" in move.run("product", sheet, "--counted-as=count").err
+
+
+def test_a_file_of_older_orders_does_not_make_an_outdated_figure_valid(move: Migration) -> None:
+    older = move.place()
+    products = move.export_products()
+    newer = move.place()
+    for name in (newer, older):
+        move.accept("order", move.export_orders(name))
+    assert "export the products again" in move.run("product", products).err
+
+
+def test_a_later_export_may_add_products_to_a_shop_that_began_with_orders(move: Migration) -> None:
+    move.place()
+    move.accept("order", move.export_orders())
+    move.accept("product", move.save("sku,name,price,stock\nmug,mug,5,48\n"))
+    move.wait(DAY_MS)
+    move.place(Line("cup", 1))
+    move.accept("product", move.export_products())
+    move.accept("order", move.export_orders())
     move.check_stock()
 
 

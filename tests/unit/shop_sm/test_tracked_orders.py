@@ -38,6 +38,7 @@ NEW_COMMANDS: list[c.SingleCommand] = [
     c.RecordPayment("card", Step.CAPTURED),
     c.IfUnchanged(c.CancelOrder("o")),
     c.EndSession("ann", "phone", 1),
+    c.ReadClock(),
 ]
 
 

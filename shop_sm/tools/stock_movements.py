@@ -1,0 +1,67 @@
+"""Find the goods that have left or reached the shelves since a count sheet was saved.
+
+A sheet has 50 mugs, and the shop then ships 2. Booking the sheet would put those 2 on sale again. They cannot simply be
+subtracted, because their parcel may have been packed before the count, and a delivery may have been counted already.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import aclosing
+
+from shop_sm.answers import AdjustmentsPage, OrderAnswer
+from shop_sm.client import ShopClient, page
+from shop_sm.commands import CountStock
+from shop_sm.limits import PAGE_MAX, ZONE_AHEAD_MS_MAX
+from shop_sm.model.keys import IMPORTED_STOCK, RESTOCKED
+from shop_sm.order_status import Status
+from shop_sm.queries import AdjustmentsQuery
+
+from .concurrent_requests import for_each
+
+QUERIES_IN_FLIGHT = 32
+
+
+async def movements_since(shop: ShopClient, counts: Mapping[str, CountStock], saved_ms: int) -> dict[str, str]:
+    """Describe one movement after ``saved_ms`` for each counted SKU that has any. This reads every shipped order."""
+    found: dict[str, str] = {}
+
+    async def read_ledger(count: CountStock) -> None:
+        if reference := await later_adjustment(shop, count, saved_ms):
+            found[count.sku] = f"was adjusted or counted under {reference}"
+
+    await for_each(counts.values(), read_ledger, QUERIES_IN_FLIGHT)
+    for status in (Status.SHIPPED, Status.DELIVERED):  # in this order, so that a delivery meanwhile hides nothing
+        async with aclosing(shop.orders_at(status)) as orders:
+            async for order in orders:
+                found |= {sku: movement for sku, movement in movements_of(order, saved_ms) if sku in counts}
+    return found
+
+
+async def later_adjustment(shop: ShopClient, count: CountStock, saved_ms: int) -> str:
+    """Return the reference of a later adjustment, or an empty string. Imports and an equal count move no goods."""
+    after = ""
+    while True:
+        answer = page(await shop.ask(AdjustmentsQuery(count.sku, after, PAGE_MAX)), AdjustmentsPage)
+        for entry in answer.adjustments:
+            is_bookkeeping = entry.reference.startswith((IMPORTED_STOCK, RESTOCKED)) or entry.reason == count.reason
+            if entry.at_ms > saved_ms and not is_bookkeeping:
+                return entry.reference
+        after = answer.next_after
+        if not after:
+            return ""
+
+
+def movements_of(order: OrderAnswer, saved_ms: int) -> Iterator[tuple[str, str]]:
+    """Yield the SKUs that a shipped order has moved after ``saved_ms``, each with a description."""
+    left_ms = order.shipped_ms
+    lines = order.lines_to_pack
+    if order.is_imported and not order.shipped_ms:  # the old shop shipped it, at some time after it was placed
+        left_ms = order.placed_ms if order.utc_offset_min else order.placed_ms - ZONE_AHEAD_MS_MAX
+        lines = order.lines_left
+    if left_ms > saved_ms:
+        yield from ((line.sku, f"was shipped for the order {order.order}") for line, units in lines if units > 0)
+    for part in order.cancellations:
+        if part.at_ms > max(saved_ms, left_ms):
+            returned = [line for line, units in zip(order.lines, part.units, strict=True) if units]
+            yield from ((line.sku, f"came back from the order {order.order}") for line in returned)

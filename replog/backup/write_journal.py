@@ -164,11 +164,14 @@ def journaled_replay(
         except Diverged as error:
             assert replay is not None
             first = max(replay.began_after, replay.compared_through) + 1
-            raise Refused(
+            refusal = Refused(
                 f"{_name(machine)} computes another state than the cluster did, in slots {first:,} to {error.slot:,}, "
                 "so its history would be wrong. Name the code that the cluster ran then, without later corrections. If "
                 "the behaviour changed meanwhile without a new version, use a backup from after that change."
-            ) from None
+            )
+            for doubt in source.doubts_between(first - 1, error.slot):
+                refusal.add_note(doubt)
+            raise refusal from None
         except UnsupportedVersion:
             reached = replay.applier.applied_through if replay else source.began_after
             raise Refused(

@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Final, TypeVar, assert_never
 
 import attrs
@@ -20,6 +21,7 @@ from replog import blocking
 from replog.client.core.shed_exemptions import never_shed
 from replog.errors import OutcomeUnknown
 from replog.process.operating_system import register_at_fork
+from replog.process.thread_start import start_thread
 
 from .lease_machine import LeaseMachine, Outcome, Pause, Send, Step, Steps, Wait, WatchRow
 from .lease_stop import Stop
@@ -200,7 +202,7 @@ class _Timers:
             if self._bell is None:
                 bell = _Bell()
                 self._wake_at_s = min(timer.at_s, time.monotonic() + TIMER_IDLE_S)
-                threading.Thread(target=self._serve, args=(bell,), name="replog lease timers", daemon=True).start()
+                start_thread("replog lease timers", partial(self._serve, bell))
                 self._bell = bell
             elif timer.at_s < self._wake_at_s:
                 self._bell.ring()
@@ -228,7 +230,7 @@ class _Timers:
                 self._wake_at_s = min([now_s + TIMER_IDLE_S, *(timer.at_s for timer in timers.difference(due))])
             for timer in due:
                 with suppress(RuntimeError):  # No thread can start now. The timer stays for the next round.
-                    threading.Thread(target=timer.run, name="replog lease step", daemon=True).start()
+                    start_thread("replog lease step", timer.run)
                     self._timers.discard(timer)
 
 

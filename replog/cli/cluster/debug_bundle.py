@@ -56,7 +56,7 @@ def bundle(
         return
     print_line(str(path))
     if silent:
-        print_note(f"without {', '.join(silent)}, which did not answer.")
+        print_note(f"without {', '.join(silent)}, which could not be queried; `replog status` says why.")
 
 
 async def _gather(endpoints: tuple[str, ...], timeout_s: float) -> tuple[ClusterObservation, dict[str, Any]]:

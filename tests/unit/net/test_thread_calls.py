@@ -6,6 +6,7 @@ import errno
 import threading
 
 import anyio
+import anyio.to_thread
 import pytest
 
 from replog.net.thread_calls import call_in_thread
@@ -34,6 +35,15 @@ def test_a_cancelled_caller_does_not_wait(backend: str) -> None:
         assert anyio.run(main, backend=backend)
     finally:
         may_end.set()
+
+
+@each_backend
+def test_a_call_counts_against_the_limit_on_threads(backend: str) -> None:
+    async def main() -> int:
+        limiter = anyio.to_thread.current_default_thread_limiter()
+        return await call_in_thread("work", lambda: limiter.borrowed_tokens)
+
+    assert anyio.run(main, backend=backend) == 1
 
 
 def test_a_lack_of_threads_is_an_error_of_the_system(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -34,6 +34,20 @@ def test_status_names_the_members_and_says_that_the_node_may_be_a_copy(
     assert nodes[0].questions == nodes[1].questions == []
 
 
+@pytest.mark.parametrize("command", ["status", "upgrade status"])
+def test_the_advice_says_why_the_node_is_cut_off(replog: Replog, nodes: Sequence[FakeNode], command: str) -> None:
+    nodes[2].status |= {"links": {"n1": "unreachable", "n2": "certificate expired"}}
+    steps = replog(*command.split(), "--json", "--endpoints", nodes[2].address).fields["next_steps"]
+    assert "no peer has accepted n3 since its start (unreachable)" in steps[0]
+    assert "no peer has accepted n3 since its start (certificate expired)" in steps[1]
+
+
+def test_a_member_that_refuses_the_client_gives_its_own_reason(replog: Replog, nodes: Sequence[FakeNode]) -> None:
+    nodes[0].mood = nodes[1].mood = "refuses"
+    done = replog("status", "--json", "--endpoints", nodes[2].address)
+    assert "too many connections" in done.fields["next_steps"][0]
+
+
 def test_log_tail_ends_at_the_copys_last_slot(replog: Replog, nodes: Sequence[FakeNode]) -> None:
     nodes[2].members = {nodes[2].number: nodes[2].address}  # its handshake names no peer
     nodes[2].status |= {"members": {node.name: node.address for node in nodes}, "voters": ["n1", "n2", "n3"]}

@@ -43,6 +43,7 @@ from .commands import (
     PayOrder,
     PlaceOrder,
     PutProduct,
+    ReadClock,
     RecordPayment,
     RefundLines,
     RefundOrder,
@@ -283,6 +284,7 @@ def counted_goods(random: random_module.Random, client: int, number: int) -> lis
     jars = [ImportedLine(figure.product.sku, 1, 300)]
     steps += [figure, ImportDetailedOrder(f"{order}-jar", "", jars, "USD", at_ms, status=status, times=times)]
     return [
+        ReadClock(),
         CountStock("cup", random.randint(-6, 3), f"count-{client}-{number}", committed=number % 3),
         ImportDetailedOrder(
             order,

@@ -23,6 +23,7 @@ from .memory_log import MemoryLog
 from .shop_under_test import HOUR_MS, MONDAY_MS, ShopUnderTest, stocked_shop
 from .test_audit import WithoutLongQueries
 from .test_import_commands import Import, run_import
+from .test_tracked_orders import shop_rows
 
 __all__ = ["run_import"]
 
@@ -192,8 +193,9 @@ def test_the_shop_sells_during_a_count(
 def test_a_refused_count_writes_nothing(
     log: MemoryLog, run_import: Import, units: object, flags: list[str], code: int
 ) -> None:
+    before = shop_rows(log.shop)
     done = run_import("product", TEA.format(units) + "new,New,1,\n", "--counted-as", *flags)
-    assert (done.code, log.submitted) == (code, 0)
+    assert (done.code, shop_rows(log.shop)) == (code, before)
 
 
 def test_a_count_needs_a_node_that_can_read_the_open_orders(

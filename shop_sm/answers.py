@@ -119,6 +119,7 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
         is_delivery_assumed, shipped_units, included_tax_minor: As the import gave them; see ``ImportDetailedOrder``.
         capture: Whether the money of a card payment has arrived.
         card_refunds: The state of each refund through the provider, by its part's reference or ``THE_REST``.
+        left_by_ms: By SKU, the latest time at which the old shop can have shipped units of an imported order.
     """
 
     order: str
@@ -154,6 +155,7 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
     included_tax_minor: int = 0
     capture: Capture = Capture.UNTRACKED
     card_refunds: dict[str, CardRefund] = {}
+    left_by_ms: dict[str, int] = {}
 
     @property
     def lines_left(self) -> list[tuple[LineAnswer, int]]:

@@ -106,7 +106,10 @@ def order_answer(view: StateView, order_id: str, order: Order) -> OrderAnswer:
         answer = msgspec.structs.replace(answer, capture=order.card.capture, card_refunds=refunds)
     if isinstance(order, TrackedImport):
         answer = msgspec.structs.replace(
-            answer, shipped_units=order.shipped_units, included_tax_minor=order.included_tax_minor
+            answer,
+            shipped_units=order.shipped_units,
+            included_tax_minor=order.included_tax_minor,
+            left_by_ms=order.left_by_ms,
         )
     if not isinstance(order, ImportedOrder):
         return answer

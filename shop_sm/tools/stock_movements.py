@@ -23,7 +23,7 @@ QUERIES_IN_FLIGHT = 32
 
 
 async def movements_since(shop: ShopClient, counts: Mapping[str, CountStock], saved_ms: int) -> dict[str, str]:
-    """Describe one movement after ``saved_ms`` for each counted SKU that has any. This reads every shipped order."""
+    """Describe one movement after ``saved_ms`` for each counted SKU that has any. This reads every order."""
     found: dict[str, str] = {}
 
     async def read_ledger(count: CountStock) -> None:
@@ -31,7 +31,7 @@ async def movements_since(shop: ShopClient, counts: Mapping[str, CountStock], sa
             found[count.sku] = f"was adjusted or counted under {reference}"
 
     await for_each(counts.values(), read_ledger, QUERIES_IN_FLIGHT)
-    for status in (Status.SHIPPED, Status.DELIVERED):  # in this order, so that a delivery meanwhile hides nothing
+    for status in Status:  # in the order of the life cycle, so that a step meanwhile hides nothing
         async with aclosing(shop.orders_at(status)) as orders:
             async for order in orders:
                 found |= {sku: movement for sku, movement in movements_of(order, saved_ms) if sku in counts}
@@ -53,10 +53,15 @@ async def later_adjustment(shop: ShopClient, count: CountStock, saved_ms: int) -
 
 
 def movements_of(order: OrderAnswer, saved_ms: int) -> Iterator[tuple[str, str]]:
-    """Yield the SKUs that a shipped order has moved after ``saved_ms``, each with a description."""
+    """Yield the SKUs that an order has or may have moved after ``saved_ms``, each with a description."""
+    for sku, left_by_ms in order.left_by_ms.items():
+        if left_by_ms > saved_ms:
+            yield sku, f"was shipped for the imported order {order.order}, possibly"
+    if not order.shipped_ms and order.status not in (Status.SHIPPED, Status.DELIVERED):
+        return
     left_ms = order.shipped_ms
     lines = order.lines_to_pack
-    if order.is_imported and not order.shipped_ms:  # the old shop shipped it, at some time after it was placed
+    if not (order.shipped_ms or order.left_by_ms):  # imported below cluster version 16; it left after it was placed
         left_ms = order.placed_ms if order.utc_offset_min else order.placed_ms - ZONE_AHEAD_MS_MAX
         lines = order.lines_left
     if left_ms > saved_ms:

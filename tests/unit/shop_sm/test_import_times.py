@@ -124,11 +124,15 @@ class Migration:
         done = self.run(noun, path, *options)
         assert done.code == 0, done.err
 
-    def count(self, *, with_committed: bool = False) -> None:
+    def count_sheet(self, *, with_committed: bool = False) -> Path:
         content = "sku,counted,committed\n"
         for sku, units in self.old.shelves.items():
             content += f"{sku},{units},{units - self.old.free(sku) if with_committed else 0}\n"
-        self.accept("product", self.save(content), f"--counted-as=count-{len(self.saved_ms)}")
+        return self.save(content)
+
+    def count(self, *, with_committed: bool = False) -> None:
+        sheet = self.count_sheet(with_committed=with_committed)
+        self.accept("product", sheet, f"--counted-as=count-{len(self.saved_ms)}")
 
     def check_stock(self) -> None:
         for sku in SKUS:
@@ -349,6 +353,34 @@ def test_a_count_is_refused_if_the_old_shop_has_sold_and_shipped_since(move: Mig
     assert "was shipped" in move.run("product", sheet, "--counted-as=count").err
 
 
+@pytest.mark.parametrize(
+    ("status", "cup_shipped"), [("paid", "yes"), ("paid", "no"), ("unpaid", "yes"), ("refunded", "yes")]
+)
+def test_an_imported_shipment_outdates_a_count_of_its_product(move: Migration, status: str, cup_shipped: str) -> None:
+    placed = move.old.time_text(move.log.shop.now_ms)
+    move.accept("product", move.export_products())
+    sheet, other = move.save("sku,counted\nmug,50\n"), move.save("sku,counted\ncup,50\n")
+    rows = [f"o,{placed},{sku},2,5,{status},{shipped}\n" for sku, shipped in (("mug", "yes"), ("cup", cup_shipped))]
+    move.accept("order", move.save("order,date,sku,quantity,price,status,shipped\n" + "".join(rows)))
+    assert "count it again" in move.run("product", sheet, "--counted-as=count").err
+    assert bool(move.run("product", other, "--counted-as=count").code) == (cup_shipped == "yes")
+    move.accept("product", move.save("sku,counted\nmug,48\n"), "--counted-as=count")
+
+
+@pytest.mark.parametrize("is_dated", [False, True])
+def test_a_shipment_before_the_sheet_leaves_a_count_valid(move: Migration, is_dated: bool) -> None:
+    move.style = Style(dates_shipments=is_dated)
+    move.ship(move.place())
+    move.accept("product", move.export_products())
+    earlier = move.export_orders()
+    sheet = move.count_sheet()
+    if not is_dated:
+        move.accept("order", earlier)
+    move.accept("order", move.save(earlier.read_text().replace(",5\n", ",6\n")), "--update")
+    move.accept("product", sheet, "--counted-as=count")
+    move.check_stock()
+
+
 def test_a_slow_clock_does_not_date_a_file_back(move: Migration, monkeypatch: pytest.MonkeyPatch) -> None:
     lag_ms = 10 * MINUTE_MS
     monkeypatch.setattr(time_bounds, "now_ms", lambda: move.log.shop.now_ms - lag_ms)
@@ -419,7 +451,7 @@ def work(move: Migration, rng: random.Random) -> None:
 
 @pytest.mark.parametrize("seed", range(24))
 def test_an_import_gives_the_warehouses_stock_or_is_refused(move: Migration, seed: int) -> None:
-    """Files with exact times are never refused, and each refusal ends with a new export or a count."""
+    """With exact times, only an outdated count is refused. Each refusal ends with a new export or a count."""
     rng = random.Random(seed)
     move.old.zone = datetime.timezone(datetime.timedelta(hours=rng.choice([-12, -5, 0, 1, 14])))
     is_unambiguous = seed % 4 == 0
@@ -437,7 +469,11 @@ def test_an_import_gives_the_warehouses_stock_or_is_refused(move: Migration, see
         move.accept("product", products)
         move.accept("order", orders)
     move.accept("product", products)
-    for _ in range(4):
+    for number in range(4):
+        sheet = move.count_sheet() if rng.random() < 0.5 else None  # it is imported after the orders
+        counted = dict(move.old.shelves)
+        if sheet:
+            work(move, rng)
         orders = move.export_orders()
         done = move.run("order", orders, "--update")
         assert not (done.code and is_unambiguous), done.err
@@ -449,6 +485,13 @@ def test_an_import_gives_the_warehouses_stock_or_is_refused(move: Migration, see
             move.count()
             move.accept("order", orders, "--update")
         move.check_stock()
+        if sheet:
+            done = move.run("product", sheet, f"--counted-as=late-{number}")
+            if done.code:
+                assert "count it again" in done.err
+                assert not (is_unambiguous and counted == move.old.shelves), done.err
+                move.count()
+            move.check_stock()
         if rng.random() < 0.3:
             move.place()
             move.count(with_committed=rng.random() < 0.5)

@@ -64,6 +64,6 @@ def test_every_refusal_gives_the_recorded_reply_and_rows(version: int, cluster: 
 
 
 def test_cluster_version_16_gives_the_recorded_replies_and_rows() -> None:
-    assert digest_of_history(4, 16) == "b99a038a157efb29"
-    assert digest_of_history(4, 16, "tracked_history.xz") == "0c9c4782706e587f"
-    assert refusal_history.replay(refusal_history.load(), 4, 16)[1] == "25e2b4a2a09f7044"
+    assert digest_of_history(4, 16) == "b48d34a2afeac653"
+    assert digest_of_history(4, 16, "tracked_history.xz") == "fe719d8f6dd0cce4"
+    assert refusal_history.replay(refusal_history.load(), 4, 16)[1] == "a1df53fd1ead62c9"

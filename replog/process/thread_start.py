@@ -36,7 +36,7 @@ def start_thread(name: str, run: Callable[[], object], *, stack_bytes: int = 8 *
     if not has_memory(2 * stack_bytes + _FIRST_OBJECTS_BYTES):  # fail without the wait
         raise RuntimeError(_FAILURE)
     # These are plain locks, because using one needs no memory.
-    decision = threading.Lock()  # whoever takes it first decides: the thread to run, or the caller to give up
+    decision = threading.Lock()  # the thread runs if it takes this first, and the caller gives up otherwise
     report = threading.Lock()  # released when the thread runs, or when the system has refused it
     report.acquire()
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import aclosing
 
-from shop_sm.answers import AdjustmentsPage, OrderAnswer
+from shop_sm.answers import AdjustmentsPage, NotFound, OrderAnswer
 from shop_sm.client import ShopClient, page
 from shop_sm.commands import CountStock
 from shop_sm.limits import PAGE_MAX, ZONE_AHEAD_MS_MAX
@@ -42,7 +42,10 @@ async def later_adjustment(shop: ShopClient, count: CountStock, saved_ms: int) -
     """Return the reference of a later adjustment, or an empty string. Imports and an equal count move no goods."""
     after = ""
     while True:
-        answer = page(await shop.ask(AdjustmentsQuery(count.sku, after, PAGE_MAX)), AdjustmentsPage)
+        reply = await shop.ask(AdjustmentsQuery(count.sku, after, PAGE_MAX))
+        if isinstance(reply, NotFound):  # the sheet adds this product
+            return ""
+        answer = page(reply, AdjustmentsPage)
         for entry in answer.adjustments:
             is_bookkeeping = entry.reference.startswith((IMPORTED_STOCK, RESTOCKED)) or entry.reason == count.reason
             if entry.at_ms > saved_ms and not is_bookkeeping:

@@ -381,6 +381,16 @@ def test_a_shipment_before_the_sheet_leaves_a_count_valid(move: Migration, is_da
     move.check_stock()
 
 
+def test_an_imported_shipment_outdates_the_count_of_a_new_product(move: Migration) -> None:
+    name = move.place()
+    sheet = move.save("sku,name,price,counted\nmug,mug,5,50\n")
+    move.ship(name)
+    move.accept("order", move.export_orders())
+    assert "count it again" in move.run("product", sheet, "--counted-as=count").err
+    move.accept("product", move.save("sku,name,price,counted\nmug,mug,5,48\n"), "--counted-as=count")
+    assert move.log.shop.product("mug").on_hand == 48
+
+
 def test_a_slow_clock_does_not_date_a_file_back(move: Migration, monkeypatch: pytest.MonkeyPatch) -> None:
     lag_ms = 10 * MINUTE_MS
     monkeypatch.setattr(time_bounds, "now_ms", lambda: move.log.shop.now_ms - lag_ms)

@@ -391,6 +391,21 @@ def test_an_imported_shipment_outdates_the_count_of_a_new_product(move: Migratio
     assert move.log.shop.product("mug").on_hand == 48
 
 
+@pytest.mark.parametrize(("earlier", "later"), [("refunded,no", "yes"), ("paid,yes", "{now}")])
+def test_a_corrected_shipment_outdates_a_count(move: Migration, earlier: str, later: str) -> None:
+    placed = move.old.time_text(move.log.shop.now_ms)
+    start = f"order,date,sku,quantity,price,status,shipped\no,{placed},mug,2"
+    move.accept("product", move.export_products())
+    move.accept("order", move.save(f"{start},5,{earlier}\n"))
+    move.wait(DAY_MS)
+    sheet = move.save("sku,counted\nmug,50\n")
+    move.wait(MINUTE_MS)
+    shipped = later.format(now=move.old.time_text(move.log.shop.now_ms))
+    move.accept("order", move.save(f"{start},6,shipped,{shipped}\n"), "--update")
+    assert "count it again" in move.run("product", sheet, "--counted-as=count").err
+    move.accept("product", move.save("sku,counted\nmug,48\n"), "--counted-as=count")
+
+
 def test_a_slow_clock_does_not_date_a_file_back(move: Migration, monkeypatch: pytest.MonkeyPatch) -> None:
     lag_ms = 10 * MINUTE_MS
     monkeypatch.setattr(time_bounds, "now_ms", lambda: move.log.shop.now_ms - lag_ms)

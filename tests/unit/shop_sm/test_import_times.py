@@ -9,12 +9,16 @@ import time
 from pathlib import Path
 
 import attrs
+import msgspec
 import pytest
 
 from replog.cli_kit import ExitCode
 from shop_sm import commands as c
+from shop_sm.answers import OrderAnswer
+from shop_sm.queries import OrderQuery
 from shop_sm.results import InvalidField, Refusal
 from shop_sm.tools.csv_files import time_bounds
+from shop_sm.tools.stock_movements import movements_of
 
 from .conftest import CommandResult, Shop
 from .memory_log import MemoryLog
@@ -404,6 +408,40 @@ def test_a_corrected_shipment_outdates_a_count(move: Migration, earlier: str, la
     move.accept("order", move.save(f"{start},6,shipped,{shipped}\n"), "--update")
     assert "count it again" in move.run("product", sheet, "--counted-as=count").err
     move.accept("product", move.save("sku,counted\nmug,48\n"), "--counted-as=count")
+
+
+def partly_shipped(move: Migration, status: str, *shipped: str) -> Path:
+    """Save an order from Monday with one mug in each row."""
+    placed = move.old.time_text(MONDAY_MS)
+    rows = [f"o,{placed},mug,1,{price},{status},{cell}\n" for price, cell in enumerate(shipped, 5)]
+    return move.save("order,date,sku,quantity,price,status,shipped\n" + "".join(rows))
+
+
+def test_a_second_parcel_outdates_a_count(move: Migration) -> None:
+    move.accept("product", move.export_products())
+    move.accept("order", partly_shipped(move, "paid", "yes", "no"))
+    sheet = move.save("sku,counted\nmug,49\n")
+    move.accept("order", partly_shipped(move, "paid", "yes", "yes"), "--update")
+    assert "count it again" in move.run("product", sheet, "--counted-as=count").err
+
+
+def test_cancelling_the_rest_of_an_order_does_not_hide_its_parcel_from_a_count(move: Migration) -> None:
+    move.accept("product", move.export_products())
+    sheet = move.save("sku,counted\nmug,50\n")
+    move.accept("order", partly_shipped(move, "paid", "yes", "no"))
+    move.accept("order", partly_shipped(move, "cancelled", "no", "no"), "--update")
+    assert "count it again" in move.run("product", sheet, "--counted-as=count").err
+
+
+def test_an_order_from_before_cluster_version_16_left_after_it_was_placed(move: Migration) -> None:
+    name = move.place()
+    move.ship(name)
+    move.accept("order", move.export_orders())
+    answer = move.log.shop.ask(OrderQuery(name))
+    assert isinstance(answer, OrderAnswer)
+    order = msgspec.structs.replace(answer, left_by_ms={})
+    assert "mug" in dict(movements_of(order, order.placed_ms - DAY_MS))
+    assert not dict(movements_of(order, order.placed_ms))
 
 
 def test_a_slow_clock_does_not_date_a_file_back(move: Migration, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -444,6 +444,19 @@ def test_an_order_from_before_cluster_version_16_left_after_it_was_placed(move: 
     assert not dict(movements_of(order, order.placed_ms))
 
 
+@pytest.mark.parametrize(("sku", "may_be_mug"), [("", True), ("MUG", True), ("saucer", False)])
+def test_a_shipment_with_an_unclear_sku_outdates_a_count(move: Migration, sku: str, may_be_mug: bool) -> None:
+    placed = move.old.time_text(move.log.shop.now_ms)
+    move.accept("product", move.export_products())
+    sheet = move.save("sku,counted\nmug,50\n")
+    headers = "Name,Created at,Financial Status,Fulfillment Status,Lineitem sku,Lineitem name,Lineitem quantity"
+    move.accept("order", move.save(f"{headers},Lineitem price\n#1,{placed},paid,fulfilled,{sku},Gift,2,5\n"))
+    outcome = move.run("product", sheet, "--counted-as=count")
+    assert ("'Gift' may be this product" in outcome.err, bool(outcome.code)) == (may_be_mug, may_be_mug)
+    move.accept("product", move.save("sku,counted\nmug,48\n"), "--counted-as=again")
+    assert move.log.shop.product("mug").on_hand == 48
+
+
 def test_a_slow_clock_does_not_date_a_file_back(move: Migration, monkeypatch: pytest.MonkeyPatch) -> None:
     lag_ms = 10 * MINUTE_MS
     monkeypatch.setattr(time_bounds, "now_ms", lambda: move.log.shop.now_ms - lag_ms)

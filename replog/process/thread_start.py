@@ -16,8 +16,8 @@ from typing import Final
 
 from .resource_limits import has_memory
 
-POLL_S: Final = 0.05
-POLLS_MAX: Final = 100
+START_POLL_S: Final = 0.05
+START_POLLS_MAX: Final = 100
 """How long the caller waits. The limit counts polls, so a process that was stopped for a while does not use it up."""
 _FIRST_OBJECTS_BYTES: Final = 4 * 2**20
 _FAILURE: Final = "can't start new thread"
@@ -53,8 +53,8 @@ def start_thread(name: str, run: Callable[[], object], *, stack_bytes: int = 8 *
 
     thread = threading.Thread(target=run_unless_late, name=name, daemon=True)
     _thread.start_new_thread(start, ())
-    for _ in range(POLLS_MAX):
-        if report.acquire(timeout=POLL_S):
+    for _ in range(START_POLLS_MAX):
+        if report.acquire(timeout=START_POLL_S):
             break
     if decision.acquire(blocking=False):
         raise RuntimeError(_FAILURE)

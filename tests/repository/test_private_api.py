@@ -15,6 +15,8 @@ DOCUMENTED = {"_exit", "_replace", "_asdict", "_fields", "_field_defaults", "_ma
 """Public despite the underscore: ``os._exit`` and the methods of named tuples."""
 EXPORTED = {name for name in asyncio.__all__ if name.endswith("_running_loop")}
 """asyncio exports these for programs that run event loops of their own."""
+DOCUMENTED_MODULE = ["_thread"]
+"""The standard library documents this module as its low-level threading API."""
 KINDS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.Import, ast.ImportFrom, ast.Attribute, ast.Call)
 LOOKUPS = {"getattr", "setattr", "hasattr", "delattr", "attrgetter", "methodcaller", "import_module", "__import__"}
 
@@ -54,7 +56,8 @@ def private_uses(nodes: list[ast.AST], ours: set[str]) -> Iterator[tuple[int, st
                 path = [*(node.module.split(".") if isinstance(node, ast.ImportFrom) else ()), *alias.name.split(".")]
                 if path[0] not in PACKAGES:
                     imported.add(alias.asname or alias.name.partition(".")[0])
-                    yield from ((node.lineno, name) for name in path if is_private(name))
+                    if path != DOCUMENTED_MODULE:
+                        yield from ((node.lineno, name) for name in path if is_private(name))
     for node in nodes:
         if isinstance(node, ast.Attribute) and is_private(node.attr):
             if node.attr not in ours or ast.unparse(node).partition(".")[0] in imported:
@@ -80,6 +83,8 @@ def test_no_source_file_uses_a_foreign_private_name() -> None:
         ("from trio import _core", True),
         ("import trio as t; t.lowlevel._ours", True),
         ("sys.modules['trio']._core", True),
+        ("import trio._thread", True),
+        ("import _thread; _thread._count()", True),
         ("self._isLeader()", True),
         ("getattr(manager, '_epoll')", True),
         ("importlib.import_module('anyio._backends')", True),

@@ -30,7 +30,7 @@ def test_no_thread_is_started_without_memory(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_a_refusal_of_the_system_ends_the_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(thread_start, "POLLS_MAX", 10**9)
+    monkeypatch.setattr(thread_start, "START_POLLS_MAX", 10**9)
     monkeypatch.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError))
     with pytest.raises(RuntimeError):
         start_thread("work", print)
@@ -46,7 +46,7 @@ def test_a_thread_that_does_not_report_its_start_fails_and_never_runs(monkeypatc
         start(thread)
         started.put(thread)
 
-    monkeypatch.setattr(thread_start, "POLL_S", 0.0001)
+    monkeypatch.setattr(thread_start, "START_POLL_S", 0.0001)
     monkeypatch.setattr(threading.Thread, "start", start_late)
     run = Mock()
     with pytest.raises(RuntimeError) as caught:

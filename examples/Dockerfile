@@ -4,7 +4,7 @@
 #
 # For your own application, install its package and change REPLOG_STATE_MACHINE. The code fingerprint hashes the
 # installed files, so a new build needs no new version number. See docs/operate/containers.md.
-FROM python:3.12-slim-bookworm AS build
+FROM python:3.15-slim-trixie AS build
 WORKDIR /src
 COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY docs docs
@@ -12,7 +12,7 @@ COPY replog replog
 COPY shop_sm shop_sm
 RUN python -m venv /opt/replog && /opt/replog/bin/pip install --no-cache-dir .
 
-FROM python:3.12-slim-bookworm
+FROM python:3.15-slim-trixie
 COPY --from=build /opt/replog /opt/replog
 RUN install -d -o 10001 -g 10001 /var/lib/replog
 USER 10001:10001

@@ -100,7 +100,7 @@ class Run:
             started = clock()
             try:
                 receipt = await client.submit(payload, timeout=self._plan.deadline_s)
-            except (replog.OutcomeUnknown, replog.SessionExpired):
+            except replog.OutcomeUnknown, replog.SessionExpired:
                 ledger.on_unknown()
             except replog.ReplogError:  # the command was definitely not applied
                 self._interval.failed += 1

@@ -53,7 +53,7 @@ class _Load:
         try:
             await self._client.submit(_COMMAND)
             self.answered_s.append(trio.current_time())
-        except (replog.Unavailable, replog.OutcomeUnknown):
+        except replog.Unavailable, replog.OutcomeUnknown:
             self.errors += 1
 
 

@@ -80,7 +80,7 @@ def _decode_scalar(value: Any, kind: type, path: str) -> Any:
     if kind is bytes:
         try:
             return base64.b64decode(value.replace("\n", "").replace("\r", ""), validate=True)
-        except (AttributeError, ValueError):
+        except AttributeError, ValueError:
             raise ValueError(f"{path} must be a base64 string") from None
     if type(value) is not kind:
         raise ValueError(f"{path} must be a {kind.__name__}")

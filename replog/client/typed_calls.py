@@ -171,7 +171,7 @@ class _View:
             raise ValueError(f"consistency must be 'linearizable' or 'stale', not {consistency!r:.100}")
         common = {} if timeout is None else {"timeout": timeout_checked(timeout)}
         reading = {"consistency": consistency, "min_slot": None if min_slot is None else min_slot_checked(min_slot)}
-        outer = client if isinstance(client, _View) else None
+        outer: Any = client if isinstance(client, _View) else None
         self._client: Any = client if outer is None else outer._client
         if key is None:
             self.submit = partial(client.submit, **common)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import abc
 import asyncio
-import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
@@ -217,19 +216,17 @@ class _BackgroundTask(AbstractAsyncContextManager[None]):
         self._leave = leave
 
     async def __aenter__(self) -> None:
-        self._process = os.getpid()
         # No task group, so that the block is not inside a cancel scope of the client.
         self._task = asyncio.ensure_future(self._run())
 
     async def __aexit__(self, *_: object) -> None:
-        if os.getpid() == self._process:  # In a forked child no loop is running, and the client belongs to the parent.
-            # The shield does not block native asyncio cancellation, hence the ``finally``.
-            with anyio.CancelScope(shield=True):
-                try:
-                    await self._leave()
-                finally:
-                    self._task.cancel()
-                    await asyncio.wait([self._task])
+        # The shield does not block native asyncio cancellation, hence the ``finally``.
+        with anyio.CancelScope(shield=True):
+            try:
+                await self._leave()
+            finally:
+                self._task.cancel()
+                await asyncio.wait([self._task])
 
 
 def current_loop() -> Loop:

@@ -9,7 +9,7 @@ catch it. The caller therefore reports the findings after the slot.
 
 The hook needs stack of its own, so it overflows shortly before the command would. Python then removes the hook. The
 detector discards that run and repeats the command without the hook, so the command overflows where it does on a node.
-One difference remains. From Python 3.13 on, a profiled call can use more of the C stack. A command that catches the
+One difference remains. A profiled call can use more of the C stack. A command that catches the
 ``RecursionError`` of compiled code, such as ``json.loads``, may therefore get it a few levels earlier.
 """
 
@@ -106,8 +106,7 @@ class Detector:
 
     def watching(self, function: Callable[[Any, _Step], _Result]) -> Callable[[StagedState, _Step], _Result]:
         """Wrap ``apply`` or ``migrate_step``. The function keeps exactly the stack that it had without the wrapper."""
-        # CPython 3.11 borrows its reference to the hook while it allocates an event's frame. That can start a garbage
-        # collection, whose callbacks and finalizers can remove the hook. Without this reference, it would be freed.
+        # A garbage collection during an event can remove the hook. This reference keeps it alive until the event ends.
         hook = self._on_event
 
         def watched(state: StagedState, step: _Step) -> _Result:

@@ -113,7 +113,7 @@ class LimitedProtocol(HttpToolsProtocol):
 
     # --- requests ---
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         if self._is_lingering:
             return
         super().data_received(b"")  # stops the keep-alive timer
@@ -134,7 +134,7 @@ class LimitedProtocol(HttpToolsProtocol):
             self._cancel_request_timer()  # the request is complete and awaits its response
             _idle_connections.pop(self, None)
 
-    def _parse(self, data: bytes) -> None:
+    def _parse(self, data: bytes | memoryview) -> None:
         """Pass received bytes to the HTTP parser.
 
         The parser would skip the body of a request with an ``Upgrade`` header. Java's client sends that header with

@@ -49,7 +49,7 @@ class PlainCommand:
             return None
         try:
             plain = {name: _plain(shape, given[name]) for name, shape in self._parameters.items() if name in given}
-        except (json_form.JsonError, Mismatch):
+        except json_form.JsonError, Mismatch:
             return None
         like = self._request
         request = pack((like.method, plain, like.version, like.compatible_since, None, self._active))

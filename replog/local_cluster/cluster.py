@@ -314,7 +314,7 @@ class LocalCluster:
         try:
             status = await ask_status(self.endpoint(name), timeout=timeout_s, tls=self.tls)
             identity = read_identity(self.data_dir(name))
-        except (ReplogError, OSError):
+        except ReplogError, OSError:
             return ""
         return status.role if identity and identity.incarnation.hex() == status.incarnation else ""
 

@@ -122,7 +122,7 @@ def _settings_before(folder: Path, node: NodeId) -> dict[str, Any]:
     """Return the settings that a node last ran with, or {} if it never ran."""
     try:
         return tomllib.loads(read_text(folder / f"{node_name(node)}.toml"))
-    except (OSError, ValueError, TextError):
+    except OSError, ValueError, TextError:
         return {}
 
 
@@ -208,7 +208,7 @@ def _toml_line(key: object, value: object) -> str:
         if value is None:
             raise ValueError("a setting cannot be None, because TOML has no null")
         return f"{_toml_value(str(key))} = {_toml_value(value)}"
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise TypeError(f"settings: {key!s:.100} = {value!r:.100} cannot be written to a TOML file") from None
 
 

@@ -201,7 +201,7 @@ class Authority:
         certificate = x509.load_pem_x509_certificate(pem_in(folder / FOLDER_FILES["certificate"]))
         try:
             certificate.verify_directly_issued_by(self._own)
-        except (InvalidSignature, ValueError):
+        except InvalidSignature, ValueError:
             return False
         return True
 

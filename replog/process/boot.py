@@ -16,6 +16,6 @@ def boot_id() -> bytes:
     """Return a value that changes at every boot. If the system does not tell, it changes at every call."""
     try:
         found = sysctl_text("kern.bootsessionuuid") if sys.platform == "darwin" else _LINUX_BOOT_ID.read_bytes()
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         found = b""
     return found.strip() or secrets.token_bytes(16)

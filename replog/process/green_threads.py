@@ -1,7 +1,7 @@
 """Support for gevent and eventlet, which replace threads by greenlets that all run in one thread of the system.
 
-asyncio keeps the running event loop per system thread. A loop in a green thread would therefore seem to be running in
-every other greenlet: a second loop could not start, and Django's ORM would refuse to run. Greenlets also survive
+asyncio keeps the running loop and task per system thread. A loop in a green thread would therefore seem to be running
+in every other greenlet: a second loop could not start, and Django's ORM would refuse to run. Greenlets also survive
 ``fork``, unlike threads.
 """
 
@@ -12,12 +12,17 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from .fork import own
 
-_LoopState = tuple[asyncio.AbstractEventLoop | None, tuple[Any, Any]]
-"""The running loop, and the hooks for async generators."""
+
+class _LoopState(NamedTuple):
+    """What asyncio keeps per thread. A task is running during a switch if it has made a blocking call."""
+
+    loop: asyncio.AbstractEventLoop | None = None
+    task: asyncio.Task[Any] | None = None
+    generator_hooks: tuple[Any, Any] = (None, None)
 
 
 def green_library() -> str:
@@ -53,7 +58,7 @@ def _own_loop_state() -> Iterator[None]:
         greenlet.settrace(_Swapper(greenlet.gettrace()))
     swapper = greenlet.gettrace()
     current = greenlet.getcurrent()
-    swapper.inactive[current] = _swapped((None, (None, None)))
+    swapper.inactive[current] = _swapped(_LoopState())
     try:
         yield
     finally:
@@ -62,9 +67,15 @@ def _own_loop_state() -> Iterator[None]:
 
 def _swapped(state: _LoopState) -> _LoopState:
     """Make ``state`` the thread's, and return the previous one."""
-    previous = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
-    asyncio._set_running_loop(state[0])
-    sys.set_asyncgen_hooks(*state[1])
+    loop = asyncio._get_running_loop()
+    task = None if loop is None else asyncio.current_task(loop)
+    previous = _LoopState(loop, task, sys.get_asyncgen_hooks())
+    if task is not None:
+        asyncio._leave_task(task.get_loop(), task)
+    asyncio._set_running_loop(state.loop)
+    if state.task is not None:
+        asyncio._enter_task(state.task.get_loop(), state.task)
+    sys.set_asyncgen_hooks(*state.generator_hooks)
     return previous
 
 

@@ -34,7 +34,7 @@ def file_system_of(path: Path, proc: Path = Path("/proc/self")) -> str:
         above = [mount for mount in mounts(proc) if real_path.is_relative_to(mount.point)]
         # Of several mounts at one point, the last hides the others.
         return max(reversed(above), key=lambda mount: len(mount.point)).kind
-    except (OSError, ValueError):  # ``max`` raises the latter if no mount is above the path
+    except OSError, ValueError:  # ``max`` raises the latter if no mount is above the path
         return ""
 
 

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import Any, ClassVar, Final, Generic, Literal
+from typing import Any, ClassVar, Final, Generic, Literal, TypeVar
 
 import attrs
-from typing_extensions import TypeVar
 
 from replog.errors import Rejected
 

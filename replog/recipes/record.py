@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import re
 from datetime import datetime
-from typing import Any, Final, Generic
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 from crc32c import crc32c
-from typing_extensions import TypeVar
 
 from replog.apply.deploys.versions import CLEAR_LOG_REFUSALS
 from replog.errors import Rejected, ReplogError

@@ -95,5 +95,5 @@ def _is_equal(one: object, other: object) -> bool:
     """Compare two results. The pickles decide for NaN, and for objects without ``__eq__``, such as exceptions."""
     try:
         return (one == other) is True or pickle.dumps(one) == pickle.dumps(other)
-    except (pickle.PicklingError, TypeError, AttributeError):
+    except pickle.PicklingError, TypeError, AttributeError:
         return False

@@ -153,7 +153,7 @@ def _argument_hashes(request: KeyedRequest, method: Method | None, has_zone_name
             for name in sorted(request.arguments)
             if not (has_zone_names and name == NEEDS_VERSION_12)
         }
-    except (MemoryError, RecursionError):  # the cause may be local, so the command loop must see it
+    except MemoryError, RecursionError:  # the cause may be local, so the command loop must see it
         raise
     except Exception:  # the arguments may be any data
         return None
@@ -194,9 +194,9 @@ def _normal(shape: Shape, plain: Any, has_zone_names: bool) -> Any:
             items = [normal(shape.parts[0], item) for item in plain]
             return sorted(set(map(pack, items))) if shape.classes[0] in (set, frozenset) else items
         case value_codecs.Fixed():
-            return list(map(normal, shape.parts, plain))
+            return list(map(normal, shape.parts, plain, strict=False))
         case value_codecs.Pairs():
-            return sorted((list(map(normal, shape.parts, pair)) for pair in plain), key=pack)
+            return sorted((list(map(normal, shape.parts, pair, strict=False)) for pair in plain), key=pack)
         case Zone() if has_zone_names:
             name, transitions_s, _, _, rule = plain
             return name if transitions_s or rule else plain  # a fixed offset can have any name

@@ -127,7 +127,7 @@ def _cancel_earlier(
         is_same_call = all(
             method.parameters[key].structure(given[key]) == value for key, value in arguments.items()
         )  # ``down`` may give several calls one name
-    except (MemoryError, OSError, RecursionError):
+    except MemoryError, OSError, RecursionError:
         raise
     except Exception:  # the earlier version cannot express this call, so it has set no such timer
         return

@@ -374,7 +374,7 @@ class _Shrinker:
             request = decode_request(step)
             method = self._class._replog_layout.methods[request.method]
             method.structure(given := request.arguments)
-        except (ValueError, TypeError, KeyError):
+        except ValueError, TypeError, KeyError:
             return f"sandbox.submit({step!r})"
         arguments = _arguments(method, given)
         return f"sandbox.call({', '.join([f'{self._class.__name__}.{method.name}', *arguments])})"

@@ -37,7 +37,7 @@ class Quantiles(msgspec.Struct, frozen=True):
 
     def since(self, earlier: Quantiles) -> Quantiles:
         """Return the counts added since ``earlier``, which is an older copy of the same histogram."""
-        counts = tuple(map(operator.sub, self.counts, earlier.counts))
+        counts = tuple(map(operator.sub, self.counts, earlier.counts, strict=False))
         return Quantiles(counts, self.total - earlier.total)
 
     def below(self, bounds: Sequence[int]) -> list[int]:

@@ -13,13 +13,13 @@ import select
 import sys
 from collections.abc import Generator, Iterator
 from contextlib import AbstractContextManager, nullcontext
-from typing import IO, Final, TypeAlias
+from typing import IO, Final
 
 import webencodings
 
 from replog.errors import ConfigError
 
-TextSource: TypeAlias = "str | os.PathLike[str] | IO[bytes]"
+type TextSource = str | os.PathLike[str] | IO[bytes]
 
 READ_CHUNK_BYTES: Final = 65_536
 LINE_BYTES_MAX: Final = 2**20
@@ -76,7 +76,7 @@ def read_lines(
     keep_newlines: bool = False,
     encoding: str | None = None,
     advice: str = SAVE_AS_UTF8,
-) -> Generator[str, None, None]:
+) -> Generator[str]:
     """Yield the lines of a file of any size, in constant memory.
 
     Args:
@@ -191,7 +191,7 @@ class LineDecoder:
 def _encoding_named(name: str) -> webencodings.Encoding:
     try:
         "a".encode(name)  # refuses a codec that is not for text, such as hex
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         raise TextError(f"the encoding {name:.60} is unknown; give a name such as cp1250.") from None
     return webencodings.Encoding(name, codecs.lookup(name))
 

@@ -45,7 +45,7 @@ def with_shop(endpoints: Sequence[str], timeout_s: float, act: Callable[[ShopCli
     return anyio.run(run, backend="trio")
 
 
-async def collect(items: AsyncGenerator[Outcome, None], limit: int) -> tuple[list[Outcome], bool]:
+async def collect(items: AsyncGenerator[Outcome], limit: int) -> tuple[list[Outcome], bool]:
     """Return the first ``limit`` items of a paged listing, and whether there are more.
 
     Raises ``ConfigError`` if ``limit`` is less than 1 or the shop rejects the query.

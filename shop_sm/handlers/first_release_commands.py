@@ -56,7 +56,7 @@ def apply_old_command(state: State, payload: bytes, time_ms: int) -> None:
     """Apply a command logged by the first release under that release's rules, so that replay gives the same state."""
     try:
         command = decode_command(payload)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return
     context = load_context(state, time_ms)
     expire_orders(state, context, EXPIRED_PER_COMMAND_MAX)

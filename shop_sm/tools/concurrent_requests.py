@@ -60,7 +60,7 @@ class Sender:
         while True:
             try:
                 result = await call()
-            except (Unavailable, Overloaded, OutcomeUnknown, SessionExpired):
+            except Unavailable, Overloaded, OutcomeUnknown, SessionExpired:
                 if anyio.current_time() > give_up_at or not self._has_reached_shop:
                     raise
             else:

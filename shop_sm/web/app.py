@@ -237,7 +237,7 @@ def events_endpoint(service: Service, feed: Feed) -> Answers:
     return events
 
 
-async def event_lines(feed: Feed, after: int, may_listen: Callable[[], Awaitable[bool]]) -> AsyncGenerator[bytes, None]:
+async def event_lines(feed: Feed, after: int, may_listen: Callable[[], Awaitable[bool]]) -> AsyncGenerator[bytes]:
     """Yield server-sent events, with a keep-alive comment during idle periods so that dead connections are detected.
 
     ``may_listen`` is checked before each one, because a stream can outlive the login session that opened it.

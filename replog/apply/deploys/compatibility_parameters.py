@@ -39,13 +39,11 @@ def compatibility_parameters(sessions: SessionOptions, cluster_version: int = BA
 
 
 def python_tag() -> str:
-    """Return a tag that is equal for Python interpreters that give the same results: the minor version.
+    """Return a tag that is equal for Python interpreters that give the same results.
 
-    From 3.14 on, the recursion limit of C code depends on stack bytes, so the tag also identifies the build.
+    The recursion limit of C code depends on stack bytes, so the tag identifies the build.
     """
     tag = sys.implementation.cache_tag or sys.implementation.name
-    if sys.version_info < (3, 14):
-        return tag
     return " ".join((tag, platform.python_version(), platform.machine(), platform.python_compiler()))
 
 

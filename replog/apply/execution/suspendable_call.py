@@ -3,9 +3,9 @@
 The call and its owner take turns: each blocks while the other runs. So the call needs no lock to use the owner's
 objects, and the order of their steps is deterministic.
 
-There is one exception. A suspended call may hold a lock, such as the hidden one of ``functools.cached_property`` on
-Python 3.11. If the owner then waits for that lock, neither could ever go on. So a call whose owner seems to be stuck
-unwinds by itself, which releases its locks, and its next ``resume`` raises ``RuntimeError``.
+There is one exception. A suspended call may hold a lock. If the owner then waits for that lock, neither could ever go
+on. So a call whose owner seems to be stuck unwinds by itself, which releases its locks, and its next ``resume`` raises
+``RuntimeError``.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ POLLS_MAX: Final = 600
 _IDLE_CPU_SHARE: Final = 0.05
 _OVERDUE: Final = (
     "the query was paused and the node did not resume it in time, probably because another call waited for a lock that "
-    "a paused query held; do not read a table while holding a lock, or in a functools.cached_property on Python 3.11"
+    "a paused query held; do not read a table while holding a lock"
 )
 
 

@@ -165,7 +165,7 @@ class FirstReleaseReplay:
             reply = self._machine.apply(state, command)
             if type(reply) is not bytes:
                 raise TypeError(f"apply must return bytes, not {type(reply).__name__}")
-        except (MemoryError, StorageError):
+        except MemoryError, StorageError:
             raise
         except BaseException as error:
             text = error_text(error, FAILURE_BYTES_MAX)

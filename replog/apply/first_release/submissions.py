@@ -41,7 +41,7 @@ def decode_first_release(data: bytes) -> Commands | CloseSession | None:
         return None
     try:
         old = _decoder.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
     if isinstance(old, _CloseSession):
         return CloseSession(old.session, NULL_KEY)

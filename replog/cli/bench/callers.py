@@ -75,7 +75,7 @@ async def typed_caller(sender: Sender, method: str, arguments: Mapping[str, Temp
         given = _filled(arguments, next(numbers))
         try:
             request = encode(given) if encode else None
-        except (OverflowError, ValueError):  # the node explains what is wrong with the value
+        except OverflowError, ValueError:  # the node explains what is wrong with the value
             request = None
         slot, reply = await sender.send(is_command, request or (await service.encode(method, given))[1])
         return slot, msgspec.msgpack.decode(reply)[1][0] if is_rejection(reply) else ""

@@ -98,7 +98,7 @@ async def _table_names(client: Client) -> list[str]:
 
     try:
         return msgspec.json.decode(await client.query(msgspec.msgpack.encode(("?tables", {}))), type=list[str])
-    except (CommandFailed, msgspec.DecodeError, UnicodeDecodeError):
+    except CommandFailed, msgspec.DecodeError, UnicodeDecodeError:
         return []
 
 

@@ -38,7 +38,7 @@ def _path_or_dash(_type: object, tokens: Sequence[Token]) -> Path:
     return Path(text).absolute() if text == "./-" else Path(text)
 
 
-PathOrDash = Annotated[Path, Parameter(allow_leading_hyphen=True, converter=_path_or_dash)]
+PathOrDash = Annotated[Path, Parameter(allow_leading_hyphen=True, converter=_path_or_dash, validator=None)]
 
 
 def is_stdout(path: Path) -> bool:

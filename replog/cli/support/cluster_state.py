@@ -39,7 +39,7 @@ class ClusterState:
         try:
             described = description.decode(answer.description or b"")
             schema = described.at(self.versions.machine)
-        except (ValueError, LookupError):
+        except ValueError, LookupError:
             raise Refused(f"the cluster's state machine {answer.machine} is not a replog.Service.") from None
         if not described.service:  # release 0.2 has stored this description, without the methods
             raise Refused("the leader has not checked its state yet; see `replog status`.")

@@ -49,7 +49,7 @@ def is_flat(first_line: str, fields: Sequence[str] | None) -> bool:
     """Return whether JSON starts otherwise than an export, whose lines have ``key`` and ``row``."""
     try:
         names = msgspec.json.decode(first_line, type=dict[str, msgspec.Raw]).keys()
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return '"row"' not in first_line or first_line.startswith("[")
     return "row" not in names or ("row" in (fields or ()) and names != {"key", "row"})
 
@@ -99,7 +99,7 @@ def _members(line: int, tokens: Iterator[tuple[int, str]]) -> Members:
 def _is_json(text: str) -> bool:
     try:
         msgspec.json.decode(text, type=msgspec.Raw)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return False
     return True
 

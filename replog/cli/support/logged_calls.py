@@ -85,7 +85,7 @@ def call_of(payload: bytes) -> LoggedCall | None:
     try:
         request = decode_request(payload)
         arguments = {name: untyped_to_json(_with_integers(plain)) for name, plain in request.arguments.items()}
-    except (ValueError, TypeError, RecursionError, OverflowError):
+    except ValueError, TypeError, RecursionError, OverflowError:
         return None
     return LoggedCall(request.method, arguments, payload, idempotency_key=getattr(request, "key", ""))
 
@@ -101,7 +101,7 @@ def _repair_of(payload: bytes) -> LoggedCall | None:
             arguments = {"table": repair.table, "rows": sum(etag != GUARD_ETAG for _, _, etag in repair.rows)}
         else:
             arguments = {"id": repair.etag}
-    except (ValueError, RecursionError, ArithmeticError):
+    except ValueError, RecursionError, ArithmeticError:
         return None
     return LoggedCall(repair.name, arguments | ({"reason": repair.reason} if repair.reason else {}), b"")
 
@@ -146,7 +146,7 @@ class ArgumentConverter:
         try:
             reply = await self._client.query(pack((name, arguments)), consistency="stale", timeout=self._timeout_s)
             return msgspec.json.decode(reply, type=list[item])
-        except (CommandFailed, msgspec.DecodeError):
+        except CommandFailed, msgspec.DecodeError:
             self._paused_until_s = math.inf
         except ReplogError:
             self._paused_until_s = trio.current_time() + RETRY_AFTER_S

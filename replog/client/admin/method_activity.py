@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
@@ -31,9 +31,10 @@ def cluster_methods(observation: ClusterObservation) -> list[MethodActivity]:
 
 def _sum(reports: list[MethodActivity]) -> MethodActivity:
     added = ("calls", "rejections", "failures", "total_ms", "failures_since_start")
+    totals: dict[str, Any] = {name: sum(getattr(one, name) for one in reports) for name in added}
     return attrs.evolve(
         reports[0],
         seconds=max(one.seconds for one in reports),
         longest_ms=max(one.longest_ms for one in reports),
-        **{name: sum(getattr(one, name) for one in reports) for name in added},
+        **totals,
     )

@@ -63,7 +63,7 @@ class StateReader:
         """When ``pieces`` began."""
         self._received_at_s = self._pong_at_s = -math.inf
 
-    async def pieces(self) -> AsyncGenerator[StatePiece, None]:
+    async def pieces(self) -> AsyncGenerator[StatePiece]:
         """Yield the snapshot's chunks in order. A chunk at position 0 starts a new snapshot; discard all earlier
         chunks.
 

@@ -48,7 +48,7 @@ class SnapshotPage:
 
 async def snapshot_pages(
     client: Client, table: str, prefix: str | None, timeout_s: float
-) -> AsyncGenerator[SnapshotPage, None]:
+) -> AsyncGenerator[SnapshotPage]:
     """Yield the pages of a table, or of its keys that start with ``prefix``, until a snapshot is complete.
 
     Raises the errors of ``DataReader`` and ``Client.watch``, and ``Refused`` for a row that cannot be decoded.

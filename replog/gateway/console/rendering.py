@@ -79,7 +79,7 @@ def _utc_text(time: str) -> str:
     """Shorten a time in ISO 8601 to whole seconds in UTC."""
     try:
         return datetime.fromisoformat(time).astimezone(UTC).isoformat(" ", "seconds").removesuffix("+00:00")
-    except (ValueError, OverflowError):  # a timer can be set beyond the year 9999
+    except ValueError, OverflowError:  # a timer can be set beyond the year 9999
         return time
 
 

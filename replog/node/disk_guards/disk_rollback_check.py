@@ -110,7 +110,7 @@ class DiskRollbackCheck:
         try:
             status = decode_status(answer.reply.report)
             promise = parse_ballot(status.promised.get(own, str(BALLOT_ZERO)))
-        except (FrameError, ValueError):
+        except FrameError, ValueError:
             return None
         if status.node != node_name(peer):
             return None

@@ -238,7 +238,7 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
     def key_name(name: str) -> str:
         return name if redactor.is_kept else ""
 
-    def index_problem(text: str | None) -> str | None:
+    def index_problem[Text: (str, str | None)](text: Text) -> Text:
         return text if redactor.is_kept or not text else "an index does not match its rows"
 
     return [

@@ -35,7 +35,7 @@ def is_misplaced(state: Path, log: LogStore) -> bool:
             if records.get_record(BARE_KEY) is None:
                 return False
             members = newest(log.recover().membership, read_membership(records))
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return False  # the error is reported when the store is opened
     return log.identity.node in {*members.members} - {*members.witnesses}
 

@@ -232,7 +232,7 @@ class JobBatcher:
         sent_at_s = self._now_s()
         try:
             request = method.encode_call((finished, idle, ahead, results, since, self._handlers_max), {})
-        except (TypeError, ValueError):  # only the worker whose result is invalid may get this error
+        except TypeError, ValueError:  # only the worker whose result is invalid may get this error
             return
         _set_outcomes(batch, _unanswered())  # it stays if the sender is cancelled
         try:

@@ -736,7 +736,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
             raise TypeError(f"the worker has version {caller} of the service, and the jobs need {needed}; upgrade it")
         try:
             return self._jobs._encode_row(job, caller) if later else self._stored(job.id)
-        except (MemoryError, OSError, RecursionError):
+        except MemoryError, OSError, RecursionError:
             raise
         except Exception:  # ``down`` refuses this job. The worker reports a failure, so the job blocks no other.
             return pack((caller, None))
@@ -781,7 +781,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         encoded = pack(plain)
         try:
             frame.layout.form(f"{self._replog_path}complete", frame.version).parameters["result"].structure(plain)
-        except (TypeError, Mismatch):
+        except TypeError, Mismatch:
             return cast("R", newest.structure(unpack(encoded)))
         result = other = shape.structure(unpack(encoded))
         with suppress(TypeError, Mismatch):
@@ -881,7 +881,8 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         if (handler := self._active_handler("on_dead")) is None:
             self._change(job, "dead", **changes)
             return True
-        dead = self._change(job, "dead", **changes | {"taker": "", "is_handled": True})
+        changes.update(taker="", is_handled=True)
+        dead = self._change(job, "dead", **changes)
         frame = current_frame("a queue")
         if error := self._run_job_handler(handler, dead, lambda: handler.run(frame, self._for_handler(dead, "dead"))):
             self._change(dead, "dead", failed_handler="on_dead", error=error, is_handled=False)

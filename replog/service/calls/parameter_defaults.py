@@ -45,7 +45,7 @@ def with_usable_defaults(function: Callable[..., Any]) -> Callable[..., Any]:
                 kwargs[one.name] = supply()
         return function(*args, **kwargs)
 
-    if getattr(function, "__annotate__", None) is None:  # from Python 3.14 on, `wraps` omits assigned annotations
+    if getattr(function, "__annotate__", None) is None:  # `wraps` omits assigned annotations
         wrapper.__annotations__ = getattr(function, "__annotations__", {})
     return wrapper
 

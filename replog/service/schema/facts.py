@@ -158,7 +158,7 @@ def _is_described(value: object, path: str) -> bool:
     """Return whether the facts include the value of an enum member. A key stores the value, and a row the name."""
     try:
         return isinstance(value, (int, str)) or (path.startswith("key") and bool(keys.encode(value)))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
 
 

@@ -121,7 +121,7 @@ def _rows_fit(frame: Frame, table: Any) -> bool:
             and table._encode_row(table._decode_row(row), frame.version) == row
             for key, row in frame.state.scan(table._prefix)
         )
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         return False
 
 

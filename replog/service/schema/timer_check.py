@@ -148,7 +148,7 @@ def _first_problem(
             if change is None:
                 continue
             before = _meanings(change.old, request.arguments, is_strict)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             continue  # it was already broken
         if isinstance(change.new, str):
             return change.new

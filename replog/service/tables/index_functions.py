@@ -17,6 +17,6 @@ def takes_key(function: Callable[..., Any]) -> bool:
         function = function.__func__
     try:
         parameters = signature_of(function, follow_wrapped=False).parameters.values()
-    except (TypeError, ValueError):  # some built-in functions have no signature
+    except TypeError, ValueError:  # some built-in functions have no signature
         return False
     return sum(one.default is one.empty and one.kind <= one.POSITIONAL_OR_KEYWORD for one in parameters) == 2

@@ -29,7 +29,7 @@ _Decode = Callable[[bytes], Any]
 WHOLE_ROW: Final = "*"
 """Stands for any use of a row other than reading one attribute."""
 _READERS_OF_LOCALS: Final = ("locals", "vars", "eval", "exec", "f_locals", "super")
-"""With these, a function reaches its argument without naming it. ``super()`` does so in Python 3.11."""
+"""With these, a function reaches its argument without naming it."""
 
 
 @lru_cache(maxsize=1024)
@@ -80,6 +80,6 @@ def attributes_read(function: Callable[..., Any], position: int) -> set[str]:
                 names.add(following.argval)
             case str(name) if name in (row, *_READERS_OF_LOCALS):
                 names.add(WHOLE_ROW)
-            case tuple(variables) if row in variables:  # from Python 3.13 on, one instruction can load two
+            case tuple(variables) if row in variables:  # one instruction can load two
                 names.add(WHOLE_ROW)
     return names

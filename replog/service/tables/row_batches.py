@@ -76,7 +76,7 @@ class BatchCodec:
         values = list(map(_SECOND, rows))
         try:
             list(map(self._unpack, values))
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return None
         plain = self._plain_keys(stored_keys) or map(self._key.unstructure, map(self._decode_key, stored_keys))
         return zip(plain, map(msgspec.Raw, map(self._without_version, values)), strict=True)

@@ -39,7 +39,7 @@ def has_contents(row: object, contents: list[object], list_contents: ListContent
         present = list_contents(row)
     except Exception:  # the command has inserted a value of a wrong type
         return False
-    return len(present) == len(contents) and all(map(is_, present, contents))
+    return len(present) == len(contents) and all(map(is_, present, contents, strict=False))
 
 
 def _source(shape: Shape, value: str, depth: int) -> str:

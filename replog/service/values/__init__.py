@@ -9,5 +9,5 @@
 - ``ordered_sets`` and ``time_zones`` replace two kinds of value that would differ between hosts.
 - ``keys`` encodes keys so that they sort as in Python.
 - ``codec_rules`` selects the rules of the cluster version in force.
-- ``lazy_annotations`` handles the annotations of Python 3.14.
+- ``lazy_annotations`` handles Python's lazy evaluation of annotations.
 """

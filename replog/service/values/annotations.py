@@ -10,11 +10,11 @@ import weakref
 from collections import ChainMap, abc
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import tzinfo
-from typing import Annotated, Any, Final, NamedTuple, TypeVar
+from typing import Annotated, Any, Final, NamedTuple, ReadOnly, TypeVar
 from zoneinfo import ZoneInfo
 
-# is_typeddict also recognises this package's own TypedDict, which pydantic needs on Python 3.11.
-from typing_extensions import ReadOnly, is_typeddict
+# is_typeddict also recognises this package's own TypedDict, which users' rows may be.
+from typing_extensions import is_typeddict
 
 from . import constraints, pydantic_models, value_codecs
 from .codec_rules import Mode, in_mode, is_field_default

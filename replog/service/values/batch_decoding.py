@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import chain, compress, islice, repeat, starmap
+from itertools import chain, compress, islice, repeat
 from operator import attrgetter, is_not, itemgetter
 from typing import Annotated, Any, Final, Literal, NamedTuple
 
@@ -232,7 +232,7 @@ def _filled(
     records: list[Any] = list(map(object.__new__, repeat(cls, len(structs))))
     for (name, setter), column in zip(setters, columns, strict=True):
         if setter is not None:
-            deque(starmap(setter, zip(records, column, strict=False)), maxlen=0)
+            deque(map(setter, records, column, strict=False), maxlen=0)
         else:
             deque(map(object.__setattr__, records, repeat(name), column), maxlen=0)
     return records

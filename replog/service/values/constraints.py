@@ -73,7 +73,7 @@ def _test(keyword: str, limit: Any, value: Any) -> None:
     try:
         if holds(value, limit):
             return
-    except (TypeError, ArithmeticError, AttributeError):  # such as a naive time against an aware one, or a NaN
+    except TypeError, ArithmeticError, AttributeError:  # such as a naive time against an aware one, or a NaN
         pass
     if keyword == "tz" and isinstance(limit, bool):
         demand = f"have {'a' if limit else 'no'} time zone"

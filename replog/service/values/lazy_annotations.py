@@ -1,26 +1,21 @@
-"""Adapts to Python 3.14, which evaluates annotations lazily, in the scope of the finished class.
+"""Adapts to Python's lazy evaluation of annotations, which happens in the scope of the finished class (PEP 649).
 
-Up to 3.13, ``def list(self) -> list[str]`` refers to the built-in class, because the method does not exist yet. From
-3.14 on (PEP 649), the annotation sees the finished class, and so the method. All annotations in a class look names up
-in one dict, through the closure cell ``__classdict__``. This module puts a copy without such members there.
+The author of ``def list(self) -> list[str]`` means the built-in class, but the annotation sees the method. All
+annotations in a class look names up in one dict, through the closure cell ``__classdict__``. This module puts a copy
+without such members there.
 """
 
 from __future__ import annotations
 
 import builtins
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Callable
 from functools import partial
 
-if sys.version_info >= (3, 14):  # an annotation may name a class that the module defines further down
-    from typing_extensions import Format
-
-    signature_of = partial(inspect.signature, annotation_format=Format.FORWARDREF)
-    annotations_of = partial(inspect.get_annotations, format=Format.FORWARDREF)
-else:
-    signature_of = partial(inspect.signature)
-    annotations_of = partial(inspect.get_annotations)
+# An annotation may name a class that the module defines further down.
+signature_of = partial(inspect.signature, annotation_format=Format.FORWARDREF)
+annotations_of = partial(inspect.get_annotations, format=Format.FORWARDREF)
 
 
 def unhide_types(cls: type) -> None:

@@ -1,6 +1,6 @@
-"""Builds validators from changed copies of pydantic's core schemas, for two things that pydantic does not offer.
+"""Builds validators from changed copies of pydantic's core schemas, for two purposes.
 
-- Validating by field name, for which pydantic has no option before version 2.11.
+- Validating by field name.
 - Validating the fields of an instance again. Its raw input and its validation context are gone by then, so a validator
   that fails for lack of either is skipped. All other validators and constraints still apply.
 """

@@ -21,9 +21,7 @@ import traceback
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from functools import cached_property
 from importlib import import_module
-from typing import Annotated, Any, Final, NamedTuple, NotRequired, Required, get_args
-
-from typing_extensions import TypedDict
+from typing import Annotated, Any, Final, NamedTuple, NotRequired, Required, TypedDict, get_args
 
 from replog.service.context import raise_if_interrupted
 
@@ -133,7 +131,7 @@ class Validator:
         for name, one in self._declarations.items():
             hint = one.hint if one.default is ABSENT else Annotated[one.hint, pydantic.Field(default=one.default)]
             if any(is_field_info(item) and item.validation_alias for item in getattr(hint, "__metadata__", ())):
-                hint = Annotated[hint, pydantic.Field(validation_alias=name)]  # ``validate_by_alias`` needs 2.11
+                hint = Annotated[hint, pydantic.Field(validation_alias=name)]
             hints[name] = (Required if name in self.required else NotRequired)[hint]
         values: Any = TypedDict("Values", hints)  # type: ignore[misc]
         values.__pydantic_config__ = dict(_CONFIG)  # type: ignore[attr-defined]

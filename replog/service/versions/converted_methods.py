@@ -206,7 +206,7 @@ class ConvertedMethod(Method):
         self.structure({"result": plain})
         try:
             self.converting.structure({"result": plain})
-        except (MemoryError, RecursionError):
+        except MemoryError, RecursionError:
             raise
         except Exception:
             return True

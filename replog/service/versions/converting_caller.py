@@ -141,7 +141,7 @@ class ConvertingCaller:
     def _result(self, codec: Method, reply: bytes) -> Any:
         try:
             return (self._method if is_rejection(reply) else codec).decode_reply(reply)
-        except (Rejected, TypeError):
+        except Rejected, TypeError:
             raise
         except Exception as error:
             raise_if_interrupted(error)

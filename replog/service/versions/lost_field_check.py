@@ -95,7 +95,7 @@ def _needs_version(table: Table[Any, Any], data: bytes, version: int) -> bool:
         if has_cluster_version(STORED_VALUE_COMPARISONS) and reads_back(table._codec.row, row, lambda: restored):
             return False  # ``!=`` is true for a NaN, and for a time in a repeated hour
         return bool(restored != row)
-    except (MemoryError, OSError, RecursionError):
+    except MemoryError, OSError, RecursionError:
         raise
     except Exception:  # ``down`` refuses the row
         return True

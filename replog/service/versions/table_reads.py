@@ -121,7 +121,7 @@ class TableReads:
                 return self._preparation.convert(name, stored_key, data)
         except NOT_THE_ROWS_FAULT:
             raise
-        except (Exception, SystemExit):
+        except Exception, SystemExit:
             return None
 
     def _migrated(self, state: Reader, key: bytes, value: bytes | None) -> bytes | None:

@@ -108,7 +108,7 @@ class UpcomingIndexes:
         """Return a row's entries, or None if there is no row or the next version's code refuses it."""
         try:
             return None if data is None else self._entries(name, stored_key, data)
-        except (MemoryError, RecursionError):
+        except MemoryError, RecursionError:
             raise
         except Exception:
             return None

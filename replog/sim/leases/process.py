@@ -171,7 +171,7 @@ class Task:
         self._abandon = lambda: None
         try:
             step = self._steps.throw(result) if isinstance(result, BaseException) else self._steps.send(result)
-        except (StopIteration, Cancelled):
+        except StopIteration, Cancelled:
             del self._process.tasks[self]
         else:
             self._begin(step)

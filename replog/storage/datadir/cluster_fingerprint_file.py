@@ -27,7 +27,7 @@ def read_genesis_file(path: Path) -> bytes:
     """
     try:
         return unseal(GENESIS_KEY, (path / GENESIS_FILE).read_bytes())
-    except (Damaged, OSError):
+    except Damaged, OSError:
         return b""
 
 

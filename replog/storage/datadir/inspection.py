@@ -146,7 +146,7 @@ def is_sound(path: Path) -> bool:
         log = inspect(path, range(0)).log
         compare_origin(path)
         refuse_marked_copy(path)
-    except (StorageError, Refused, OSError):
+    except StorageError, Refused, OSError:
         return False
     return not log.distrust and not log.problems
 

@@ -67,7 +67,7 @@ class DirectoryLock:
             # Write before truncating: on a full disk, another process could take the freed block.
             with naming("pwrite", lock_path):
                 os.ftruncate(self._file_descriptor, os.pwrite(self._file_descriptor, f"{os.getpid()}\n".encode(), 0))
-        except (OSError, Refused):
+        except OSError, Refused:
             self.release()
             raise
         own(self)

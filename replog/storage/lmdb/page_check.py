@@ -408,7 +408,7 @@ class _KeyWalk(TreeWalk):
                         keys is not None
                         and (at_least is None or at_least <= keys[0])
                         and (below is None or keys[-1] < below)
-                        and (keys[0] < keys[1] if len(keys) == 2 else all(map(is_before, keys, keys[1:])))
+                        and (keys[0] < keys[1] if len(keys) == 2 else all(map(is_before, keys, keys[1:], strict=False)))
                     ):
                         self._leaf_pages += 1
                         self._entries += len(keys)

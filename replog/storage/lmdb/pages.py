@@ -314,7 +314,7 @@ class TreeWalk:
             keys = [key[::-1] for key in keys]
             at_least = None if at_least is None else at_least[::-1]
             below = None if below is None else below[::-1]
-        is_ordered = all(map(operator.lt, keys, keys[1:]))
+        is_ordered = all(map(operator.lt, keys, keys[1:], strict=False))
         if keys and at_least is not None:
             is_ordered = is_ordered and keys[0] >= at_least
         if keys and below is not None:

@@ -59,6 +59,6 @@ def _used_bytes(descriptor: int) -> int:
     """Return how many bytes of an LMDB file are committed according to both meta pages; 0 if they are corrupt."""
     try:
         roots = read_roots(lambda offset, length: os.pread(descriptor, length, offset), os.fstat(descriptor).st_size)
-    except (Damaged, OSError):
+    except Damaged, OSError:
         return 0
     return min((root.last_page + 1) * root.page_size for root in roots)

@@ -216,7 +216,7 @@ class LogSpace:
         """Return the bytes in reusable pages, or 0 if LMDB cannot be read."""
         try:
             return self.used_and_free_bytes()[1]
-        except (lmdb.Error, StorageError):
+        except lmdb.Error, StorageError:
             return 0
 
     def finish_commit(self) -> None:

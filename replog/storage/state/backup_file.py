@@ -97,7 +97,7 @@ class BackupWriter:
         self._partial = partial
         try:
             self._descriptor = _create_locked(partial)
-        except (BlockingIOError, FileExistsError):
+        except BlockingIOError, FileExistsError:
             raise Refused(f"another process is writing a backup to {partial}; wait, or use another path.") from None
         self._is_finished = False
         self.begin()

@@ -234,7 +234,7 @@ class ReceivedSnapshot:
 
         try:
             environment.transact(2 * self._pending_bytes, write)
-        except (_OutOfOrder, lmdb.BadValsizeError):
+        except _OutOfOrder, lmdb.BadValsizeError:
             self._damage = "the received state has keys that do not ascend, or of an impossible length"
             return
         self._pending.clear()

@@ -94,7 +94,7 @@ class RetryingShop:
             try:
                 receipt = await submit(payload, timeout=left_s)
                 return explained(command, decoded(decode_result, receipt.reply))
-            except (OutcomeUnknown, SessionExpired):
+            except OutcomeUnknown, SessionExpired:
                 is_unknown = True
                 if anyio.current_time() + PAUSE_S >= deadline_s:
                     raise

@@ -116,7 +116,7 @@ async def scraped(page: str) -> Samples:
         async with await trio.open_tcp_stream(host, int(port)) as stream:
             await stream.send_all(f"GET /metrics HTTP/1.1\r\nHost: {page}\r\nConnection: close\r\n\r\n".encode())
             text = b"".join([data async for data in stream]).decode()
-    except (OSError, trio.BrokenResourceError):
+    except OSError, trio.BrokenResourceError:
         return {}
     return {f"{name}{{{labels}}}": value for name, labels, value in SAMPLE.findall(text) if "_bucket" not in name}
 

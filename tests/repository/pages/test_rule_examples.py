@@ -46,6 +46,7 @@ def load_module(monkeypatch: pytest.MonkeyPatch) -> LoadModule:
     def load(page: str) -> ModuleType:
         (block,) = blocks_of(page, "python")
         module = ModuleType(file_name(block).removesuffix(".py"))
+        del module.__spec__  # a traceback warns if it is None
         monkeypatch.setitem(sys.modules, module.__name__, module)
         exec(compile(block.text, page, "exec", dont_inherit=True), vars(module))
         return module

@@ -10,8 +10,6 @@ import sys
 import threading
 import warnings
 
-import pytest
-
 from replog.apply.execution import fixed_stack
 from replog.apply.execution.fixed_stack import call_with_moved_limit
 from tests.unit.apply.test_fixed_stack import _limit, call_in_thread
@@ -19,7 +17,6 @@ from tests.unit.apply.test_fixed_stack import _limit, call_in_thread
 __all__ = ["_limit"]
 
 
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_a_child_forked_during_a_call_has_the_limits_of_the_host() -> None:
     """The limits are restored at the fork, because the thread that would restore them does not exist in the child."""
     sys.setrecursionlimit(4_321)
@@ -38,7 +35,6 @@ def test_a_child_forked_during_a_call_has_the_limits_of_the_host() -> None:
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
 
 
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_a_forked_child_starts_its_own_worker_thread() -> None:
     """The parent's worker thread does not exist in a forked child, so the child starts its own."""
     assert call_in_thread(lambda: 1) == 1

@@ -44,7 +44,7 @@ def test_bash_completes_the_first_word(program: str, tmp_path: Path) -> None:
     """The test does what bash does: it loads the file named after the program and calls the registered function."""
     path = installed(program, "bash", tmp_path)
     assert path.name == program
-    function = re.search(rf"^complete .*-F (\w+) .*{program}$", path.read_text(), re.MULTILINE)
+    function = re.search(rf"^ *complete .*-F (\w+) .*{program}$", path.read_text(), re.MULTILINE)
     assert function is not None
     asked = f"COMP_WORDS=({program} ''); COMP_CWORD=1; {function[1]}; echo ${{COMPREPLY[@]}}"
     text = f"source {path}; {asked}"

@@ -91,23 +91,6 @@ trio.run(main)
 
 
 @pytest.mark.slow
-def test_a_forked_child_can_exit_the_parents_connect_block_on_asyncio() -> None:
-    """A forked child can leave the parent's ``connect`` block with ``sys.exit`` and prints no error."""
-    program = """
-import asyncio, os, sys, replog
-async def main():
-    async with replog.connect(["127.0.0.1:9"]):
-        child = os.fork()
-        if not child:
-            sys.exit(7)
-        print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
-asyncio.run(main())
-"""
-    ended = in_a_process(program)
-    assert (ended.stdout, ended.stderr) == ("7\n", "")
-
-
-@pytest.mark.slow
 def test_blocking_connect_raises_if_no_file_descriptor_is_left() -> None:
     """``connect`` raises instead of hanging if no file descriptor is left for the client's event loop."""
     program = """

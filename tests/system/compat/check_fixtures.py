@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import lzma
 import re
-import sys
 from pathlib import Path
 
 import pytest
@@ -47,9 +46,6 @@ def test_a_killed_directory_opens(release: Release, machine: str, tmp_path: Path
 @each_depth
 def test_a_cluster_is_restored(release: Release, machine: str, source: str, is_used: bool, tmp_path: Path) -> None:
     dataset = unpack(fixture_path(release.commit, machine, "stopped"), tmp_path / "dataset")
-    python = TODAY.replog("backup", "inspect", dataset / "saved.backup")["terms"]["Python"]
-    if source == "archive" and release.cluster_version < 10 and python != sys.implementation.cache_tag:
-        pytest.skip(f"replog replays an archive only under the Python that wrote it, {python}")
     check_restore(release, dataset, machine, source, tmp_path / "restored", size=1, is_used=is_used)
 
 

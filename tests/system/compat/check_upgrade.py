@@ -15,8 +15,8 @@ from replog.wire.version_negotiation import RELEASE
 from .catalog_data import start_at_version_1
 from .cluster import WAIT_S_MAX, Cluster
 from .datasets import Expected, check_replicas_agree, check_state, dump_state
-from .other_python import VERSION, other_python
-from .releases import PREVIOUS, RELEASES, ROOT, TODAY, Release, Tree
+from .oldest_python import VERSION, oldest_python
+from .releases import PREVIOUS, RELEASES, TODAY, Release, Tree
 
 REPLIES_PER_STEP = 10
 SUBMIT = """
@@ -31,12 +31,6 @@ async def main():
 
 trio.run(main)
 """
-
-
-@pytest.fixture(scope="session")
-def other() -> Tree:
-    """Return today's code with another minor version of Python."""
-    return Tree(ROOT, other_python())
 
 
 class Load:
@@ -61,7 +55,9 @@ class Load:
     def wait_for_progress(self) -> None:
         """Wait until every client has received more replies."""
         goals = [count + REPLIES_PER_STEP for count in self._replies()]
-        self._cluster.wait_until("every client makes progress", lambda: all(map(int.__ge__, self._replies(), goals)))
+        self._cluster.wait_until(
+            "every client makes progress", lambda: all(map(int.__ge__, self._replies(), goals, strict=False))
+        )
 
     def finish(self) -> Expected:
         """Stop the clients, check that no call failed, and return what the cluster must hold."""
@@ -178,30 +174,29 @@ def test_followers_of_two_releases_replace_a_killed_leader(previous: Tree, tmp_p
 
 
 @pytest.mark.timeout(1800)
-def test_rolling_change_of_python(previous: Tree, other: Tree, tmp_path: Path) -> None:
-    """The first node changes its Python before the upgrade of replog is finalized, and the others afterwards."""
+def test_rolling_change_of_python(previous: Tree, tmp_path: Path) -> None:
+    """Two nodes change their Python before replog, as the manual says. The third changes both at once."""
+    oldest = Tree(previous.path, oldest_python(previous.path))
     with Cluster(tmp_path, "catalog", 3) as cluster:
-        start(cluster, previous)
-        with under_load(cluster, old=previous, new=TODAY) as load:
-            for node, tree in (("n1", other), ("n2", TODAY), ("n3", TODAY)):
+        start(cluster, oldest)
+        with under_load(cluster, old=oldest, new=TODAY) as load:
+            restart(cluster, load, "n1", previous)
+            members = cluster.upgrade(TODAY, "status")["members"]
+            pythons = [member["versions"]["python"] for member in members]
+            assert [python.startswith(VERSION) for python in pythons] == [False, True, True]
+            for node, tree in (("n2", previous), ("n1", TODAY), ("n2", TODAY), ("n3", TODAY)):
                 restart(cluster, load, node, tree)
             assert cluster.upgrade(TODAY, "finalize")["has_changed"]
-            for node in ("n2", "n3"):
-                restart(cluster, load, node, other)
-            members = cluster.upgrade(TODAY, "status")["members"]
-            assert all(member["versions"]["python"].startswith(VERSION) for member in members)
 
 
 @pytest.mark.timeout(900)
-def test_a_new_cluster_mixes_pythons_and_refuses_the_previous_release(
-    previous: Tree, other: Tree, tmp_path: Path
-) -> None:
+def test_a_new_cluster_refuses_the_previous_release(previous: Tree, tmp_path: Path) -> None:
     with Cluster(tmp_path, "ledger", 3) as cluster:
         cluster.init(TODAY)
         cluster.configure()
         cluster.start_node("n1", TODAY)
-        cluster.start_node("n2", other)
-        with under_load(cluster, old=previous, new=other) as load:
+        cluster.start_node("n2", TODAY)
+        with under_load(cluster, old=previous, new=TODAY) as load:
             cluster.start_node("n3", previous)
             refusal = (
                 f"n3 runs replog {PREVIOUS.version}, which has cluster versions up to {PREVIOUS.cluster_version}, "

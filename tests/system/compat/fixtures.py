@@ -43,8 +43,7 @@ def write_log(tree: Tree, service: str, folder: Path) -> bytes:
 def unpack(fixture: Path, folder: Path) -> Path:
     """Unpack a fixture into ``folder`` and return that folder."""
     with tarfile.open(fixture) as archive:
-        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # Python 3.11.4 added extraction filters.
-        archive.extractall(folder)
+        archive.extractall(folder, filter="tar")
     return folder
 
 

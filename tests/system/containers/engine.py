@@ -130,7 +130,7 @@ class Engine:
                 )
                 while (event := connection.next_event()) is h11.NEED_DATA:
                     connection.receive_data(await stream.receive_some())
-        except (OSError, trio.BrokenResourceError, h11.RemoteProtocolError):
+        except OSError, trio.BrokenResourceError, h11.RemoteProtocolError:
             return 0
         return event.status_code
 

@@ -310,18 +310,6 @@ def python_depth() -> int:
         return 0
 
 
-def json_depth() -> int:
-    low, high = 1, 1_000_000
-    while high - low > 1:
-        middle = (low + high) // 2
-        try:
-            json.loads("[" * middle + "]" * middle)
-            low = middle
-        except RecursionError:
-            high = middle
-    return low
-
-
 class Unwatched(Sandbox):
     def _new_detector(self, machine: replog.StateMachine) -> Detector:
         detector = Detector(machine)
@@ -341,10 +329,9 @@ def test_the_deepest_json_that_parses_without_the_detector_parses_with_it() -> N
     assert (parses(Sandbox(App()), too_deep - 1), parses(Sandbox(App()), too_deep)) == (True, False)
 
 
-@pytest.mark.parametrize("depth", [python_depth, json_depth] if sys.version_info < (3, 13) else [python_depth])
 @without_garbage_collection()
-def test_the_stack_overflows_at_the_same_depth_as_without_the_detector(depth: Callable[[], int]) -> None:
-    ACTIONS[:] = [depth]
+def test_the_stack_overflows_at_the_same_depth_as_without_the_detector() -> None:
+    ACTIONS[:] = [python_depth]
     watched, unwatched = Sandbox(App()), Unwatched(App())
     assert watched.call(App.act) == unwatched.call(App.act)
     assert watched.digest == unwatched.digest

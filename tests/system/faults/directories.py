@@ -42,12 +42,9 @@ def formatted(path: Path) -> Path:
 
 
 def unpack(archive: Path, folder: Path) -> None:
-    """Unpack a directory that an older version wrote. tarfile has extraction filters only from Python 3.11.4 on."""
+    """Unpack a directory that an older version wrote."""
     with tarfile.open(archive) as opened:
-        if hasattr(tarfile, "data_filter"):
-            opened.extractall(folder, filter="data")
-        else:
-            opened.extractall(folder)
+        opened.extractall(folder, filter="data")
 
 
 def adopt(path: Path) -> None:

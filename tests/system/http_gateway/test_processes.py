@@ -49,7 +49,7 @@ def test_keyed_retries_take_effect_once_while_the_leader_and_a_gateway_are_kille
 
     def wait_for_progress() -> None:
         goals = [count + 5 for count in done]
-        wait_until(lambda: all(map(int.__ge__, done, goals)) or any(caller.done() for caller in callers))
+        wait_until(lambda: all(map(int.__ge__, done, goals, strict=False)) or any(caller.done() for caller in callers))
 
     with ExitStack() as stack:
         pool = stack.enter_context(ThreadPoolExecutor(CALLERS))

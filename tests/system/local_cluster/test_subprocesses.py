@@ -33,7 +33,6 @@ def test_a_child_outlives_the_thread_that_started_it() -> None:
         child.kill()
 
 
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_a_child_does_not_outlive_its_parent() -> None:
     """A child dies with its parent, even if the parent is itself a forked process and is killed with SIGKILL."""
     reader, writer = os.pipe()

@@ -24,7 +24,7 @@ pytestmark = [
 STRANGER = 54321
 NOBODY = 65534
 CONNECT_AS = """
-import os, socket, sys
+import encodings.idna, os, socket, sys  # the other user may be unable to read Python's own files
 os.setuid(int(sys.argv[1]))
 with socket.create_connection((sys.argv[2], int(sys.argv[3]))):
     sys.stdin.read()

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 async def test_a_command_has_the_same_stack_on_every_kind_of_node(tmp_path: Path, unused_ports: list[int]) -> None:
     """The recursion depth is the same offline, embedded and under ``replog serve``.
 
-    From Python 3.12 on, the depth available to C code depends on the thread.
+    The depth available to C code depends on the thread.
     """
     offline = Run(Probe().apply)
     offline.applier = Applier(Probe(), offline.store)  # avoids the stack frame that Run's wrapper machine adds

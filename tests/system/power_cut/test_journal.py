@@ -165,6 +165,6 @@ def test_the_harness_detects_a_journal_without_fsync(power_cut: PowerCut, quick_
     for directory, said in crash_images(power_cut, quick_path):
         try:
             check_log(directory, said)
-        except (AssertionError, ReplogError):
+        except AssertionError, ReplogError:
             caught += 1
     assert caught >= MOMENTS_MIN

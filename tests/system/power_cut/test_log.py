@@ -140,7 +140,7 @@ def test_the_harness_detects_a_log_without_fsync(power_cut: PowerCut, quick_path
     for directory, said in crash_images(power_cut, quick_path):
         try:
             check_log(directory, said)
-        except (AssertionError, ReplogError):
+        except AssertionError, ReplogError:
             caught += 1
     assert caught >= MOMENTS_MIN
 

@@ -91,7 +91,7 @@ class Shopper:
                 answer = self._send(method, url, body)
                 if answer.status not in (503, 504) or time.monotonic() > until_s:
                     return answer
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 if time.monotonic() > until_s:
                     raise
             self.retries += 1

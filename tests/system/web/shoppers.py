@@ -52,7 +52,7 @@ class Line:
                 status, answer = await asyncio.wait_for(self._ask(method, url, body, key), 15)
                 if status not in (503, 504):
                     return status, answer
-            except (TimeoutError, OSError, EOFError):
+            except TimeoutError, OSError, EOFError:
                 self.close()
             self.retries += 1
             await asyncio.sleep(random.uniform(0.02, 0.2))

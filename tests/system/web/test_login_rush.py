@@ -84,13 +84,16 @@ async def test_a_cancelled_request_frees_its_place(autojump_clock: object) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("path", "status"), [("/sign-in", b"303"), ("/api/sessions", b"201")])
-@pytest.mark.parametrize(("version", "pipelined"), [("1.0", ""), ("1.1", ""), ("1.1", "GET /cart HTTP/1.1\r\n\r\n")])
+@pytest.mark.parametrize(
+    ("version", "pipelined"), [("1.0", ""), ("1.1", ""), ("1.1", "GET /cart HTTP/1.1\r\nHost: shop\r\n\r\n")]
+)
 def test_a_closed_connection_leaves_the_queue_and_a_half_closed_one_is_answered(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, status: bytes, version: str, pipelined: str
 ) -> None:
     fields = {"name": "Ann", "password": PASSWORD}
     kind, body = ("json", json.dumps(fields)) if "api" in path else ("x-www-form-urlencoded", urlencode(fields))
-    request = f"POST {path} HTTP/{version}\r\ncontent-type: application/{kind}\r\ncontent-length: {len(body)}\r\n\r\n"
+    request = f"POST {path} HTTP/{version}\r\nhost: shop\r\n"
+    request += f"content-type: application/{kind}\r\ncontent-length: {len(body)}\r\n\r\n"
     may_finish, hashed, turn = threading.Event(), [], HashQueue.turn
     monkeypatch.setattr(type(QUICK), "verify", lambda *_: hashed.append(True) or may_finish.wait(60))
 

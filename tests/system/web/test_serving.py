@@ -18,9 +18,9 @@ HALVES = [
     (b"\r\n", b""),
     (b"GET / HT", b"HTTP/1.1 408 Request Timeout"),
     (b"GET / HTTP/1.1\r\nhost: a\r\n", b"HTTP/1.1 408 Request Timeout"),
-    (b"POST / HTTP/1.1\r\ncontent-length: 9\r\n\r\nhalf", b"HTTP/1.1 408 Request Timeout"),
-    (b"GET / HTTP/1.1\r\n\r\n", b"HTTP/1.1 204 No Content"),
-    (b"GET / HTTP/1.1\r\n\r\nGET", b"HTTP/1.1 204 No Content"),
+    (b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nhalf", b"HTTP/1.1 408 Request Timeout"),
+    (b"GET / HTTP/1.1\r\nhost: a\r\n\r\n", b"HTTP/1.1 204 No Content"),
+    (b"GET / HTTP/1.1\r\nhost: a\r\n\r\nGET", b"HTTP/1.1 204 No Content"),
 ]
 
 
@@ -71,7 +71,7 @@ def test_the_oldest_idle_connection_is_closed_at_the_connection_limit() -> None:
             answers = []
             for _ in range(20):
                 reader, writer = await asyncio.open_connection(*place)
-                writer.write(b"GET / HTTP/1.1\r\n\r\n")
+                writer.write(b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n")
                 answers.append(await reader.readline())
                 idle.append((reader, writer))
             for _, writer in idle:
@@ -90,7 +90,7 @@ def test_an_evicted_connection_stops_counting_before_it_is_closed(monkeypatch: p
         for _ in range(5):
             protocol = LimitedProtocol(config, state, {})
             protocol.connection_made(Mock(get_extra_info=lambda *_: None))
-        protocol.data_received(b"GET / HTTP/1.1\r\n\r\n")
+        protocol.data_received(b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n")
         await asyncio.gather(*state.tasks)
 
     asyncio.run(visit())
@@ -152,7 +152,7 @@ def test_a_client_that_never_reads_its_response_is_disconnected(monkeypatch: pyt
         listener, state, loop = listening("127.0.0.1", 0), ServerState(), asyncio.get_running_loop()
         async with await loop.create_server(lambda: Told(config, state, {}), sock=listener):
             _, writer = await asyncio.open_connection(*listener.getsockname())
-            writer.write(b"GET / HTTP/1.1\r\n\r\n")
+            writer.write(b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n")
             await asyncio.wait_for(ended.wait(), 60.0)
             writer.close()
 
@@ -178,7 +178,7 @@ def test_a_client_that_stops_reading_a_stream_is_disconnected(monkeypatch: pytes
         listener, state, loop = listening("127.0.0.1", 0), ServerState(), asyncio.get_running_loop()
         async with await loop.create_server(lambda: LimitedProtocol(config, state, {}), sock=listener):
             _, writer = await asyncio.open_connection(*listener.getsockname())
-            writer.write(b"GET / HTTP/1.1\r\n\r\n")
+            writer.write(b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n")
             await asyncio.wait_for(disconnected.wait(), 60.0)
             writer.close()
 

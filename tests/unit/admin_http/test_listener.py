@@ -182,7 +182,7 @@ async def test_a_malformed_request_affects_only_its_own_connection(garbage: byte
                 await stream.send_all(garbage)
                 await stream.send_eof()
                 told = await stream.receive_some()
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
+            except trio.BrokenResourceError, trio.ClosedResourceError:
                 told = b""
         assert told[:10] in (b"", b"HTTP/1.1 4")
         assert (await http_request(address, "/livez"))[0] == 200

@@ -60,7 +60,6 @@ def python(minor: int, micro: str, compiler: str) -> dict[str, object]:
     return {
         "sys": types.SimpleNamespace(
             implementation=types.SimpleNamespace(cache_tag=f"cpython-3{minor}", name="cpython"),
-            version_info=(3, minor, int(micro)),
         ),
         "platform": types.SimpleNamespace(
             python_version=lambda: f"3.{minor}.{micro}", machine=lambda: "x86_64", python_compiler=lambda: compiler
@@ -71,17 +70,16 @@ def python(minor: int, micro: str, compiler: str) -> dict[str, object]:
 @pytest.mark.parametrize(
     ("one", "other", "is_same"),
     [
-        (python(11, "2", "GCC 12"), python(11, "9", "Clang 18"), True),
-        (python(11, "2", "GCC 12"), python(12, "2", "GCC 12"), False),
-        (python(14, "0", "GCC 12"), python(14, "0", "GCC 12"), True),
-        (python(14, "0", "GCC 12"), python(14, "1", "GCC 12"), False),
-        (python(14, "0", "GCC 12"), python(14, "0", "Clang 18"), False),
+        (python(15, "0", "GCC 12"), python(16, "0", "GCC 12"), False),
+        (python(15, "0", "GCC 12"), python(15, "0", "GCC 12"), True),
+        (python(15, "0", "GCC 12"), python(15, "1", "GCC 12"), False),
+        (python(15, "0", "GCC 12"), python(15, "0", "Clang 18"), False),
     ],
 )
 def test_python_compatibility_depends_on_minor_version_and_build(
     one: dict[str, object], other: dict[str, object], is_same: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Members need the same minor version. From 3.14 they need the same build, which decides the recursion depth."""
+    """The build decides the recursion depth."""
     tags: list[str] = []
     for says in (one, other):
         for name, module in says.items():

@@ -244,7 +244,7 @@ def test_a_failed_commands_generator_cannot_write_when_finalized() -> None:
     Its writes reach neither the state nor a later command.
     """
 
-    def noting(state: State) -> Generator[None, None, None]:
+    def noting(state: State) -> Generator[None]:
         try:
             yield
         finally:

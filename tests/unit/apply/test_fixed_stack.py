@@ -26,14 +26,9 @@ def call_in_thread(call: Callable[..., int], *arguments: object) -> int:
     return in_thread(lambda: call_with_moved_limit(call, *arguments))
 
 
-CALLS: dict[str, Callable[..., int]] = {"thread": call_in_thread}
-if sys.version_info < (3, 12):
-    CALLS["moved limit"] = call_with_moved_limit  # later versions count C recursion separately
-
-
-@pytest.fixture(params=sorted(CALLS))
-def call(request: pytest.FixtureRequest) -> Callable[..., int]:
-    return CALLS[request.param]
+@pytest.fixture
+def call() -> Callable[..., int]:
+    return call_in_thread
 
 
 @pytest.fixture(autouse=True)
@@ -56,7 +51,7 @@ def is_too_deep(nested: int) -> bool:
 
 
 def deepest_json() -> int:
-    """Return the JSON nesting depth that overflows: about 1,000, or from Python 3.14 whatever fills the stack."""
+    """Return the JSON nesting depth that overflows the stack."""
     return bisect.bisect(range(1_000_000), 0, key=is_too_deep)
 
 
@@ -323,11 +318,10 @@ def test_a_forked_child_gets_the_hosts_limits_unless_it_runs_the_command(caller,
     assert restored == ([1_234, 5_678] if caller == "another thread" else [])
 
 
-def test_a_loop_thread_runs_its_commands_itself_also_inside_a_host_program() -> None:
+def test_a_loop_thread_runs_its_commands_itself() -> None:
     threads = queue.SimpleQueue()
 
     def main() -> None:
-        fixed_stack.share_process()
         threads.put((threading.get_ident(), fixed_stack.in_place(threading.get_ident)))
 
     fixed_stack.LoopThread("test loop", main)

@@ -39,8 +39,8 @@ class Signalled(replog.StateMachine):
 
 @pytest.fixture(autouse=True)
 def commands_on_the_main_thread(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Run commands as Python 3.11 does. Signal handlers never run on the apply thread."""
-    monkeypatch.setattr(fixed_stack._place, "run", None)
+    """Let a command raise a signal at an exact point. Signal handlers never run on the apply thread."""
+    monkeypatch.setattr(fixed_stack._place, "run", lambda work: work())
     before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     yield
     signal.signal(signal.SIGTERM, before)

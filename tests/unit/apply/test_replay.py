@@ -10,11 +10,10 @@ import msgspec
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.deploys.compatibility_parameters import python_tag
 from replog.apply.execution.interrupts import defer_interrupts, repeat_interrupts
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.metadata import Meta, begin_new_timeline, write_meta
-from replog.apply.offline_replay import refuse_other_python, replay
+from replog.apply.offline_replay import replay
 from replog.apply.outcomes import SessionGone
 from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import Commands, OpenSession, Submission
@@ -170,13 +169,6 @@ def test_a_replay_stops_at_the_first_digest_mismatch(monkeypatch: pytest.MonkeyP
     with pytest.raises(Refused, match="after slot 4 the replayed state differs"):
         replay(applier, three_puts(), digests={Slot(4): theirs})
     assert applier.durable_through == 3
-
-
-def test_a_log_from_another_python_version_is_refused() -> None:
-    """The state machine might give other results under another Python version."""
-    refuse_other_python({"Python": python_tag()})
-    with pytest.raises(Refused, match="applied it with Python another"):
-        refuse_other_python({"Python": "another"})
 
 
 def test_restoring_an_empty_state_is_refused() -> None:

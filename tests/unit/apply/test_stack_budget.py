@@ -5,7 +5,6 @@ The expected numbers are those that release 0.12 gives.
 
 from __future__ import annotations
 
-import sys
 from datetime import timedelta
 
 import replog
@@ -15,9 +14,6 @@ from replog.state_machine import StateMachine
 
 from .test_first_release_commands import replayed
 from .test_versions import Replica
-
-EXTRA = 1 if sys.version_info >= (3, 12) else 0
-"""Python 3.11 counts frames differently."""
 
 
 def frames_left() -> int:
@@ -65,17 +61,17 @@ def test_a_plain_state_machine_keeps_its_stack() -> None:
     replica.slot(Tick())
     replica.slot(ActivateMachine(2, membership_version=1))
     replica.migrate()
-    assert machine.frames == {b"command": 997 + EXTRA, b"timer": 996 + EXTRA, b"step": 993 + EXTRA}
+    assert machine.frames == {b"command": 998, b"timer": 997, b"step": 994}
 
 
 def test_a_service_keeps_its_stack() -> None:
     replica = Replica(Typed(), FoundCluster(NEWEST_CLUSTER_VERSION, 1))
     replica.slot(replica.commands(Typed._replog_layout.methods["begin"].encode_call((), {})))
     replica.slot(Tick())
-    assert {"command": 994 + EXTRA, "timer": 993 + EXTRA} == FRAMES
+    assert FRAMES == {"command": 995, "timer": 994}
 
 
 def test_a_command_of_the_first_release_keeps_its_stack() -> None:
     frames = []
     replayed(lambda _state: frames.append(frames_left()) or b"")
-    assert frames == [994 + EXTRA]
+    assert frames == [995]

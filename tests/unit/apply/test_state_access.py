@@ -243,7 +243,7 @@ def test_a_scan_read_by_another_thread_is_recorded_as_misuse() -> None:
 
 @pytest.mark.slow
 def test_a_scan_in_another_thread_never_crashes_the_interpreter() -> None:
-    """CPython 3.11 crashes only now and then when a running generator is closed."""
+    """A running generator cannot be closed."""
     for _ in range(1500):
         test_a_scan_read_by_another_thread_is_recorded_as_misuse()
 

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from replog.apply import offline_replay
 from replog.apply.sessions.session_table import SessionOptions
 from replog.backup.disaster_recovery import make_plan, recover, verify_recovered
 from replog.errors import Damaged, Refused
@@ -84,16 +83,6 @@ def test_recovery_refuses_an_archive_without_segments_of_the_cluster(quick_path:
     (quick_path / "log").mkdir()
     with pytest.raises(Refused, match="has no segment of cluster"):
         recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions(), archive=quick_path / "log")
-
-
-def test_recovery_refuses_a_backup_from_another_python_version(
-    quick_path: Path, survivor: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Recovery refuses another Python version than the backup's, because a command's recursion limit depends on it."""
-    plan = make_plan([survivor], backup=write_sample_backup(quick_path / "one.backup", 6))
-    monkeypatch.setattr(offline_replay, "python_tag", lambda: "cpython-399")
-    with pytest.raises(Refused, match="cpython-399 might compute a different state"):
-        recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
 
 
 def test_recovery_stops_at_a_gap_after_the_backup(quick_path: Path, survivor: Path) -> None:

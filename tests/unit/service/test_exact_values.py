@@ -6,13 +6,24 @@ import contextlib
 import dataclasses
 import enum
 import itertools
-import sys
 import threading
 import weakref
 from collections.abc import Iterable
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NotRequired, TypedDict, Union
+from typing import (
+    Annotated,
+    Any,
+    Generic,
+    Literal,
+    NamedTuple,
+    NotRequired,
+    ReadOnly,
+    TypeAliasType,
+    TypedDict,
+    TypeVar,
+    Union,
+)
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -22,7 +33,6 @@ import pydantic
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from typing_extensions import ReadOnly, TypeAliasType, TypeVar
 
 import replog
 from replog.service.values.annotations import Resolver
@@ -436,7 +446,6 @@ class Note:
 """
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
 def test_a_lazy_annotation_may_name_a_class_that_is_defined_later() -> None:
     names: dict[str, Any] = {"__name__": __name__}
     exec(compile(FORWARD, "notes.py", "exec", dont_inherit=True), names)
@@ -462,8 +471,8 @@ def test_an_error_in_decoding_names_the_field() -> None:
 
 
 def test_a_literal_includes_the_values_of_a_type_alias_from_cluster_version_12_on() -> None:
-    inner = TypeAliasType("inner", Literal["new"] | None)
-    outer = TypeAliasType("outer", Literal[inner, "paid"])
+    type inner = Literal["new"] | None
+    type outer = Literal[inner, "paid"]
     shape = Resolver({}).shape(Literal[outer, "closed", "paid"], "value")
     assert [shape.structure(shape.unstructure(one)) for one in ("new", None, "paid")] == ["new", None, "paid"]
     with pytest.raises(Mismatch):
@@ -475,7 +484,7 @@ def test_a_literal_includes_the_values_of_a_type_alias_from_cluster_version_12_o
 
 
 def test_a_default_from_a_type_alias_is_stored_so_that_every_cluster_version_needs_the_field() -> None:
-    alias = TypeAliasType("alias", Literal["new"])
+    type alias = Literal["new"]
     order: Any = dataclasses.make_dataclass("Order", [("state", Literal[alias, "closed"], "new")])
     shape = Resolver({}).shape(order, "value")
     assert shape.structure(shape.unstructure(order())) == order()

@@ -37,7 +37,7 @@ class Row(Priced):
         return f"{self.name} {self.price}"
 
     def sort_key(self) -> str:
-        return super().sort_key()  # Python 3.11 passes ``self`` without an instruction that loads it
+        return super().sort_key()
 
 
 @dataclass(frozen=True)

@@ -48,7 +48,7 @@ def from_python(call: Callable[..., str], service: Any) -> Route:
     def route(method: str, arguments: dict[str, Input]) -> str:
         try:
             return call(getattr(service, method), **{name: one.python for name, one in arguments.items()})
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return REFUSED
 
     return route

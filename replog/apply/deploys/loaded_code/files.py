@@ -91,7 +91,7 @@ def compile_quietly(source: bytes, flags: int = 0) -> Any:
     filters = cast("list[object]", warnings.filters)
     filters.insert(0, _QUIET_FILTER)
     try:
-        # From Python 3.14 on, a context can have filters of its own. An empty context uses those of the process.
+        # A context can have filters of its own. An empty context uses those of the process.
         return Context().run(compile, source, _QUIET_FILE, "exec", flags, dont_inherit=True)
     finally:
         with suppress(ValueError):  # The program has reset its filters.

@@ -62,7 +62,7 @@ def imports_of(file: CodeFile, content: bytes, package: str, *, is_reached: bool
         return _bytecode_imports(file, content, package)
     try:
         source = unicodedata.normalize("NFKC", importlib.util.decode_source(content))  # as Python treats names
-    except (SyntaxError, UnicodeError, LookupError):  # Python skips invalid bytes in a comment
+    except SyntaxError, UnicodeError, LookupError:  # Python skips invalid bytes in a comment
         source = content.decode("utf-8-sig", errors="replace")
     names: set[str] = set()
     statement = _ANY_STATEMENT if file.is_own else _UNINDENTED_STATEMENT
@@ -79,7 +79,7 @@ def imports_of(file: CodeFile, content: bytes, package: str, *, is_reached: bool
         return Imports(frozenset(names))
     try:
         tree = compile_quietly(content, ast.PyCF_ONLY_AST)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return Imports(frozenset(names))
     called = _called_imports(tree, functions, {"__name__": file.module, "__package__": package})
     return Imports(called.names | names, called.unknown or ("sys.path" if has_path and _imports_by_path(tree) else ""))

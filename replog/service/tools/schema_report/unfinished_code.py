@@ -9,7 +9,6 @@ from __future__ import annotations
 import builtins
 import dis
 import inspect
-import sys
 from collections.abc import Container, Iterator
 from types import CodeType, FunctionType
 from typing import Any, Final
@@ -141,8 +140,8 @@ def _timer_targets(function: FunctionType) -> set[str]:
     if _TIMER_METHODS.isdisjoint(_attributes(function)):
         return set()
     loads = (one for one in _instructions(as_written(function).__code__) if one.opname == "LOAD_ATTR")
-    # From Python 3.12 on, the lowest bit of the argument marks the load of a method for a call.
-    return {one.argval for one in loads if sys.version_info < (3, 12) or not (one.arg or 0) & 1}
+    # The lowest bit of the argument marks the load of a method for a call.
+    return {one.argval for one in loads if not (one.arg or 0) & 1}
 
 
 def _instructions(code: CodeType) -> Iterator[dis.Instruction]:

@@ -58,7 +58,7 @@ def _imitate_windows() -> None:
     _remove(os, "register_at_fork", "pread", "pwrite", "statvfs", "posix_fallocate", "posix_fadvise", "geteuid")
     _remove(os, "O_DSYNC", "O_DIRECTORY", "O_NOCTTY", "O_NOFOLLOW", "O_CLOEXEC", "O_NONBLOCK", "killpg")
     vars(os).pop("memfd_create", None)  # some builds for Linux lack it too
-    _remove(os, "get_blocking", "set_blocking", "fchmod", "getuid", "getpgrp", "tcgetpgrp", "sysconf", "getloadavg")
+    _remove(os, "getuid", "getpgrp", "tcgetpgrp", "sysconf", "getloadavg")
     _remove(signal, "SIGHUP", "SIGKILL", "SIGSTOP", "SIGCONT", "SIGTTIN", "SIGPIPE", "pthread_sigmask", "pthread_kill")
     _remove(select, "PIPE_BUF", "poll")
     _remove(socket, "TCP_USER_TIMEOUT", "EAI_SYSTEM", "SO_REUSEPORT")

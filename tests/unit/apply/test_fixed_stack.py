@@ -327,3 +327,17 @@ def test_a_loop_thread_runs_its_commands_itself() -> None:
     fixed_stack.LoopThread("test loop", main)
     loop, command = threads.get(timeout=DEADLINE_S)
     assert loop == command != threading.get_ident()
+
+
+def test_a_loop_thread_gives_a_command_the_same_c_stack_from_every_depth() -> None:
+    found = queue.SimpleQueue()
+
+    def below_c_calls(levels: int) -> int:
+        if levels:
+            return next(map(below_c_calls, [levels - 1]))
+        return fixed_stack.in_place(lambda: call_with_moved_limit(deepest_json))
+
+    for _ in range(10):
+        expected = call_in_thread(deepest_json)  # warm up: unspecialized code needs slightly more stack
+    fixed_stack.LoopThread("test loop", lambda: found.put({below_c_calls(levels) for levels in (0, 100)}))
+    assert found.get(timeout=DEADLINE_S) == {expected}

@@ -6,8 +6,11 @@ import errno
 import json
 import os
 from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Annotated
 
 import pytest
+from cyclopts import Parameter
 
 import replog.errors
 from replog.cli_kit import ExitCode, new_app, run
@@ -258,3 +261,19 @@ def test_a_failure_to_encode_valid_text_is_reported_as_a_bug(capsys: pytest.Capt
         "\u20ac".encode("ascii")
     assert run(raising(caught.value), []) == ExitCode.BUG
     assert "defect of the program" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("words", "code"),
+    [(["-"], 2), (["a", "--plan", "-"], 2), (["a", "--plan=-"], 2), (["a-", "--plan=b"], 0), (["a", "--stream=-"], 0)],
+)
+def test_a_dash_is_refused_as_a_path_unless_it_stands_for_a_stream(words: list[str], code: int) -> None:
+    app = new_app("tool", "A tool.")
+
+    @app.command
+    def save(
+        directory: Path, *, plan: Path | None = None, stream: Annotated[Path | None, Parameter(validator=None)] = None
+    ) -> None:
+        pass
+
+    assert run(app, ["save", *words]) == code

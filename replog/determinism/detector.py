@@ -9,8 +9,8 @@ catch it. The caller therefore reports the findings after the slot.
 
 The hook needs stack of its own, so it overflows shortly before the command would. Python then removes the hook. The
 detector discards that run and repeats the command without the hook, so the command overflows where it does on a node.
-One difference remains. A profiled call can use more of the C stack. A command that catches the
-``RecursionError`` of compiled code, such as ``json.loads``, may therefore get it a few levels earlier.
+One difference remains. A profiled call can use more of the C stack. A command that catches the ``RecursionError`` of
+compiled code, such as ``json.loads``, may therefore get it a few levels earlier.
 """
 
 from __future__ import annotations

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import aclosing
-from typing import NamedTuple
 
 from shop_sm.answers import AdjustmentsPage, NotFound, OrderAnswer
 from shop_sm.client import ShopClient, page
@@ -23,28 +22,25 @@ from .concurrent_requests import for_each
 QUERIES_IN_FLIGHT = 32
 
 
-class Movement(NamedTuple):
-    """What happened to the goods of a SKU. ``name`` is that of an imported line, whose SKU may be wrong, or empty."""
+async def movements_since(shop: ShopClient, counts: Iterable[CountStock], saved_ms: int) -> dict[tuple[str, str], str]:
+    """Describe one movement after ``saved_ms`` for each SKU and name, from the counted ledgers and every order.
 
-    description: str
-    name: str = ""
-
-
-async def movements_since(shop: ShopClient, counts: Iterable[CountStock], saved_ms: int) -> dict[str, Movement]:
-    """Return one movement after ``saved_ms`` for each SKU that has any, from the counted ledgers and every order."""
-    found: dict[str, Movement] = {}
+    The name is that of an imported line, whose SKU may be wrong. It is empty for any other movement.
+    """
+    found: dict[tuple[str, str], str] = {}
 
     async def read_ledger(count: CountStock) -> None:
         if reference := await later_adjustment(shop, count, saved_ms):
-            found[count.sku] = Movement(f"was adjusted or counted under {reference}")
+            found[count.sku, ""] = f"was adjusted or counted under {reference}"
 
     await for_each(counts, read_ledger, QUERIES_IN_FLIGHT)
     for status in Status:  # in the order of the life cycle, so that a step meanwhile hides nothing
         async with aclosing(shop.orders_at(status)) as orders:
             async for order in orders:
-                names = {line.sku: line.name for line in order.lines if order.is_imported}
-                for sku, description in movements_of(order, saved_ms):
-                    found[sku] = Movement(description, names.get(sku, ""))
+                moved = dict(movements_of(order, saved_ms))
+                for line in order.lines:
+                    if line.sku in moved:
+                        found[line.sku, line.name if order.is_imported else ""] = moved[line.sku]
     return found
 
 

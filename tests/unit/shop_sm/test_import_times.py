@@ -457,6 +457,22 @@ def test_a_shipment_with_an_unclear_sku_outdates_a_count(move: Migration, sku: s
     assert move.log.shop.product("mug").on_hand == 48
 
 
+@pytest.mark.parametrize("second_order", ["#1", "#2"])
+@pytest.mark.parametrize("names", [("mug", "Gift"), ("Gift", "mug")])
+def test_each_name_of_a_shared_sku_can_outdate_a_count(
+    move: Migration, names: tuple[str, str], second_order: str
+) -> None:
+    placed = move.old.time_text(move.log.shop.now_ms)
+    move.accept("product", move.export_products())
+    sheet = move.save("sku,counted\nmug,50\n")
+    headers = "Name,Created at,Financial Status,Fulfillment Status,Lineitem sku,Lineitem name,Lineitem quantity"
+    rows = (
+        f"#1,{placed},paid,fulfilled,misc,{names[0]},2,5\n{second_order},{placed},paid,fulfilled,misc,{names[1]},2,6\n"
+    )
+    move.accept("order", move.save(f"{headers},Lineitem price\n{rows}"))
+    assert "'mug' may be this product" in move.run("product", sheet, "--counted-as=count").err
+
+
 def test_a_slow_clock_does_not_date_a_file_back(move: Migration, monkeypatch: pytest.MonkeyPatch) -> None:
     lag_ms = 10 * MINUTE_MS
     monkeypatch.setattr(time_bounds, "now_ms", lambda: move.log.shop.now_ms - lag_ms)

@@ -277,7 +277,7 @@ MUTANTS = (
     _mutant(
         PRINTING,
         "an OSError while printing a note fails the command",
-        "    except (OSError, MemoryError):",
+        "    except OSError, MemoryError:",
         "    except MemoryError:",
     ),
     _mutant(

@@ -85,7 +85,7 @@ MUTANTS = (
         "a fence accepts any token of a held lock", LOCKS, "holder is None or holder.token != token", "holder is None"
     ),
     _handler_mutant(
-        "withdraw revives a job after on_dead", QUEUE, '{"taker": "", "is_handled": True}', '{"is_handled": True}'
+        "withdraw revives a job after on_dead", QUEUE, 'update(taker="", is_handled=True)', "update(is_handled=True)"
     ),
     _handler_mutant("requeue revives a job after on_dead", QUEUE, "if job.is_handled:", "if False:"),
     _handler_mutant(

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import time
+import urllib.error
 import urllib.request
 from contextlib import ExitStack, suppress
 
@@ -73,8 +74,12 @@ class Seats:
 
     def request(self, port, number):
         url, opener = f"http://127.0.0.1:{port}/seats/{number}?guest=a", urllib.request.build_opener(NO_PROXY)
-        with opener.open(urllib.request.Request(url, b"", {"Idempotency-Key": str(number)}), timeout=90):
-            return True
+        try:
+            with opener.open(urllib.request.Request(url, b"", {"Idempotency-Key": str(number)}), timeout=90):
+                return True
+        except urllib.error.HTTPError as response:
+            response.close()
+            return False
 
     def numbers(self, state):
         return list(map(int, state["guests"]))

@@ -40,8 +40,7 @@ def test_the_headline_is_rounded_from_the_page():
     rows = {(row["Load"], row["Callers"]): row for row in table_after("Shop orders and raw puts", PAGE)}
     rate = int(rows["shop orders", "256"]["Commands a second"].replace(",", ""))
     assert f"about {round(rate, -2):,} durable orders a second" in README
-    applications = {row["Operations a second"]: row for row in table_after("Applications", PAGE)}
-    transfers = int(applications["Transfer, 64 callers"]["replog"].replace(",", ""))
-    assert f"about {round(transfers, -3):,} transfers a second" in README
+    typed_rate = int(rows["typed orders", "256"]["Commands a second"].replace(",", ""))
+    assert f"about {round(typed_rate, -2):,} typed orders a second" in README
     limit_s = float(re.search(r"fail over in less than ([\d.]+) s", README)[1])
-    assert float(rows["orders, leader killed", "16"]["Longest pause, ms"]) < 1000 * limit_s
+    assert float(rows["shop orders, leader killed", "16"]["Longest pause, ms"]) < 1000 * limit_s

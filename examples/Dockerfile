@@ -1,6 +1,6 @@
 # One replica of the shop. Build it from the repository's root:
 #
-#   docker build --file examples/Dockerfile --tag replog-shop:0.13 .
+#   docker build --file examples/Dockerfile --tag replog-shop:0.14 .
 #
 # For your own application, install its package and change REPLOG_STATE_MACHINE. The code fingerprint hashes the
 # installed files, so a new build needs no new version number. See docs/operate/containers.md.

@@ -16,12 +16,7 @@ from .interface import breaking_changes
 from .recorded_interface import ReleaseInterface, describe_release, read_interface, write_interface
 from .releases import PREVIOUS, TODAY, Release, Tree
 
-ANNOUNCED_REMOVALS = (
-    r"name replog\.config\.MIB: removed",
-    r"name shop_sm\.replicas\.CheckedLog(\.\w+)?: removed",
-    r"json `bench steady .*` \[\]\.(minutes|commands|errors): removed",
-    r"json `replog (inspect|log tail) .*\.nonce: removed",
-)
+ANNOUNCED_REMOVALS = ()
 """Patterns of the breaking changes that the changelog's upgrade steps name. Each must match a change."""
 
 

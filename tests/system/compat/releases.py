@@ -69,6 +69,7 @@ RELEASES = (
     Release("d5c27195", "0.10.0.dev0", 15),
     Release("10206fa4", "0.11.0.dev0", 15),
     Release("298ee15a", "0.12.0.dev0", 15),
+    Release("ce84d74a", "0.13.0.dev0", 16),
 )
 """Oldest first. To add a release, add a row."""
 PREVIOUS = RELEASES[-1]

@@ -23,6 +23,7 @@ from replog.storage.datadir.layout import STATE_FOLDER, UNFINISHED_RESTORE_FILE
 from replog.storage.state.backup_file import BackupFacts, BackupFile, BackupWriter
 from replog.storage.state.interface import StateStore
 from replog.storage.state.snapshot_stream import STREAM_VERSION
+from replog.support.file_status import exists
 
 _CHUNK_BYTES: Final = 4 * 2**20
 
@@ -52,7 +53,7 @@ def save_progress(store: StateStore, origin: BackupFacts, directory: Path) -> No
 
 def find_progress(directory: Path, origin: BackupFacts, through: Slot, until_ms: int | None) -> Path | None:
     """Return what an earlier run has saved, unless it comes from another backup or lies past the recovery target."""
-    if not (path := directory / UNFINISHED_RESTORE_FILE).exists():
+    if not exists(path := directory / UNFINISHED_RESTORE_FILE):
         return None
     with BackupFile(path) as backup:
         saved = backup.facts
@@ -67,7 +68,7 @@ def advising_on_progress(directory: Path) -> Iterator[None]:
     try:
         yield
     except ReplogError as error:
-        if (path := directory / UNFINISHED_RESTORE_FILE).exists():
+        if exists(path := directory / UNFINISHED_RESTORE_FILE):
             error.args = (
                 f"{error} The verified part of the replay is saved as {path}. To continue from there, run this command "
                 "again with the code that the cluster ran next. To start over with the oldest code, delete that file.",

@@ -9,6 +9,7 @@ from replog.errors import Refused
 from replog.node.server import Node
 from replog.storage.datadir.layout import formatting
 from replog.storage.files.atomic import write_durably
+from replog.support.file_status import exists
 
 from .blank_start import pause
 
@@ -27,7 +28,7 @@ async def stop_if_second_cluster(node: Node) -> None:
 
 def refuse_second_cluster(path: Path) -> None:
     """Raise ``Refused`` if the data directory ``path`` is marked as holding a second cluster."""
-    if (path / SECOND_CLUSTER_FILE).exists():
+    if exists(path / SECOND_CLUSTER_FILE):
         raise Refused(
             f"{path} holds a second cluster: this node founded it alone, and a member of an earlier cluster with the "
             "same name has since connected. To rejoin the earlier cluster, add its members to [bootstrap] founders, "

@@ -11,6 +11,7 @@ import attrs
 from replog.client import TlsOptions
 from replog.joining import load_authority_class
 from replog.pki.ca_directory import KEY_FILE
+from replog.support.file_status import exists
 
 from .workdir import CLUSTER_ID_FILE
 
@@ -47,6 +48,6 @@ class Certificates:
         return {**settings, "tls": {**files, **self._configured}}
 
     def _open(self) -> Authority:
-        if (self._folder / KEY_FILE).exists():
+        if exists(self._folder / KEY_FILE):
             return self._authority_class(self._folder)
         return self._authority_class.found(self._folder, self._cluster_id.read_text())

@@ -30,6 +30,7 @@ from replog.ports import free_ports, is_free
 from replog.process.operating_system import SIGKILL, require_supported
 from replog.storage.datadir.create import CLUSTER_BYTES, FOUNDING_VERSION, path_of
 from replog.storage.datadir.layout import IDENTITY_FILE, DirectoryLock, format_directory, read_identity
+from replog.support.file_status import exists
 from replog.wire.addresses import PORT_MAX
 
 from .certificates import Certificates
@@ -422,7 +423,7 @@ class LocalCluster:
         membership = Membership(version=1, voters=tuple(self._members))
         for node in self._members:
             directory = self.data_dir(node_name(node))
-            if not (directory / IDENTITY_FILE).exists():
+            if not exists(directory / IDENTITY_FILE):
                 format_directory(
                     directory, node=node, cluster=cluster, membership=membership, founding_version=FOUNDING_VERSION
                 )

@@ -21,6 +21,7 @@ from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.ports import free_ports, held, is_free
 from replog.storage.datadir.layout import IDENTITY_FILE, LOCK_FILE, REJOIN_FILE, DirectoryLock, read_identity
+from replog.support.file_status import children, exists, is_symlink
 from replog.support.text_file_decoding import TextError, read_text
 from replog.wire.addresses import split_address
 
@@ -54,13 +55,13 @@ def is_changed(folder: Path) -> bool:
     """Return whether a node has joined or left the cluster in ``folder`` since it was created."""
     founders = _founders(folder)
     before = _addresses_before(folder)
-    gone = [node for node in founders if node not in before and (folder / f"{node_name(node)}.log").exists()]
+    gone = [node for node in founders if node not in before and exists(folder / f"{node_name(node)}.log")]
     return bool(gone) or not before.keys() <= set(founders)
 
 
 def _formatted(folder: Path) -> list[NodeId]:
-    numbers = [path.parent.name[1:] for path in folder.glob(f"n*/{IDENTITY_FILE}")]
-    return sorted(NodeId(int(number)) for number in numbers if number.isdecimal())
+    directories = [path for path in children(folder) if re.fullmatch(r"n\d+", path.name)]
+    return sorted(NodeId(int(path.name[1:])) for path in directories if exists(path / IDENTITY_FILE))
 
 
 def cluster_in(folder: Path) -> bytes:
@@ -77,10 +78,10 @@ def is_its_own(folder: Path, node: NodeId) -> bool:
     It does not after ``replog rejoin``, which gives the directory a new node id.
     """
     directory = folder / node_name(node)
-    if not (directory / IDENTITY_FILE).exists():
+    if not exists(directory / IDENTITY_FILE):
         return True
     identity = read_identity(directory)
-    return identity is not None and identity.node == node and not (directory / REJOIN_FILE).exists()
+    return identity is not None and identity.node == node and not exists(directory / REJOIN_FILE)
 
 
 def _founders(folder: Path) -> tuple[NodeId, ...]:
@@ -165,7 +166,7 @@ def check_folder(folder: Path, replicas: int) -> None:
     nodes = [node_name(NodeId(number)) for number in range(1, replicas + 1)]
     names = [LOCK_FILE, CLUSTER_ID_FILE, *nodes, *(f"{node}{end}" for node in nodes for end in (".toml", ".log"))]
     for name in names:
-        if (folder / name).is_symlink():
+        if is_symlink(folder / name):
             raise ConfigError(f"{folder / name} is a symbolic link; remove it, or choose another directory.")
 
 
@@ -173,7 +174,8 @@ def set_aside(folder: Path) -> Path:
     """Move the files of the stopped cluster in ``folder`` to a new subdirectory, and return that. Other files stay."""
     lock = DirectoryLock(folder)
     try:
-        target = next(path for number in count(1) if not os.path.lexists(path := folder / f"previous-{number}"))
+        candidates = (folder / f"previous-{number}" for number in count(1))
+        target = next(path for path in candidates if not exists(path, follow_symlinks=False))
         target.mkdir()
         for path in list(folder.iterdir()):
             if path.name == CLUSTER_ID_FILE or re.fullmatch(r"n\d+(\.toml|\.log)?", path.name):
@@ -188,7 +190,7 @@ def log_tails(folder: Path, names: Iterable[str]) -> str:
     tails = []
     for name in names:
         path = folder / f"{name}.log"
-        lines = path.read_text(errors="replace").splitlines()[-_LOG_LINES_SHOWN:] if path.exists() else []
+        lines = path.read_text(errors="replace").splitlines()[-_LOG_LINES_SHOWN:] if exists(path) else []
         tails.append("\n".join([f"--- last log lines of {name}:", *lines]) if lines else f"--- {name} logged nothing")
     return "\n".join(tails)
 

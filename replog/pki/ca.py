@@ -34,6 +34,7 @@ from replog.paxos.ballot import NODE_MAX
 from replog.paxos.member_labels import is_label
 from replog.storage.files.atomic import write_durably
 from replog.storage.files.file_systems import entries_of
+from replog.support.file_status import exists
 
 from .ca_directory import (
     AUTHORITIES_FILE,
@@ -66,7 +67,7 @@ class Authority:
         except (OSError, ValueError, TypeError) as error:
             reason = error.strerror if isinstance(error, OSError) else "one of its files is malformed"
             step = f"`{_command('ca', folder)} --cluster NAME` creates one"
-            if (folder / AUTHORITIES_FILE).exists():
+            if exists(folder / AUTHORITIES_FILE):
                 step = f"restore {KEY_FILE} and {AUTHORITIES_FILE} from your copy of the directory"
             raise ConfigError(f"{folder} holds no certificate authority ({reason}); {step}.") from error
         own = [certificate for certificate in self._trusted if certificate.public_key() == key.public_key()]
@@ -91,7 +92,7 @@ class Authority:
         Raises:
             Refused: The directory already holds a CA or other files.
         """
-        if (folder / KEY_FILE).exists() or holder_folders(folder):
+        if exists(folder / KEY_FILE) or holder_folders(folder):
             raise Refused(
                 f"{folder} already has a certificate authority or its certificates, and a new CA would invalidate "
                 "them. Use another directory, or rotate the CA with --replace."

@@ -21,6 +21,8 @@ from replog.errors import ConfigError
 from replog.net.tls.certificate import ChainLink, X509Certificate
 from replog.net.tls.chain import Chain, chain_of
 from replog.net.tls.credentials import FOLDER_FILES, Credentials, TlsOptions, certificate_in, check_key, links_in
+from replog.storage.files.file_systems import VOLUME_ENTRIES
+from replog.support.file_status import children, exists
 
 KEY_FILE: Final = "ca.key"
 AUTHORITIES_FILE: Final = FOLDER_FILES["ca"]
@@ -46,7 +48,9 @@ class IssuedCertificate:
 def holder_folders(folder: Path) -> list[Path]:
     """Return the certificate directories in a CA directory, or ``folder`` itself if it holds a certificate."""
     name = FOLDER_FILES["certificate"]
-    return [folder] if (folder / name).exists() else [path.parent for path in folder.glob(f"*/{name}")]
+    if exists(folder / name):
+        return [folder]
+    return [path for path in children(folder) if path.name not in VOLUME_ENTRIES and exists(path / name)]
 
 
 def holders(folder: Path) -> list[IssuedCertificate]:
@@ -75,7 +79,7 @@ def problem_of(folder: Path) -> str:
 def authority_problem(folder: Path) -> str:
     """Return an error text if other users can read the CA key in ``folder``, or ""."""
     try:
-        if (folder / KEY_FILE).exists():
+        if exists(folder / KEY_FILE):
             check_key(str(folder / KEY_FILE), is_of_ca=True)
     except ConfigError as error:
         return str(error)

@@ -36,6 +36,7 @@ from replog.node.settings import NodeOptions
 from replog.paxos.ballot import Slot, node_name
 from replog.paxos.options import PaxosOptions
 from replog.storage.state.interface import CompactionProgress
+from replog.support.file_status import exists
 
 _T = TypeVar("_T")
 Say = Callable[[str], None]
@@ -368,7 +369,7 @@ def _print_newest(path: Path, beginning: Beginning, say: Say) -> int:
     turns = 0
     for suffix in (OLDER, NEWEST):
         newest = path.with_name(path.name + suffix)
-        if not newest.exists():
+        if not exists(newest):
             continue
         for turn in read_frames(newest):
             assert isinstance(turn, Turn), "a recording has only one startup entry"

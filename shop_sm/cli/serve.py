@@ -9,7 +9,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, print_note, read_text
+from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, exists, print_note, read_text
 from replog.errors import ConfigError
 
 SECRET_CHARS_MIN = 32
@@ -72,7 +72,7 @@ def read_secret(path: Path | None) -> str:
 def new_secret_file(directory: Path) -> Path:
     """Return the path of the web processes' secret file, creating it with a random secret if it is missing."""
     path = directory / "web-secret"
-    if not path.exists():
+    if not exists(path):
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(descriptor, "w", encoding="utf-8") as file:
             file.write(secrets.token_hex(32) + "\n")

@@ -22,6 +22,7 @@ from cyclopts import Parameter, Token
 from replog.cli_kit.printing import STDOUT
 from replog.errors import ConfigError, Lacking, Refused, ReplogError
 from replog.process.operating_system import fsync
+from replog.support.file_status import is_fifo
 
 STANDARD: Final = Path("-")
 _STDOUT_NAMES: Final = (STANDARD, Path("/dev/stdout"), Path("/dev/fd/1"))
@@ -47,7 +48,7 @@ def is_stdout(path: Path) -> bool:
 
 def is_output_stream(path: Path) -> bool:
     """Return whether ``path`` names stdout or a pipe."""
-    return is_stdout(path) or path.is_fifo()
+    return is_stdout(path) or is_fifo(path)
 
 
 @contextmanager
@@ -125,7 +126,7 @@ def readable_backup(path: Path) -> Iterator[Path]:
         ConfigError: stdin is a terminal.
         Lacking: The temporary directory is full.
     """
-    if not (path == STANDARD or path.is_fifo()):
+    if not (path == STANDARD or is_fifo(path)):
         yield path
         return
     if path == STANDARD and sys.stdin.isatty():

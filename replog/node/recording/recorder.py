@@ -37,6 +37,7 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.recovered_state import RecoveredState
 from replog.process.logger import Logger
 from replog.storage.files.atomic import create_private_file, replaceable
+from replog.support.file_status import exists
 from replog.wire.version_negotiation import RELEASE
 
 from .event_formatting import summary_line
@@ -329,7 +330,7 @@ def _move(path: Path, target: Path) -> None:
 
     If ``path`` is missing, ``target`` is deleted, so that files of different runs are never mixed.
     """
-    if path.exists():
+    if exists(path):
         path.replace(target)
     else:
         target.unlink(missing_ok=True)

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from replog.service.context import raise_if_interrupted, running
+from replog.support.file_status import is_file
 
 from .value_codecs import INT, STR, Fixed, Invalid, Items, Mismatch, Shape
 
@@ -227,7 +228,7 @@ def with_rules(zone: object) -> TimeZone:
 def read_tzif(key: str) -> bytes:
     """Read a zone's file from where ``zoneinfo`` looks for it."""
     for folder in zoneinfo.TZPATH:
-        if (path := Path(folder, key)).is_file():
+        if is_file(path := Path(folder, key)):
             return path.read_bytes()
     return resources.files("tzdata").joinpath(f"zoneinfo/{key}").read_bytes()
 

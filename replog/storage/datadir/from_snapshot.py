@@ -19,7 +19,6 @@ from __future__ import annotations
 import hashlib
 import os
 import secrets
-import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -31,6 +30,8 @@ from replog.paxos.membership import Membership
 from replog.process.operating_system import lock_file
 from replog.storage.files.atomic import fsync_directory
 from replog.storage.log.interface import Identity
+from replog.storage.state.environment import remove_directory
+from replog.support.file_status import exists
 
 from .layout import (
     FOUNDING_FILE,
@@ -131,10 +132,10 @@ def _cluster_id(salt: bytes, content: bytes, membership: Membership) -> bytes:
 
 def _clear(path: Path) -> None:
     """Remove the files of an interrupted restore, and nothing else. Raises ``OSError``."""
-    if not (path / FOUNDING_FILE).exists():
+    if not exists(path / FOUNDING_FILE):
         return
     for folder in (LOG_FOLDER, STATE_FOLDER):
-        shutil.rmtree(path / folder, ignore_errors=True)
+        remove_directory(path / folder)
     remove_files(path, ORIGIN_FILE, IDENTITY_FILE)
     fsync_directory(path)
     (path / FOUNDING_FILE).unlink()

@@ -31,6 +31,7 @@ from replog.storage.files.file_errors import file_errors
 from replog.storage.log.environment import create_log
 from replog.storage.log.interface import Identity
 from replog.storage.log.records import decode_identity, encode_identity, seal, unseal
+from replog.support.file_status import exists
 
 from .cluster_fingerprint_file import note_genesis
 from .copy_mark import COPY_MARK_FILE
@@ -144,7 +145,7 @@ class RejoiningDirectory:
         identity = Identity(noted.cluster, noted.node, noted.incarnation, membership)
         log_path = self.path / LOG_FOLDER
         with _disk_errors(self.path):
-            if log_path.exists():
+            if exists(log_path):
                 shutil.rmtree(log_path)
             log_path.mkdir(mode=0o700)
             create_log(log_path, identity)

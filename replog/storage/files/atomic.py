@@ -8,6 +8,7 @@ from pathlib import Path
 
 from replog.errors import Refused
 from replog.process.operating_system import UNSUPPORTED_ERRNOS, fsync, naming, require_supported
+from replog.support.file_status import exists, is_file, is_symlink, real_path
 
 
 def create_private_file(path: Path) -> int:
@@ -46,10 +47,10 @@ def replaceable(path: Path, beginning: bytes) -> Path:
         Refused: ``path`` exists and is neither an empty file nor a file that starts with ``beginning``.
         OSError: The file cannot be read.
     """
-    if path.is_symlink():
-        path = path.resolve()
-    if path.exists():
-        if not path.is_file():
+    if is_symlink(path):
+        path = real_path(path)
+    if exists(path):
+        if not is_file(path):
             raise Refused(f"{path} already exists and is not a regular file; specify another path.")
         with path.open("rb") as file:
             found = file.read(len(beginning))

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Final
 
 import lmdb
 
 from replog.errors import StorageError
 
 from .preallocation import exhaustion_error
+
+CHECK_FIRST: Final = "it may be intact, so check its owner and the disk, and try again before you do anything else"
+"""Precedes the advice to give up a file that could not be read."""
 
 
 @contextmanager

@@ -11,6 +11,7 @@ from typing import Final
 
 from replog.process.mounts import file_system_of
 from replog.process.operating_system import free_disk_bytes, shared_ranges, unshare_range
+from replog.support.file_status import is_dir, is_file
 
 _LEFT_FREE_BYTES: Final = 64 * 2**20
 """Unsharing must leave this much of the disk free, so that it does not itself fill the disk."""
@@ -21,13 +22,13 @@ def unshare_blocks(*folders: Path) -> str:
 
     Call this before opening the stores, because closing a file releases the process's POSIX locks on it.
     """
-    problems = [_unshare_folder(folder) for folder in folders if folder.is_dir() and file_system_of(folder) == "xfs"]
+    problems = [_unshare_folder(folder) for folder in folders if is_dir(folder) and file_system_of(folder) == "xfs"]
     return next(filter(None, problems), "")
 
 
 def _unshare_folder(folder: Path) -> str:
     try:
-        shared = {path: ranges for path in folder.iterdir() if path.is_file() and (ranges := _shared_ranges_of(path))}
+        shared = {path: ranges for path in folder.iterdir() if is_file(path) and (ranges := _shared_ranges_of(path))}
         shared_bytes = sum(length for ranges in shared.values() for _, length in ranges)
         if shared and (missing_bytes := shared_bytes + _LEFT_FREE_BYTES - free_disk_bytes(folder)) > 0:
             return f"{folder} shares disk blocks with a copy, and separating them needs {missing_bytes:,} more bytes"

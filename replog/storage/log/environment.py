@@ -18,7 +18,7 @@ from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import node_name
 from replog.process.operating_system import expect_sequential_reads
 from replog.process.resource_limits import lacking
-from replog.storage.files.file_errors import file_errors
+from replog.storage.files.file_errors import CHECK_FIRST, file_errors
 from replog.storage.files.preallocation import exhaustion_error
 from replog.storage.lmdb.environment import DATA_FILE, begin_reading, finish_commit, make_environment, open_environment
 from replog.storage.lmdb.page_check import Layout, PageReport, check_pages
@@ -113,7 +113,7 @@ def open_log_environment(path: Path, expected: Identity | None, *, map_step_byte
     unfinished = check_file(data_path).unfinished
     if unfinished is not None:
         finish_commit(data_path, unfinished)
-    with file_errors(f"{data_path} can't be opened", UNUSABLE_LOG_ADVICE):
+    with file_errors(f"{data_path} can't be opened", f"{CHECK_FIRST}; {UNUSABLE_LOG_ADVICE}"):
         env = open_environment(path, data_path.stat().st_size + map_step_bytes)
     try:
         env.reader_check()
@@ -189,7 +189,7 @@ def check_file(data_path: Path) -> PageReport:
         StorageError: The file is missing or unreadable.
         Damaged: The file is truncated or structurally corrupt.
     """
-    with file_errors(f"{data_path} can't be read", UNUSABLE_LOG_ADVICE):
+    with file_errors(f"{data_path} can't be read", f"{CHECK_FIRST}; {UNUSABLE_LOG_ADVICE}"):
         descriptor = os.open(data_path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             size = os.fstat(descriptor).st_size

@@ -9,6 +9,7 @@ import lmdb
 
 from replog.errors import Damaged, ReplogError, StorageError
 from replog.process.resource_limits import lacking
+from replog.storage.files.file_errors import CHECK_FIRST
 from replog.storage.lmdb.environment import DATA_FILE, lost_locks
 
 from .row_checksums import TREE_NAMES
@@ -64,7 +65,11 @@ class StateFile:
         if isinstance(error, lmdb.BadRslotError):
             return lost_locks(self.path)
         lack = lacking(f"{self.data_path} can't be read", error)
-        return lack or StorageError(f"{self.data_path} can't be read: {error}. {rebuild(self.path)}.")
+        return lack or self.failed("read", error)
+
+    def failed(self, action: str, error: BaseException) -> StorageError:
+        """Return the error for a file that could not be "opened" or "read". It may be intact, and the only copy."""
+        return StorageError(f"{self.data_path} can't be {action}: {error}; {CHECK_FIRST}. {rebuild(self.path)}.")
 
     def damaged(self, what: object) -> Damaged:
         """Return the error for a corrupt state file, with the file name and the next step."""

@@ -122,18 +122,19 @@ def test_a_path_that_is_not_a_directory_is_refused(tmp_path: Path) -> None:
         open_directory(tmp_path / "file")
 
 
-@pytest.mark.parametrize("call", ["exists", "read_bytes"])
+@pytest.mark.parametrize(("owner", "call"), [(os, "stat"), (Path, "read_bytes")])
 def test_an_unreadable_directory_is_reported_as_a_permission_error(
-    directory: Path, monkeypatch: pytest.MonkeyPatch, call: str
+    directory: Path, monkeypatch: pytest.MonkeyPatch, owner: object, call: str
 ) -> None:
     """Whichever call is denied, the error reports a missing permission and says that the stored data is intact."""
 
-    def refuse(path: Path) -> None:
+    def refuse(path: Path, **_options: object) -> None:
         raise PermissionError(errno.EACCES, "Permission denied", str(path))
 
-    monkeypatch.setattr(Path, call, refuse)
-    with pytest.raises(Lacking, match=r"Permission denied.*The stored data is intact"):
-        open_directory(directory)
+    with monkeypatch.context() as patch:
+        patch.setattr(owner, call, refuse)
+        with pytest.raises(Lacking, match=r"Permission denied.*The stored data is intact"):
+            open_directory(directory)
 
 
 def test_a_log_without_an_identity_file_is_refused(directory: Path) -> None:

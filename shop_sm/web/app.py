@@ -54,7 +54,7 @@ PAGES = (
     ("GET", "/checkout", storefront.check_out, Role.CUSTOMER),
     ("POST", "/checkout", storefront.place_order, Role.CUSTOMER),
     ("GET", "/orders", storefront.list_orders, Role.CUSTOMER),
-    ("GET", "/orders/{order}", storefront.show_order, Role.CUSTOMER),
+    ("GET", "/orders/{order}", storefront.order_page, Role.CUSTOMER),
     ("POST", "/orders/{order}/pay", storefront.pay_order, Role.CUSTOMER),
     ("POST", "/orders/{order}/address", storefront.set_address, Role.CUSTOMER),
     ("GET", "/orders/{order}/cancel", storefront.confirm_cancellation, Role.CUSTOMER),

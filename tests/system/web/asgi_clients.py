@@ -65,7 +65,7 @@ class Answer:
         """Return the prefilled fields of the form that submits to ``action``."""
         form = re.search(rf'<form[^>]*action="{re.escape(action)}".*?</form>', self.text, re.DOTALL)
         assert form, f"no form to {action}"
-        inputs = re.findall(r"<input[^>]*>", form.group())
+        inputs = [one for one in re.findall(r"<input[^>]*>", form.group()) if " disabled" not in one]
         pairs = [(re.search(r'name="([^"]*)"', one), re.search(r'value="([^"]*)"', one)) for one in inputs]
         return {name.group(1): html.unescape(value.group(1)) if value else "" for name, value in pairs if name}
 

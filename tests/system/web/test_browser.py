@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 SHOTS = os.environ.get("SHOP_SCREENSHOTS")
 """If set, the directory in which to save a screenshot of each page for manual review."""
-QUICK_RATE = 20
-"""A new page ignores the pointer for the length of an animation. This speed spares the tests most of that wait."""
+FORGET_CLICKS = "addEventListener('pointerdown', () => sessionStorage.removeItem('click'), {capture: true})"
+"""A test clicks faster than a person. This script keeps two of its clicks from counting as a double click."""
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
 
@@ -62,7 +62,7 @@ class BrowserShop:
         visit = self.browser.new_context(**context)
         page = visit.new_page()
         page.set_default_timeout(60_000)
-        set_animation_rate(page, QUICK_RATE)
+        visit.add_init_script(FORGET_CLICKS)
         page.on("pageerror", lambda error: self.complaints.append(str(error)))
         page.goto(f"{self.address}/products/sencha")
         self.shot(page, f"{name}-product")
@@ -74,7 +74,7 @@ class BrowserShop:
         page.get_by_role("button", name="Create account").click()
         page.get_by_label("Shipping address").fill("Ann\n12 Mill Lane\nTotnes")
         self.shot(page, f"{name}-check-out")
-        page.get_by_role("button", name="Continue to payment").dblclick()
+        page.get_by_role("button", name="Continue to payment").click()
         page.get_by_label("Card number").wait_for()
         self.shot(page, f"{name}-pay")
         return visit, page
@@ -82,10 +82,6 @@ class BrowserShop:
     def shot(self, page: Page, name: str) -> None:
         if SHOTS:
             page.screenshot(path=Path(SHOTS) / f"{name.replace(LONG_WORD, '')}.png", full_page=True)
-
-
-def set_animation_rate(page: Page, rate: float) -> None:
-    page.context.new_cdp_session(page).send("Animation.setPlaybackRate", {"playbackRate": rate})
 
 
 def pay(page: Page) -> None:
@@ -142,6 +138,7 @@ def reload_while_paying(browser_shop: BrowserShop) -> None:
 
 def without_script(browser_shop: BrowserShop) -> None:
     _, page = browser_shop.customer("plain", java_script_enabled=False)
+    page.get_by_label("to this card").check()
     page.locator("main").get_by_role("button", name="Pay").dblclick()
     wait_for_confirmation(page)
 

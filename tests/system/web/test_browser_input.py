@@ -1,9 +1,9 @@
-"""Second clicks and unsaved input in Chromium, on a desktop and on a phone, with and without JavaScript."""
+"""Clicks, a shared browser and unsaved input in Chromium, on a desktop and on a phone, with and without JavaScript."""
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -16,79 +16,185 @@ from shop_sm.web.services.retrying_client import RetryingShop
 
 from .asgi_clients import PASSWORD, QUICK
 from .processes import Shopper, web_processes
-from .test_browser import (
-    QUICK_RATE,
-    SCREENS,
-    BrowserShop,
-    browser_is_there,
-    pay,
-    run_scenarios,
-    set_animation_rate,
-    wait_for_confirmation,
-)
+from .test_browser import FORGET_CLICKS, SCREENS, BrowserShop, browser_is_there, run_scenarios, wait_for_confirmation
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Locator, Page
+    from playwright.sync_api import Locator
 
 __all__ = ["browser_is_there"]
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900), pytest.mark.web]
 
 PHONE = SCREENS["phone"] | {"has_touch": True, "is_mobile": True}
-SECOND_CLICK_MS = 450
-SET_AGE = """age => {
-    for (const part of [document.body, document.querySelector("main")])
-        for (const animation of part.getAnimations()) animation.currentTime = age;
+DEVICES = {
+    "mouse": SCREENS["desktop"],
+    "touch": PHONE,
+    "plain-mouse": SCREENS["desktop"] | {"java_script_enabled": False},
+    "plain-touch": PHONE | {"java_script_enabled": False},
+}
+STOPPED_CLOCK = """
+    Object.defineProperty(performance, "timeOrigin", {value: 0});
+    Object.defineProperty(Event.prototype, "timeStamp", {get: () => Number(sessionStorage.getItem("now"))});
+"""
+"""Gives each click the time that the test has set, so that a busy machine cannot pull a double click apart."""
+
+
+class Visitor:
+    """A person who presses places on the screen. Playwright's own ``click`` would wait until a control takes it."""
+
+    def __init__(self, shop: BrowserShop, device: str) -> None:
+        self.shop, self.device = shop, device
+        self.now_ms = 0
+        self.place = [0.0, 0.0]
+        self.has_script = "java_script_enabled" not in DEVICES[device]
+        visit = shop.browser.new_context(**DEVICES[device])
+        visit.set_default_timeout(60_000)
+        visit.add_init_script(STOPPED_CLOCK)
+        self.page = visit.new_page()
+        self.page.on("pageerror", lambda error: shop.complaints.append(str(error)))
+        self.posted: list[str] = []
+        self.page.on("request", lambda request: request.method == "POST" and self.posted.append(request.url))
+
+    def button(self, name: str) -> Locator:
+        return self.page.get_by_role("button", name=name).last
+
+    def press(self, control: Locator, after_ms: int = 1_000, *, is_same_place: bool = False) -> None:
+        """Press the centre of a control. With ``is_same_place``, first move the control under the last press."""
+        self.now_ms += after_ms
+        control.evaluate("(one, now) => { sessionStorage.setItem('now', now); }", self.now_ms)
+        control.evaluate("one => one.scrollIntoView({block: 'center'})")
+        if is_same_place:
+            control.evaluate(MOVE_TO, self.place)
+        else:
+            self.place = control.evaluate(CENTRE)
+        (self.page.touchscreen.tap if "touch" in self.device else self.page.mouse.click)(*self.place)
+
+    def press_again(self, control: Locator) -> None:
+        """Let the second half of a double click land on a control, and check that it submits nothing."""
+        control.wait_for()
+        self.posted.clear()
+        self.press(control, 450, is_same_place=True)
+        self.page.reload()
+        assert self.posted == []
+
+    def log_in(self, name: str) -> None:
+        self.page.goto(f"{self.shop.address}/sign-in")
+        self.page.get_by_label("Email or username").fill(f"{name}-{self.device}")
+        self.page.get_by_label("Password").fill(PASSWORD)
+        self.press(self.button("Create account"))
+        self.button("Log out").wait_for()
+
+    def log_out(self) -> None:
+        self.press(self.button("Log out"))
+        self.page.get_by_role("link", name="Log in").wait_for()
+
+    def add(self, sku: str) -> None:
+        self.page.goto(f"{self.shop.address}/products/{sku}")
+        self.press(self.button("Add to cart"))
+        self.page.get_by_text("Cart updated").wait_for()
+
+    def check_out(self, address: str) -> None:
+        self.press(self.button("Check out"))
+        self.page.get_by_label("Shipping address").fill(address)
+        self.press(self.button("Continue to payment"))
+        self.page.get_by_label("Card number").wait_for()
+
+    def pay(self) -> None:
+        if not self.has_script:
+            self.press(self.page.get_by_label("to this card"))
+        self.press(self.button("Pay"))
+
+
+CENTRE = "one => { const box = one.getBoundingClientRect(); return [box.x + box.width / 2, box.y + box.height / 2]; }"
+MOVE_TO = """(one, [x, y]) => {
+    Object.assign(one.style, {position: "fixed", zIndex: 9, left: `${x - 9}px`, top: `${y - 9}px`});
 }"""
 
 
-def press_twice(page: Page, first: Locator, second: Locator, *, is_touch: bool) -> None:
-    """Press ``first``, and then the place of ``second`` on the next page, as if that were ``SECOND_CLICK_MS`` old.
+def quick_clicks_count(shop: BrowserShop, device: str) -> None:
+    """A click counts if it is at another place or late enough. Back, and another quantity, adds that one too."""
+    guest = Visitor(shop, device)
+    page = guest.page
+    page.goto(f"{shop.address}/products/mug~blue")
+    guest.press(page.get_by_role("link", name="moss"))
+    page.get_by_role("heading", name="moss").wait_for()
+    guest.press(guest.button("Add to cart"), 50)
+    page.get_by_text("Cart updated").wait_for()
+    page.go_back()
+    page.get_by_role("heading", name="moss").wait_for()
+    is_addition = guest.button("Add to cart").count()
+    page.get_by_label("Quantity").fill("3")
+    guest.press(guest.button("cart"))
+    page.get_by_text("Cart updated").wait_for()
+    assert page.get_by_label("Quantity of").input_value() == ("4" if is_addition else "3")
+    guest.press(guest.button("Remove"), 550, is_same_place=True)
+    page.get_by_text("Your cart is empty").wait_for()
 
-    The browser's animation clock stands still meanwhile, so a busy machine cannot delay the second press.
-    """
-    first.click(trial=True)
-    set_animation_rate(page, 0)
-    first.click()
-    second.wait_for()
-    page.wait_for_load_state()
-    page.evaluate(SET_AGE, SECOND_CLICK_MS)
-    centre = "one => { one.scrollIntoView({block: 'center'}); const box = one.getBoundingClientRect();"
-    x, y = second.evaluate(centre + " return [box.x + box.width / 2, box.y + box.height / 2]; }")
-    posted = []
-    page.on("request", lambda request: request.method == "POST" and posted.append(request.url))
-    (page.touchscreen.tap if is_touch else page.mouse.click)(x, y)
-    set_animation_rate(page, QUICK_RATE)
-    page.reload()
-    assert posted == []
 
+def second_clicks_do_not(shop: BrowserShop, device: str) -> None:
+    ann = Visitor(shop, device)
+    page = ann.page
+    ann.log_in("twice")
+    ann.add("sencha")
+    if ann.has_script:
+        ann.add("matcha")
+        ann.press(page.locator("[name=remove][value=matcha]"))
+        ann.press_again(page.locator("li:only-child [name=remove]"))
+    ann.check_out("Ann\n12 Mill Lane")
+    ann.press_again(ann.button("Pay"))
+    ann.press(page.get_by_role("link", name="Cancel order"))
+    page.get_by_role("heading", name="Cancel this order?").wait_for()
+    shop.shot(page, f"{device}-cancel")
+    ann.press_again(ann.button("Cancel order"))
 
-def second_clicks(shop: BrowserShop, name: str, context: dict[str, Any]) -> None:
-    _, page = shop.customer(name, **context)
-    twice = partial(press_twice, page, is_touch="has_touch" in context)
-    twice(page.get_by_role("link", name="Cancel order"), page.get_by_role("button", name="Cancel order"))
-    for sku in ("sencha", "matcha"):
-        page.goto(f"{shop.address}/products/{sku}")
-        page.get_by_role("button", name="Add to cart").click()
-        page.get_by_role("status").wait_for()
-    twice(page.locator("[name=remove][value=sencha]"), page.locator("li:only-child [name=remove]"))
-    page.get_by_role("button", name="Check out").click()
-    twice(page.get_by_role("button", name="Continue to payment"), page.locator("#pay button"))
-
-    page.get_by_text("Change address").click()
+    ann.press(page.get_by_role("link", name="Back to order"))
+    ann.press(page.get_by_text("Change address"))
     page.get_by_label("Shipping address").fill("Ann\n9 New Road")
-    pay(page)
+    ann.pay()
     assert "not saved yet" in page.get_by_role("alert").inner_text()
-    shop.shot(page, f"{name}-unsaved-address")
-    page.get_by_role("button", name="Save address").click()
+    shop.shot(page, f"{device}-unsaved-address")
+    ann.press(ann.button("Save address"))
     page.get_by_role("status").wait_for()
-    pay(page)
+    ann.pay()
     wait_for_confirmation(page)
     assert "9 New Road" in page.locator("aside > p").last.inner_text()
 
 
+def the_next_customer_sees_nothing(shop: BrowserShop, device: str) -> None:
+    visitor = Visitor(shop, device)
+    page = visitor.page
+    visitor.log_in("first")
+    visitor.add("sencha")
+    visitor.check_out("1 Secret Street")
+    other_tab = page.context.new_page()
+    other_tab.goto(page.url)
+    page.bring_to_front()
+    visitor.log_out()
+    if visitor.has_script:
+        other_tab.get_by_role("heading", name="Log in").wait_for()
+    page.go_back()
+    page.get_by_role("heading", name="Log in").wait_for()
+
+    visitor.log_in("second")
+    visitor.add("sencha")
+    page.goto(f"{shop.address}/checkout")
+    assert page.get_by_label("Shipping address").input_value() == ""
+    page.get_by_label("Shipping address").fill("2 Secret Street")  # a browser restores this text on Back
+    devtools = page.context.new_cdp_session(page)
+    checkout = devtools.send("Page.getNavigationHistory")["entries"][-1]
+    page.goto(f"{shop.address}/account")
+    visitor.log_out()
+    visitor.log_in("third")
+    visitor.add("matcha")
+    devtools.send("Page.navigateToHistoryEntry", {"entryId": checkout["id"]})
+    page.get_by_text("1 \N{MULTIPLICATION SIGN} Matcha").wait_for()
+    page.wait_for_load_state("networkidle")
+    assert page.get_by_label("Shipping address").input_value() == ""
+
+
 def unsaved_input_in_the_back_office(shop: BrowserShop) -> None:
     visit = shop.browser.new_context(**PHONE)
+    visit.add_init_script(FORGET_CLICKS)
     page = visit.new_page()
     page.set_default_timeout(60_000)
 
@@ -116,20 +222,19 @@ def unsaved_input_in_the_back_office(shop: BrowserShop) -> None:
     page.get_by_text("Stock updated").wait_for()
 
 
-STORIES = [
-    partial(second_clicks, name="phone", context=PHONE),
-    partial(second_clicks, name="plain", context={"java_script_enabled": False}),
-    unsaved_input_in_the_back_office,
-]
+ON_EVERY_DEVICE = (quick_clicks_count, second_clicks_do_not, the_next_customer_sees_nothing)
+STORIES = {story.__name__: [partial(story, device=device) for device in DEVICES] for story in ON_EVERY_DEVICE}
+STORIES["unsaved_input_in_the_back_office"] = [unsaved_input_in_the_back_office]
 
 
-async def test_only_the_first_click_acts_and_no_input_is_dropped() -> None:
+@pytest.mark.parametrize("story", STORIES)
+async def test_in_chromium(story: str) -> None:
     async with local_cluster(replicas=1, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:
         await load_demo_catalogue(RetryingShop(log))
         await ShopClient(log).run(SignUp("m-1", "merchant", QUICK.hash(PASSWORD), is_merchant=True))
         with web_processes(cluster, 1) as web:
             await trio.to_thread.run_sync(Shopper(web.port).get, "/")
             complaints = await trio.to_thread.run_sync(
-                run_scenarios, lambda browser: BrowserShop(browser, web, cluster, ""), STORIES
+                run_scenarios, lambda browser: BrowserShop(browser, web, cluster, ""), STORIES[story]
             )
         assert complaints == []

@@ -6,6 +6,7 @@ import http.client
 import threading
 from collections.abc import Callable
 from contextlib import closing, suppress
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -27,6 +28,13 @@ pytestmark = [pytest.mark.processes, pytest.mark.timeout(900), pytest.mark.web]
 Reply = tuple[int, list[tuple[str, str]], bytes]
 Fault = Callable[[Callable[[], Reply]], Reply]
 BAD_GATEWAY: Reply = 502, [("content-type", "text/html")], b"<main id=main>Bad Gateway</main>"
+TIMEOUT_BY_HAND = """() => {
+    AbortSignal.timeout = (ms) => {
+        const timer = new AbortController();
+        window.expire = () => (timer.abort(), ms);
+        return timer.signal;
+    };
+}"""
 
 
 class Proxy(ThreadingHTTPServer):
@@ -131,13 +139,54 @@ def the_web_process_stops_before_the_next_page(shop: BrowserShop, proxy: Proxy) 
         return reply
 
     _, page = shop.customer("restart")
-    page.evaluate("() => { Date.now = () => 0; }")  # a start on a busy machine can outlast the script's patience
+    # A start on a busy machine can outlast the script's patience.
+    page.evaluate("() => { Date.now = () => 0; AbortSignal.timeout = () => new AbortController().signal; }")
     proxy.faults.append(restart)
     pay(page)
     wait_for_confirmation(page)
 
 
+def a_reply_that_never_comes_ends_with_a_link_to_the_order(shop: BrowserShop, proxy: Proxy) -> None:
+    released = threading.Event()
+
+    def swallow(forward: Callable[[], Reply], *, is_applied: bool) -> Reply:
+        if is_applied:
+            forward()
+        page_may_give_up.set()
+        released.wait(600)
+        return BAD_GATEWAY
+
+    _, page = shop.customer("silent")
+    page.get_by_role("link", name="Cancel order").click()
+    page.get_by_role("button", name="Cancel order").click()
+    page.get_by_role("heading", name="Order cancelled").wait_for()
+    page.goto(f"{shop.address}/products/sencha")
+    page.get_by_role("button", name="Add to cart").click()
+    page.get_by_role("button", name="Check out").click()
+    try:
+        for is_applied, heading in ((False, "Checkout"), (True, "Payment")):
+            page.get_by_role("heading", name="Checkout").wait_for()
+            page_may_give_up = threading.Event()
+            proxy.faults.append(partial(swallow, is_applied=is_applied))
+            page.evaluate(TIMEOUT_BY_HAND)
+            page.get_by_role("button", name="Continue to payment").click()
+            assert page_may_give_up.wait(60)
+            assert page.evaluate("window.expire()") == 30_000
+            link = page.get_by_role("alert").get_by_role("link", name="View order")
+            link.wait_for()
+            assert page.locator("[aria-busy]").count() == 0
+            shop.shot(page, "silent-checkout")
+            with page.expect_navigation():
+                link.click()
+            assert page.get_by_role("heading", level=1).inner_text() == heading
+    finally:
+        released.set()
+    pay(page)
+    wait_for_confirmation(page)
+
+
 STORIES = [
+    a_reply_that_never_comes_ends_with_a_link_to_the_order,
     each_page_loads_once,
     failures_are_retried,
     the_page_survives_a_lasting_failure,
@@ -167,5 +216,6 @@ async def test_each_purchase_behind_a_failing_proxy_is_paid_once() -> None:
                 run_scenarios, lambda browser: BrowserShop(browser, web, cluster, ""), [behind_a_proxy]
             )
         totals = (await ShopClient(log).totals()).currencies[0]
-        assert totals.orders == totals.by_status[Status.PAID] == len(captured(web.payments)) == len(STORIES)
+        assert totals.orders - totals.by_status[Status.CANCELLED] == len(STORIES)
+        assert totals.by_status[Status.PAID] == len(captured(web.payments)) == len(STORIES)
         assert complaints == []

@@ -39,7 +39,7 @@ FORMS = [
     ("", "/desk/orders/{order}/shipping-refund", {}),
     ("/desk/products/{sku}", "/desk/products/{sku}/withdraw", {}),
     ("", "/desk/customers/{customer}/forget", {}),
-    ("", "/account", {"password": PASSWORD, "new_password": "another horse"}),
+    ("/account", "/account", {"password": PASSWORD, "new_password": "another horse"}),
     ("", "/sign-out", {"everywhere": "yes"}),
     ("/sign-in", "/sign-in", {"name": "Bob", "password": PASSWORD, "new": "yes"}),
 ]

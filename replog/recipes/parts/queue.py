@@ -673,7 +673,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
 
     def _grant_ordinary_jobs(self, takers: list[tuple[str, str]], idle_count: int) -> list[Grant]:
         """Lease the first ready jobs with one scan and one update of the counts. Stop at one that needs more care."""
-        rows = self._by_state._rows(*self._by_state._between(_MOVED_BACK, "taken"), False)
+        rows = self._by_state._rows([self._by_state._between(_MOVED_BACK, "taken")], False)
         until = self._lease_end(started := self.now)
         size = 0
         begun = partial(attrs.evolve, state="taken", until=until, started=started)
@@ -1125,7 +1125,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     def _in_state(self, state: str, start: int) -> Iterator[tuple[int, Job[T]]]:
         """Iterate over the ids and jobs that the index has under ``state``, from the id ``start`` on."""
         prefix = self._by_state._position(state)
-        return self._by_state._rows(prefix, prefix + keys.encode(start), None, False)
+        return self._by_state._rows([(prefix, prefix + keys.encode(start), None)], False)
 
     # --- writing jobs ---
 

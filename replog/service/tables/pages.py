@@ -51,6 +51,20 @@ def with_prefix(base: bytes, prefix: bytes, start: bytes | None, stop: bytes | N
     return base + prefix, start and base + start, stop and base + stop
 
 
+def scan_each[T](ranges: list[KeyRange], is_reverse: bool, scan: Callable[[KeyRange], Iterator[T]]) -> Iterator[T]:
+    """Join the scans of ascending ranges. All of them begin now, so none sees a later write."""
+    ordered = reversed(ranges) if is_reverse else ranges
+    return chain(*map(scan, ordered))
+
+
+def after_cursor(key_range: KeyRange, last: bytes, is_reverse: bool) -> KeyRange:
+    """Return what is left of a range once a scan has passed the key ``last``."""
+    prefix, start, stop = key_range
+    if is_reverse:
+        return prefix, start, min(last, stop or last)
+    return prefix, max(last + b"\0", start or b""), stop
+
+
 @dataclass(frozen=True)
 class _StoredRows:
     """The rows of a page as they are stored."""
@@ -133,13 +147,13 @@ class PageRequest:
     """The arguments of ``page``, checked. ``source`` is the prefix of the table or index.
 
     Attributes:
-        key_range: The part of the method's range that follows the cursor.
+        ranges: The parts of the method's ascending ranges that follow the cursor.
     """
 
     def __init__(
         self,
         source: bytes,
-        key_range: KeyRange,
+        ranges: list[KeyRange],
         is_reverse: bool,
         limit: int,
         cursor: str | None,
@@ -149,22 +163,18 @@ class PageRequest:
             raise Rejected(f"the limit of a page must be at least 1, not {limit}")
         if where is not None and not callable(where):
             raise TypeError(f"where takes a function such as `lambda row: row.is_open`, not {where!r:.100}")
-        prefix, start, stop = key_range
         if cursor:
             last = _position(source, cursor)
-            _check_range(last, key_range, is_reverse)
-            if is_reverse:
-                stop = min(last, stop or last)
-            else:
-                start = max(last + b"\0", start or b"")
+            _check_range(last, ranges[-1], is_reverse)
+            ranges = [after_cursor(one, last, is_reverse) for one in ranges]
         self._source = source
         self._limit = min(limit, _ROWS_MAX)
         self._where = where
-        self.key_range = (prefix, start, stop)
+        self.ranges = ranges
         self._is_reverse = bool(is_reverse)
 
     def decoded_page(self, found: Iterator[tuple[K, V]], position_of: Callable[[K, V], bytes]) -> Page[K, V]:
-        """Take the page from a scan of ``key_range``."""
+        """Take the page from a scan of ``ranges``."""
         if (where := self._where) is not None:
             found = (pair for pair in found if where(pair[1]))
         rows = list(islice(found, self._limit))
@@ -181,11 +191,13 @@ class PageRequest:
             load: Returns the table's rows for some keys and values of the range. A missing row has an empty value.
             copy: What precedes the keys of the range in the state.
         """
-        prefix, start, stop = with_prefix(copy, *self.key_range) if copy else self.key_range
+        unread = [with_prefix(copy, *one) for one in self.ranges]
+        current = -1 if self._is_reverse else 0
         wanted = self._limit + 1  # one more row shows whether a page follows
         count = 0
         found: list[_Found] = []
-        while len(found) < wanted:
+        while unread and len(found) < wanted:
+            prefix, start, stop = unread[current]
             # A filter gets few rows at a time, so that a slow one lets the node pause the query.
             count = min(max(wanted - len(found), 2 * count), _FILTERED_ROWS_MAX if self._where else _READ_ROWS_MAX)
             entries = state.first_rows(prefix, count, start, stop, self._is_reverse)
@@ -193,11 +205,9 @@ class PageRequest:
             pairs = list(compress(zip(map(_FIRST, entries), rows, strict=True), map(_SECOND, rows)))
             found += islice(pairs if self._where is None else _matching(pairs, table, self._where), wanted - len(found))
             if len(entries) < count:
-                break
-            if self._is_reverse:
-                stop = entries[-1][0]
+                del unread[current]
             else:
-                start = entries[-1][0] + b"\0"
+                unread[current] = after_cursor(unread[current], entries[-1][0], self._is_reverse)
         cursor = None
         if len(found) == wanted:
             last_key_of_page = found[-2][0]

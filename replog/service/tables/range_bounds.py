@@ -1,7 +1,7 @@
-"""Refuses a bound of a range that cannot be compared with the keys, as a comparison in Python does.
+"""Compares a lookup's arguments with the keys. It refuses another type, as Python does, and skips None, as SQL does.
 
 Each kind of value sorts apart: strings, numbers, dates, naive times, aware times and so on. A bound of one kind would
-therefore select all or none of another kind.
+therefore select all or none of another kind, and a value or prefix would select nothing.
 """
 
 from __future__ import annotations
@@ -11,13 +11,17 @@ from collections.abc import Callable, Iterator
 from datetime import date, datetime
 from typing import Any, Final
 
-from replog.apply.deploys.versions import CHECKED_LOOKUPS
+from replog.apply.deploys.versions import CHECKED_LOOKUPS, RANGES_WITHOUT_NONE, TYPED_LOOKUPS
 from replog.service.context import follows_rule
 from replog.service.values import keys
+
+from .pages import KeyRange
 
 HasKeys = Callable[[bytes, bytes], bool]
 """Returns whether any encoded key, or indexed value, is at least the first argument and below the second."""
 
+_NONE: Final = keys.encode(None)
+_THREE_TIMES: Final = "A date, a datetime with a time zone and a datetime without one count as three types"
 _OPEN_ENDS: Final = {
     **dict.fromkeys((date.min, datetime.min, -math.inf), keys.ALL_TAGS.start),
     **dict.fromkeys((date.max, datetime.max, math.inf), keys.ALL_TAGS.stop),
@@ -52,9 +56,60 @@ def encode_bound(bound: Any, name: str, has_keys: HasKeys, comparable: set[bytes
             return head + _OPEN_ENDS[local]
         raise TypeError(
             f"{name} has values that cannot be compared with the bound {bound!r:.200}; use one type for the rows and "
-            "the bounds. A date, a datetime with a time zone and a datetime without one count as three types"
+            f"the bounds. {_THREE_TIMES}"
         )
     return encoded
+
+
+def without_none(source: bytes, key_range: KeyRange, bound: Any) -> list[KeyRange]:
+    """Split a range around the keys that are below its upper ``bound`` only because None sorts first.
+
+    With the bound ``("bob", 5)``, these are None, ``(None, 1)`` and ``("bob", None)``. The key ``("ann", None)`` stays,
+    because its first item decides. A lower bound excludes such keys by itself.
+
+    Args:
+        source: The prefix of the table or index.
+
+    Returns:
+        At least one range, in ascending order. The last one ends where ``key_range`` does.
+    """
+    prefix, start, stop = key_range
+    if stop is None or not follows_rule(RANGES_WITHOUT_NONE):
+        return [key_range]
+    encoded = keys.encode(bound)
+    start = start or source + _NONE
+    ranges: list[KeyRange] = []
+    for offset, _ in _items_in(bound, 0):
+        head = source + encoded[:offset]
+        after_none = head + keys.ALL_TAGS.start
+        if start < after_none <= stop:
+            if start < head + _NONE:
+                ranges.append((prefix, start, head + _NONE))
+            start = after_none
+    return [*ranges, (prefix, start, stop)]
+
+
+def check_type(value: Any, shared: bytes, name: str, has_keys: HasKeys) -> None:
+    """Raise ``TypeError`` if a value or prefix selects nothing, and an item's place has only keys of other types.
+
+    None, False, 0 and "" often stand for "no value", as in ``row.is_open and row.due``, so they count as no type.
+
+    Args:
+        shared: The encoded value or prefix.
+    """
+    if not follows_rule(TYPED_LOOKUPS) or has_keys(shared, shared + keys.ALL_TAGS.stop):
+        return
+    encoded = keys.encode(value)
+    for offset, item in _items_in(value, 0):
+        head = encoded[:offset]
+        own = keys.tags_like(encoded[offset : offset + 1])
+        if not item or has_keys(head + own.start, head + own.stop):
+            continue
+        if any(has_keys(head + start, head + stop) for start, stop in keys.NON_EMPTY):
+            raise TypeError(
+                f"{name} has only values of another type than {item!r:.200}, so the lookup can find nothing; use one "
+                f"type for the rows and the lookups. {_THREE_TIMES}"
+            )
 
 
 def _is_comparable(head: bytes, tag: bytes, has_keys: HasKeys) -> bool:

@@ -59,7 +59,7 @@ def digests(seed: int) -> list[bytes]:
 
 
 def first_by_scan(index: Index[Any, Any, Any], prefix: bytes, start: Any = None, stop: Any = None) -> Any:
-    return next((row for _, row in index._rows(prefix, start, stop, False)), None)
+    return next((row for _, row in index._rows([(prefix, start, stop)], False)), None)
 
 
 @pytest.mark.slow

@@ -42,9 +42,9 @@ MUTANTS = (
     ),
     _mutant(
         "a page of a scan repeats the last row",
-        "service/tools/queries/key_ranges.py",
-        'cursor + b"\\x00"',
-        "cursor",
+        "service/tools/queries/data_queries.py",
+        "after_cursor(one, question.after, wanted.is_reverse)",
+        "(one[0], question.after, one[2])",
         ("tests/unit/service/test_data_queries.py",),
     ),
     _mutant(

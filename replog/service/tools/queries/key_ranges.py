@@ -15,8 +15,9 @@ import msgspec
 from replog.errors import ConfigError
 from replog.service.calls.rejections import shape_of
 from replog.service.context import Frame
+from replog.service.tables import pages
 from replog.service.tables.index import Index
-from replog.service.tables.pages import with_prefix
+from replog.service.tables.range_bounds import without_none
 from replog.service.tables.table import Table
 from replog.service.tools.json import json_form
 from replog.service.values import keys
@@ -55,19 +56,18 @@ class KeyRange(NamedTuple):
         """Return what is left of the range once a scan has passed the key ``cursor``."""
         if cursor is None:
             return self
-        if is_reverse:
-            return self._replace(stop=cursor if self.stop is None else min(self.stop, cursor))
-        return self._replace(start=max(self.start or b"", cursor + b"\x00"))
+        return KeyRange(*pages.after_cursor(self, cursor, is_reverse))
 
 
 def key_range(frame: Frame, table: Table[Any, Any], index: Index[Any, Any, Any] | None, wanted: RowFilter) -> KeyRange:
-    """Return the keys that ``select_keys`` does."""
-    return select_keys(frame, table, index, wanted)[0]
+    """Return the keys that ``select_keys`` does for a filter without bounds."""
+    (selected,), _ = select_keys(frame, table, index, wanted)
+    return KeyRange(*selected)
 
 
 def select_keys(
     frame: Frame, table: Table[Any, Any], index: Index[Any, Any, Any] | None, wanted: RowFilter
-) -> tuple[KeyRange, bool]:
+) -> tuple[list[pages.KeyRange], bool]:
     """Return the keys of the rows or the entries of ``index`` that ``wanted`` selects, and whether entries are whole.
 
     Raises:
@@ -78,7 +78,7 @@ def select_keys(
     if wanted.value is not None and wanted.prefix is not None:
         raise ConfigError("give a value or a prefix, not both")
     if (wanted.value, wanted.prefix, wanted.start, wanted.stop) == (None,) * 4:
-        return KeyRange(base, None, None), False
+        return [(base, None, None)], False
     shape = table._codec.key if index is None else _indexed_shape(frame, table, index)
 
     def encoded(
@@ -98,9 +98,11 @@ def select_keys(
     start = encoded(wanted.start, "start", _leading, encode_bound)
     stop = encoded(wanted.stop, "stop", _leading, encode_bound)
     if index is None:
-        return KeyRange(*with_prefix(base, shared + value, start, stop)), False
-    entries, is_whole = index._entry_range(shared, value, start, stop)
-    return KeyRange(*entries), is_whole
+        selected, is_whole = pages.with_prefix(base, shared + value, start, stop), False
+    else:
+        selected, is_whole = index._entry_range(shared, value, start, stop)
+    bound = None if wanted.stop is None else _leading(shape, wanted.stop, "stop")
+    return without_none(base, selected, bound), is_whole
 
 
 def _is_tuple(shape: Shape) -> bool:

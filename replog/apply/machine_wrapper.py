@@ -16,6 +16,7 @@ class MachineWrapper(HookedMachine):
     def __init__(self, machine: StateMachine) -> None:
         self.machine = machine
         self._replog_versions = version_range(machine)
+        self._replog_decimal = machine._replog_decimal
 
     def apply(self, state: StagedState, command: Command) -> bytes:
         return self.machine.apply(state, command)

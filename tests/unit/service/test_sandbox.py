@@ -129,7 +129,7 @@ def test_a_long_chain_of_timers_runs_to_its_end() -> None:
     assert sandbox.call(Chains.finished) == 1
 
 
-def test_queries_and_checks_do_not_see_the_decimal_context_of_the_program() -> None:
+def test_queries_and_checks_do_not_see_the_decimal_context_of_their_caller() -> None:
     def cents(amount: Decimal) -> Decimal:
         return amount.quantize(Decimal("0.01"))
 
@@ -150,8 +150,9 @@ def test_queries_and_checks_do_not_see_the_decimal_context_of_the_program() -> N
         def is_indexed(self) -> bool:
             return all(any(self.by_cents.find(cents(price))) for price in self.prices.values())
 
+    prices = Prices()
     with localcontext(rounding=ROUND_HALF_UP):
-        sandbox = Sandbox(Prices())
+        sandbox = Sandbox(prices)
         assert sandbox.call(Prices.put, Decimal("0.125")) == sandbox.call(Prices.rounded) == Decimal("0.12")
         sandbox.restart()
 

@@ -23,6 +23,7 @@ from typing import ClassVar, Final, overload
 import msgspec
 import xxhash
 
+from replog.apply.digest import RunningDigest
 from replog.apply.execution.command_loop import COMMAND_FRAMES, CommandLoop, SlotRun
 from replog.apply.execution.fixed_stack import depth, get_limit, set_limit
 from replog.apply.execution.state_access import StagedState
@@ -32,6 +33,7 @@ from replog.apply.outcomes import Replies
 from replog.apply.sessions.session_table import Session, SessionOptions, SessionTable
 from replog.apply.submission_format import CloseSession, Commands, SessionSettings
 from replog.errors import StorageError, error_text
+from replog.paxos.ballot import Slot
 from replog.state_machine import KEY_BYTES_MAX, Command, StateMachine
 from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING, SWITCHED, StateStore
 
@@ -186,23 +188,23 @@ class FirstReleaseReplay:
         self._loop.commands_applied += 1
         run.offset += 1
 
-    def end_slot(self, run: SlotRun) -> Iterator[bool]:
+    def end_slot(self, slot: Slot, digest: RunningDigest) -> Iterator[bool]:
         """Set the state digest after a slot: empty while first-release entries replay, then a hash of all rows.
 
         This generator yields when the time slice has ended, so the node answers heartbeats while it reads a large
         state.
         """
         if not self._is_switch_due:
-            run.digest.restart(b"")
+            digest.restart(b"")
             return
-        rows = xxhash.xxh3_128(b"%d" % run.slot)
+        rows = xxhash.xxh3_128(b"%d" % slot)
         for key, value in self._store.scan(b"", None):
             rows.update(b"/%d/%d/%b" % (len(key), len(value), key))
             rows.update(value)
             self._time_slice.left -= 1
             if self._time_slice.should_yield():
                 yield True
-        run.digest.restart(rows.digest())
+        digest.restart(rows.digest())
         self._set_phase(SWITCHED)
         self._is_switch_due = self.is_active = False
         self._sessions.evicts_unused_first = True

@@ -55,7 +55,7 @@ class Nondeterminism(Deploys):
         is_overtaken = any(
             host.code.by_slot.get(slot, host.code.behaviour) != one for slot, (_, one) in history.items()
         )
-        return is_overtaken and (applier.is_refuted or applier.verified_through < applier.applied_through)
+        return is_overtaken and (applier.is_refuted or applier.committed_through < applier.applied_through)
 
     def _correct(self, healed: Collection[NodeId]) -> None:
         """Restart the healed nodes with deterministic code that reproduces every result which may have been seen."""

@@ -46,7 +46,7 @@ def start(path: Path) -> tuple[object, ...]:
         with closing(LmdbStateStore.open(directory.state_path)) as state:
             assert state.get_record(FIRST_RELEASE_KEY) == REPLAYING
             applier = Applier(Tally(), state)
-            return recovered, applier.applied_through, applier.sessions_open, list(state.scan(b"", None))
+            return recovered, applier.applied_through, applier.summary().sessions_open, list(state.scan(b"", None))
 
 
 def start_copy(path: Path) -> tuple[object, ...]:

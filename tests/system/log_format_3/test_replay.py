@@ -60,7 +60,7 @@ def test_old_slots_give_the_old_rows_and_one_digest(old: Path, name: str, machin
     appliers = [Applier(machine, migrated, OPTIONS), Applier(machine, joined, OPTIONS)]
     apply(appliers[1], *expected.values)
     assert list(migrated.scan(b"", None)) == list(joined.scan(b"", None)) == expected.rows
-    assert [applier.checkpoint() for applier in appliers] == [(0, b"")] * 2
+    assert [applier.summary().checkpoint for applier in appliers] == [(0, b"")] * 2
     switch = batch(appliers[0].settings_to_propose())
     for applier in appliers:
         apply(applier, switch)
@@ -86,7 +86,7 @@ def test_rows_that_differed_before_the_switch_give_different_digests(old: Path) 
         applier = Applier(Tally(), store, OPTIONS)
         apply(applier, *history(old, "tally").values[:40])
         apply(applier, batch(applier.settings_to_propose()))
-        digests.add(applier.checkpoint())
+        digests.add(applier.summary().checkpoint)
     assert len(digests) == 2
 
 
@@ -104,7 +104,7 @@ def test_after_the_switch_old_commands_and_more_switch_entries_change_nothing() 
     applier = Applier(Tally(), store)
     switch = batch(applier.settings_to_propose())
     apply(applier, batch(msgspec.msgpack.encode(OpenSession(bytes(16)))), switch)
-    checkpoint = applier.checkpoint()
+    checkpoint = applier.summary().checkpoint
     applier = Applier(Tally(), store)
     apply(applier, batch(msgspec.msgpack.encode((0, 1 << 20, 1, 0, [b"late"]))), switch)
-    assert (list(store.scan(b"", None)), applier.checkpoint()) == ([], checkpoint)
+    assert (list(store.scan(b"", None)), applier.summary().checkpoint) == ([], checkpoint)

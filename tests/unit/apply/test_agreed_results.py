@@ -35,7 +35,7 @@ def test_agreement_does_not_release_a_result_that_a_leader_has_put_on_hold() -> 
     applier = started(log, RevealedRecord())
     applier.hold_results(slot, slot)
     applier.agree(slot)
-    assert applier.verified_through == slot - 1
+    assert applier.committed_through == slot - 1
 
 
 @pytest.mark.parametrize("is_changed", [False, True])
@@ -115,9 +115,9 @@ def test_a_stale_read_sees_the_timers_of_the_last_verified_slot(seed: int, monke
         slot = log.add(b"%c %d" % (draw.choice(b"abcd"), draw.choice((0, 1_000, 2_000, 3_000))))
         expected[slot] = [log.old.query(request) for request in requests]
         log.catch_up(applier)
-        assert applier.can_skip_unverified
+        assert applier.can_skip_uncommitted
         answers = [applier.query(request, is_verified=True) for request in requests]
-        assert answers == expected[applier.verified_through]
+        assert answers == expected[applier.committed_through]
         applier.long_queries.begin(slot, FAILED_TIMERS_QUERY, is_verified=True)
         while (answer := applier.long_queries.resume(slot)) is None:
             pass
@@ -138,7 +138,7 @@ def test_a_new_timer_in_an_unverified_slot_costs_one_read(monkeypatch: pytest.Mo
         return get_record(store, key)
 
     monkeypatch.setattr(MemoryStateStore, "get_record", collecting)
-    assert started(log, RevealedRecord()).can_skip_unverified
+    assert started(log, RevealedRecord()).can_skip_uncommitted
     assert [key for key in read_keys if key.startswith((b"timer/name/", b"timer/time/"))] == [b"timer/name/a"]
 
 
@@ -147,6 +147,6 @@ def test_a_session_is_known_while_results_wait_for_a_quorum() -> None:
     log = Log()
     log.add(b"a")
     applier = started(log, RevealedRecord())
-    assert applier.verified_through < applier.applied_through
+    assert applier.committed_through < applier.applied_through
     assert applier.is_open(SESSION, KEY) is True
     assert applier.is_open(SESSION, b"x" * 16) is False

@@ -89,9 +89,9 @@ def test_the_switch_to_the_current_digest_can_be_interrupted_between_rows() -> N
 def test_replicas_have_no_digest_to_compare_until_the_switch() -> None:
     run, _ = replayed(lambda _state: b"")
     applier = run.applier
-    assert applier.checkpoint() == (BEFORE_LOG, b"")
+    assert applier.summary().checkpoint == (BEFORE_LOG, b"")
     run.slot(applier.settings_to_propose())
-    assert applier.checkpoint() == (applier.applied_through, applier.digest)
+    assert applier.summary().checkpoint == (applier.applied_through, applier.digest)
 
 
 def test_a_reader_of_the_log_decodes_old_submissions_and_refuses_unknown_ones() -> None:

@@ -105,9 +105,9 @@ def test_closing_a_session_requires_its_key() -> None:
     log = Log()
     session = log.open(MINE)
     log.put(CloseSession(session, THEIRS))
-    assert log.applier.sessions_open == 1
+    assert log.applier.summary().sessions_open == 1
     log.put(CloseSession(session, MINE))
-    assert log.applier.sessions_open == 0
+    assert log.applier.summary().sessions_open == 0
 
 
 def test_open_session_is_idempotent_per_key() -> None:

@@ -97,9 +97,9 @@ def test_new_code_is_trusted_exactly_as_far_as_it_reproduces_the_record():
     revealed = log.add(b"reply")
     record = revealed_by_old_code(log)
     later = log.add(b"same")
-    assert restarted(log, record, "new", is_changed=True).verified_through == revealed - 1
+    assert restarted(log, record, "new", is_changed=True).committed_through == revealed - 1
     harmless = restarted(log, record, "new", is_changed=False)
-    assert harmless.verified_through == harmless.digest_chain(()).trusted_through == revealed < later
+    assert harmless.committed_through == harmless.digest_chain(()).trusted_through == revealed < later
 
 
 def test_only_verified_results_are_recorded():
@@ -125,11 +125,11 @@ def test_a_held_result_needs_a_certificate_even_under_the_code_in_force():
     log = Log()
     RevealedRecord(memory := bytearray(RECORD_BYTES)).hold(slot := log.add(b"a"), slot)
     applier = restarted(log, RevealedRecord(memory), "old", is_changed=False)
-    assert applier.verified_through == slot - 1
+    assert applier.committed_through == slot - 1
     assert applier.digest_chain(()).trusted_through == slot
     log.add(log.certificate(log.old))
     log.catch_up(applier)
-    assert applier.verified_through == slot + 1
+    assert applier.committed_through == slot + 1
 
 
 def test_a_new_member_holds_back_the_results_from_before_it_met_a_leader():
@@ -137,12 +137,12 @@ def test_a_new_member_holds_back_the_results_from_before_it_met_a_leader():
     before = log.add(b"a")
     empty = msgspec.structs.replace(LOG, chosen_through=0, accepted=())
     applier = restarted(log, RevealedRecord(recovered=empty), "old", is_changed=False)
-    assert applier.verified_through == before - 1
+    assert applier.committed_through == before - 1
     applier.hold_results(0, before)
     log.add(log.certificate(log.old))
     after = log.add(b"b")
     log.catch_up(applier)
-    assert applier.verified_through == after
+    assert applier.committed_through == after
 
 
 def test_a_member_that_was_removed_after_an_untrusted_slot_is_remembered_until_a_certificate():

@@ -94,28 +94,28 @@ def flush(applier: Applier) -> None:
 def test_only_code_other_than_the_active_code_needs_a_certificate() -> None:
     log = Log()
     slot = log.add(b"same")
-    assert (log.old.verified_through, log.new.verified_through) == (slot, slot - 1)
+    assert (log.old.committed_through, log.new.committed_through) == (slot, slot - 1)
     assert log.new.digest_chain(()).trusted_through < slot == log.old.digest_chain(()).trusted_through
     last = log.add(log.certificate(log.old))
-    assert log.new.verified_through == last
+    assert log.new.committed_through == last
     assert log.new.digest_chain(()).trusted_through == slot
 
 
 def test_a_guard_covers_its_own_slot_and_ends_with_the_next() -> None:
     log = Log()
     first = log.add(b"same", Guard())
-    assert log.old.verified_through == first - 1
+    assert log.old.committed_through == first - 1
     second = log.add(log.certificate(log.old), CodeInForce("old", is_guarded=False), b"same")
-    assert log.old.verified_through == second - 1
-    assert log.old.verified_through == second - 1 == log.add(b"same") - 2, "later results wait for earlier ones"
-    assert log.add(log.certificate(log.old)) == log.old.verified_through
+    assert log.old.committed_through == second - 1
+    assert log.old.committed_through == second - 1 == log.add(b"same") - 2, "later results wait for earlier ones"
+    assert log.add(log.certificate(log.old)) == log.old.committed_through
 
 
 def test_slots_without_results_need_no_certificate() -> None:
     log = Log()
     log.add(Guard())
     last = log.add()
-    assert log.old.verified_through == log.new.verified_through == last
+    assert log.old.committed_through == log.new.committed_through == last
 
 
 def test_a_certificate_is_void_unless_it_extends_the_newest() -> None:
@@ -156,7 +156,7 @@ def test_only_a_quorum_with_the_same_code_proves_a_divergence(
     log.add(log.certificate(log.old, basis, code))
     refutation = log.new.refutation
     assert (refutation.first_slot, refutation.last_slot, refutation.is_explained) == (slot, slot, is_explained)
-    assert log.new.verified_through == slot - 1
+    assert log.new.committed_through == slot - 1
 
 
 def test_flushed_results_stay_trusted_under_other_code() -> None:
@@ -166,7 +166,7 @@ def test_flushed_results_stay_trusted_under_other_code() -> None:
     slot = log.add(b"reply")
     flush(log.old)
     log.old = log.open("old", code="new")
-    assert log.old.digest_chain(()).trusted_through == log.old.verified_through == slot
+    assert log.old.digest_chain(()).trusted_through == log.old.committed_through == slot
     log.add(early)
     assert not log.old.is_refuted
 
@@ -190,13 +190,13 @@ def test_flushed_guarded_results_survive_the_certificates_that_verified_them(bas
     assert log.new.begin_flush()
     log.add(early)
     last = log.add(log.certificate(log.new))
-    assert log.new.verified_through == last
+    assert log.new.committed_through == last
     log.new.flush()
     log.new.end_flush()
     log.new = log.open("new")
     assert log.new.applied_through == last - 2
     log.catch_up(log.new)
-    assert (log.new.is_refuted, log.new.verified_through) == (False, last)
+    assert (log.new.is_refuted, log.new.committed_through) == (False, last)
 
 
 def test_a_certificate_for_unverifiable_slots_refutes_later_unguarded_results() -> None:
@@ -215,7 +215,7 @@ def test_an_applier_without_a_fingerprint_only_notices_a_contradiction() -> None
     slot = log.add(Guard(), b"reply")
     replay = Applier(Machine(is_changed=True), MemoryStateStore())
     log.catch_up(replay)
-    assert replay.verified_through == slot
+    assert replay.committed_through == slot
     log.add(log.certificate(log.old))
     log.catch_up(replay)
     assert replay.is_refuted
@@ -227,7 +227,7 @@ def test_memory_is_bounded_when_no_certificate_comes(monkeypatch: pytest.MonkeyP
     for _ in range(20):
         slot = log.add(b"same")
     assert len(log.old.digest_chain(()).digests) <= 8
-    assert (log.old.verified_through, log.old.is_refuted, log.new.is_refuted) == (slot, False, True)
+    assert (log.old.committed_through, log.old.is_refuted, log.new.is_refuted) == (slot, False, True)
 
 
 @pytest.mark.parametrize(

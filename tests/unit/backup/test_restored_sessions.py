@@ -90,7 +90,7 @@ def test_downtime_before_a_restore_expires_no_session(quick_path: Path) -> None:
     for applier in (life.applier, lived_through):
         life.applier = applier
         assert life.slot(life.commands(1, b"a"), time_ms=later_ms + idle_ms + 1) == [SessionGone(life.session)]
-        assert applier.sessions_open == 0
+        assert applier.summary().sessions_open == 0
 
 
 def test_a_restore_drops_the_old_membership(quick_path: Path) -> None:

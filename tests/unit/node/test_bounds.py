@@ -55,7 +55,7 @@ def test_sessions_per_connection_are_limited() -> None:
     leader.submit(b"a")
     leader.request(open_session_request(3))
     cluster.until(lambda: leader.driver.applier.commands_applied == 1)
-    assert leader.driver.applier.sessions_open == SESSIONS_A_LINK_MAX
+    assert leader.driver.applier.summary().sessions_open == SESSIONS_A_LINK_MAX
 
 
 @pytest.mark.slow

@@ -37,7 +37,7 @@ from .machines import Ledger
 class EmptyNode:
     """A node that has applied nothing and knows of no leader."""
 
-    applied_through = verified_through = Slot(0)
+    applied_through = committed_through = Slot(0)
     applier = Applier(Ledger(), MemoryStateStore())
     is_halted = False
 

@@ -51,7 +51,7 @@ def test_a_worker_gets_its_jobs_from_the_overridden_take(app: Sandbox) -> None:
     assert app.call(mail.get, 1).worker == "host:7"
     assert app.call(mail._next, "you", "") is None
     app.call(mail.ack, 1, 1)
-    assert app._applier.timers_pending == 0  # the second worker is not idle, because nothing would wake it
+    assert app._applier.summary().timers_pending == 0  # the second worker is not idle, because nothing would wake it
     assert app.call(mail._next, "you", "").id == 2
 
 

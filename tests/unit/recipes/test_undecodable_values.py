@@ -70,7 +70,7 @@ def test_a_worker_asks_again_at_once_after_a_long_run_of_undecodable_jobs(monkey
     for value in (BAD, BAD, BAD, GOOD):
         app.call(Lax.mail.push, value)
     app.restart(Strict())
-    assert (app.call(mail._next, "me", ""), app._applier.timers_pending) == (None, 0)
+    assert (app.call(mail._next, "me", ""), app._applier.summary().timers_pending) == (None, 0)
     assert app.call(mail._next, "me", "").id == 4
 
 

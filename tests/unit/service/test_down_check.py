@@ -96,7 +96,7 @@ def test_a_command_cannot_set_a_new_field_until_the_activation(way):
     sandbox = deployed()
     with pytest.raises(replog.CommandFailed, match="version 1 cannot store"):
         sandbox.call(New.store, way, 3)
-    assert (sandbox.rows(b""), sandbox._applier.timers_pending) == ({}, 0)
+    assert (sandbox.rows(b""), sandbox._applier.summary().timers_pending) == ({}, 0)
     sandbox.call(New.store, way, 0)  # 1.5 reads back as 1.50
     sandbox.upgrade()
     sandbox.call(New.store, way, 3)

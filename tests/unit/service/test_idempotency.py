@@ -281,7 +281,7 @@ def test_a_slot_deletes_a_bounded_number_of_keys_and_the_rest_are_free_already(b
     bank.advance(DAY)
     last = keyed(bank, str(count - 1))
     assert last(Bank.add, 1) == count + 1  # in two slots, of which one opens a session
-    assert bank._applier.idempotency_keys == IDEMPOTENCY_EXPIRIES_PER_SLOT_MAX + 1
+    assert bank._applier.summary().idempotency_keys == IDEMPOTENCY_EXPIRIES_PER_SLOT_MAX + 1
     assert [last(Bank.add, 1), records(bank), last(Bank.add, 1)] == [count + 1, 2, count + 1]
 
 

@@ -127,7 +127,7 @@ def deployed(code, *timers):
 
 
 def progress(sandbox):
-    return dict(sandbox.rows(Old.done)), sandbox._applier.timers_pending
+    return dict(sandbox.rows(Old.done)), sandbox._applier.summary().timers_pending
 
 
 @pytest.mark.slow

@@ -259,7 +259,7 @@ def test_an_argument_remembers_which_fields_were_set_and_a_timer_does_not() -> N
     assert shop.call(Shop.patch, explicit) == ["customer_name", "note"]
     shop.call(Shop.remind, explicit)
     shop.call(Shop.remind, Order(customerName="ann"))
-    assert shop._applier.timers_pending == 1
+    assert shop._applier.summary().timers_pending == 1
 
 
 def test_equal_rows_have_one_encoding_outside_a_command_too() -> None:

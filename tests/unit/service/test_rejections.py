@@ -143,7 +143,7 @@ def test_the_digest_does_not_depend_on_a_rejection(method: Any, other: str) -> N
     for node in nodes:
         node.submit(PUT, request(method), PUT)
         node.submit(PUT)
-        assert node.applier.timers_pending == 0
+        assert node.applier.summary().timers_pending == 0
     assert nodes[0].applier.digest == nodes[1].applier.digest
 
 

@@ -109,7 +109,7 @@ def test_a_command_that_would_lose_a_value_fails_until_the_activation(call, each
     before = sandbox.rows(b"")
     with pytest.raises(replog.CommandFailed, match="previous="):
         sandbox.call(*call)
-    assert (sandbox.rows(b""), sandbox._applier.timers_pending) == (before, 0)
+    assert (sandbox.rows(b""), sandbox._applier.summary().timers_pending) == (before, 0)
     sandbox.upgrade()
     sandbox.call(*call)
 
@@ -128,10 +128,10 @@ def test_a_timer_that_would_lose_a_value_waits_and_runs_after_a_rollback():
     sandbox.restart(New())
     before = sandbox.rows(b"")
     sandbox.advance(timedelta(1, minutes=3))
-    assert (sandbox.rows(b""), sandbox._applier.timers_pending) == (before, 1)
+    assert (sandbox.rows(b""), sandbox._applier.summary().timers_pending) == (before, 1)
     sandbox.restart(Old())
     sandbox.advance(timedelta(minutes=1))
-    assert (dict(sandbox.rows(Old.rows)), sandbox._applier.timers_pending) == ({NOTED: Noted(2, "called")}, 0)
+    assert (dict(sandbox.rows(Old.rows)), sandbox._applier.summary().timers_pending) == ({NOTED: Noted(2, "called")}, 0)
 
 
 def test_a_timer_whose_argument_up_cannot_convert_stops_the_activation():

@@ -65,7 +65,7 @@ def test_an_earlier_timer_is_cancelled_or_moved(case, method, pending):
     sandbox.call(old.start, old_value, 2.0)
     sandbox.restart(new())
     sandbox.call(getattr(new, method), new_value, 1.0)
-    assert sandbox._applier.timers_pending == pending
+    assert sandbox._applier.summary().timers_pending == pending
 
 
 def test_an_int_and_a_float_of_an_untyped_argument_stay_different_timers():
@@ -73,4 +73,4 @@ def test_an_int_and_a_float_of_an_untyped_argument_stay_different_timers():
     sandbox = Sandbox(cls())
     sandbox.call(cls.start, 1, 1.0)
     sandbox.call(cls.stop, 1.0, 1.0)
-    assert sandbox._applier.timers_pending == 1
+    assert sandbox._applier.summary().timers_pending == 1

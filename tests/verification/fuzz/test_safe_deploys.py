@@ -70,6 +70,6 @@ def test_all_appliers_reach_the_same_code_state_for_any_entries(slots: list[list
                 entry[1] = base  # otherwise nearly every certificate would be void
         log.append([msgspec.msgpack.encode(entry) for entry in entries])
         assert log.old.code_state == log.new.code_state
-        assert log.old.verified_through <= log.old.applied_through
+        assert log.old.committed_through <= log.old.applied_through
     flush(log.old)
     assert log.open("old").code_state == log.new.code_state

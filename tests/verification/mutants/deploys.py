@@ -193,7 +193,7 @@ MUTANTS = (
     _mutant(
         "V3: a reply in a guarded slot is sent without a certificate",
         VERIFIER,
-        "        if slot <= applier.verified_through:\n",
+        "        if slot <= applier.committed_through:\n",
         "        if True:\n",
     ),
     _mutant(
@@ -205,7 +205,7 @@ MUTANTS = (
     _mutant(
         "V3: a read of unverified state is answered at once",
         READS,
-        "        if response.applied_through <= self._position.verified_through:\n",
+        "        if response.applied_through <= self._position.committed_through:\n",
         "        if True:\n",
     ),
     _mutant(

@@ -130,7 +130,7 @@ MUTANTS = (
     _mutant(
         "a watch delivers unverified changes",
         "node/clients/watchers.py",
-        "through = self._position.verified_through\n        is_state_full",
+        "through = self._position.committed_through\n        is_state_full",
         "through = self._position.applied_through\n        is_state_full",
         WATCH_TESTS,
     ),

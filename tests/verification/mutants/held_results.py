@@ -21,7 +21,7 @@ MUTANTS = (
     _mutant(
         "V3: an embedded stale read shows unverified state",
         READS,
-        "min_slot <= applier.applied_through <= applier.verified_through",
+        "min_slot <= applier.applied_through <= applier.committed_through",
         "min_slot <= applier.applied_through",
         EMBEDDED_TESTS,
     ),
@@ -29,7 +29,7 @@ MUTANTS = (
         "V3: held replies survive a snapshot install",
         VERIFIER,
         _DROP_AT_SNAPSHOT,
-        _DROP_AT_SNAPSHOT.replace("self._drop_withheld()", "self._clients.reads.refuse_unverified()"),
+        _DROP_AT_SNAPSHOT.replace("self._drop_withheld()", "self._clients.reads.refuse_uncommitted()"),
     ),
     _mutant(
         "V3: held answers to reads survive a snapshot install",
@@ -40,7 +40,7 @@ MUTANTS = (
     _mutant(
         "a leader takes commands however many slots wait for a certificate",
         CERTIFIER,
-        "applier.applied_through - applier.verified_through >= UNCERTIFIED_SLOTS_MAX",
+        "applier.applied_through - applier.committed_through >= UNCERTIFIED_SLOTS_MAX",
         "False",
     ),
     _mutant(

@@ -139,7 +139,7 @@ MUTANTS = (
     _mutant(
         "a leader raises the version before the earlier slots are verified",
         UPGRADES,
-        "applier.verified_through < established_at or self._is_paused() or ",
+        "applier.committed_through < established_at or self._is_paused() or ",
         "",
         RAISE_TESTS,
     ),

@@ -53,8 +53,8 @@ class FakeConnections:
 
 
 class Position:
-    applied_through = verified_through = 1
-    applier = SimpleNamespace(refutation=None, is_stateless=False, applied_through=0, verified_through=0)
+    applied_through = committed_through = 1
+    applier = SimpleNamespace(refutation=None, is_stateless=False, applied_through=0, committed_through=0)
 
 
 def new_reads(connections: Any, quota: MemoryQuota) -> ClientReads:

@@ -289,7 +289,7 @@ def test_a_pending_timer_goes_on_when_its_command_leaves_the_list() -> None:
     leader.driver.replica.submit(msgspec.msgpack.encode(ListCommands(((1, ("later", "put")),), 1, is_from_all=False)))
     cluster.until(lambda: leader.driver.applier.timers_fired)
     assert "repeat" not in leader.driver.applier.versions.allowed_commands
-    assert (leader.driver.applier.timers_pending, leader.driver.applier.counts()["timers_failed"]) == (1, 0)
+    assert (leader.driver.applier.summary().timers_pending, leader.driver.applier.counts()["timers_failed"]) == (1, 0)
 
 
 def test_an_entry_that_was_checked_against_another_membership_adds_nothing() -> None:

@@ -134,7 +134,7 @@ HARMLESS = [
 @pytest.mark.parametrize(("old", "timers", "new"), BREAKING)
 def test_a_deploy_that_breaks_a_timer_is_refused_and_changes_nothing(old: str, timers: str, new: str) -> None:
     sandbox = started(before := service(old, timers))
-    described, pending = sandbox._store.get_record(DESCRIPTION_KEY), sandbox._applier.timers_pending
+    described, pending = sandbox._store.get_record(DESCRIPTION_KEY), sandbox._applier.summary().timers_pending
     for _ in range(2):
         with pytest.raises(replog.SchemaChanged, match="pending timers call _expire") as raised:
             sandbox.restart(service(new)())
@@ -149,7 +149,7 @@ def test_a_deploy_that_breaks_a_timer_is_refused_and_changes_nothing(old: str, t
 def test_an_activation_that_breaks_a_timer_is_refused_and_changes_nothing(old: str, timers: str, new: str) -> None:
     sandbox = started(before := service(old, timers))
     sandbox.restart(service(new, version=2, previous=before)())
-    digest, pending = sandbox.digest, sandbox._applier.timers_pending
+    digest, pending = sandbox.digest, sandbox._applier.summary().timers_pending
     with pytest.raises(replog.SchemaChanged, match="pending timers call _expire"):
         sandbox.upgrade()
     assert sandbox.digest == digest
@@ -206,7 +206,7 @@ def test_a_stricter_validator_refuses_callers_but_not_pending_timers(create: Any
     with pytest.raises(replog.CommandFailed, match="too large"):
         sandbox.call(old.remind, old.Argument(6))
     sandbox.advance(3 * DAY)
-    assert (sandbox._applier.timers_pending, len(sandbox.timer_failures)) == ((1, 0) if is_kept else (0, 1))
+    assert (sandbox._applier.summary().timers_pending, len(sandbox.timer_failures)) == ((1, 0) if is_kept else (0, 1))
 
 
 def test_a_command_with_timers_cannot_become_a_query() -> None:
@@ -239,7 +239,7 @@ def test_timers_that_were_already_broken_stop_neither_a_node_nor_an_activation(b
     last = service(broken_by.replace(")", ", days: bytes)"))
     sandbox.restart(last())
     sandbox.upgrade(service("_other()", version=2, previous=last)())
-    assert (sandbox._applier.versions.machine, sandbox._applier.timers_pending) == (2, 1)
+    assert (sandbox._applier.versions.machine, sandbox._applier.summary().timers_pending) == (2, 1)
 
 
 def test_a_timer_that_was_set_after_the_leaders_check_cancels_the_activation() -> None:
@@ -324,4 +324,4 @@ def test_an_earlier_form_cannot_be_removed_while_its_timers_are_pending() -> Non
         sandbox.restart(last())
     sandbox.advance(2 * DAY)
     sandbox.restart(last())
-    assert (sandbox._applier.timers_pending, sandbox.call(last.count)) == (1, 1)
+    assert (sandbox._applier.summary().timers_pending, sandbox.call(last.count)) == (1, 1)

@@ -1,1 +1,0 @@
-"""Finds the code that a state machine runs, and checks that the files on disk are that code."""

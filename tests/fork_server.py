@@ -43,7 +43,7 @@ _MACHINES = (
     "tests.system.processes.ledger_machine",
     "tests.unit.node.machines",
 )
-"""The server imports these modules when a node first needs them, and computes their code fingerprint once."""
+"""The server imports these modules when a node first needs them."""
 _STARTUP_VARIABLES = ("PYTHON", "LANG", "LC_", "LD_", "TZ", "TMPDIR", "COVERAGE", "IMITATED_SYSTEM")
 """An interpreter reads the variables with these prefixes when it starts, so each set of values has its own server."""
 _NODE_SERVERS = 3
@@ -236,10 +236,9 @@ def _prepare_node(program: list[str], folder: str) -> None:
     with suppress(Exception):  # the node will report it
         path = Path(folder, program[program.index("--config") + 1])
         config = path.read_text() if path.is_file() else ""  # reading a pipe or a device would block the server
-        module, _, name = import_module("tomllib").loads(config).get("state_machine", "").partition(":")
+        module = import_module("tomllib").loads(config).get("state_machine", "").partition(":")[0]
         if module in _MACHINES:
-            machine = getattr(import_module(module), name)
-            import_module("replog.apply.deploys.code_fingerprint").fingerprint_doubt(machine)
+            import_module(module)
 
 
 def _serve(connection: socket.socket) -> None:

@@ -37,7 +37,6 @@ COMMANDS = (
     (_FAULTS, "failover", "failover:failover", "Measure the outage when the leader fails."),
     (_FAULTS, "recovery", "recovery:recovery", "Measure how long a restarted replica takes to catch up."),
     (_FAULTS, "members", "membership_change:members", "Measure membership changes and node replacement."),
-    (_FAULTS, "deploy", "rolling_deploy:deploy", "Measure the cost of guarded replies during a deploy."),
     (_FAULTS, "backup", "backup:backup", "Measure a backup under load, and the restore."),
     (_FAULTS, "scale", "scale:scale", "Measure puts as log, sessions, state and cluster grow."),
     (_FAULTS, "lived-in", "lived_in:lived_in", "Measure pages, commands and an outage in a large shop."),

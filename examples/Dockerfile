@@ -2,8 +2,7 @@
 #
 #   docker build --file examples/Dockerfile --tag replog-shop:0.14 .
 #
-# For your own application, install its package and change REPLOG_STATE_MACHINE. The code fingerprint hashes the
-# installed files, so a new build needs no new version number. See docs/operate/containers.md.
+# For your own application, install its package and change REPLOG_STATE_MACHINE. See docs/operate/containers.md.
 FROM python:3.15-slim-trixie AS build
 WORKDIR /src
 COPY pyproject.toml hatch_build.py README.md LICENSE ./

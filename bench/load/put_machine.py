@@ -13,8 +13,6 @@ def encode_put(key: bytes, value: bytes) -> bytes:
 class PutMachine(StateMachine):
     """A key-value map. A command stores a value; a query returns a key's value, or empty bytes if the key is absent."""
 
-    _replog_is_deterministic = True  # like `verify_always = false`; the other systems compare no results either
-
     def apply(self, state: State, command: Command) -> bytes:
         payload = command.payload
         value_at = payload[0] + 1

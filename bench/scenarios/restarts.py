@@ -19,7 +19,7 @@ from .membership_change import wait_until_healthy
 LOAD_SHARE = 0.6
 """The rate of calls, as a share of the measured capacity."""
 _SIGNALS = {"kill -9": signal.SIGKILL, "SIGTERM": signal.SIGTERM, "SIGSTOP": signal.SIGSTOP}
-RESTART_TRIALS = (*_SIGNALS, "rolling restart", "rolling deploy")
+RESTART_TRIALS = (*_SIGNALS, "rolling restart")
 _COMMAND = encode_add(0, bytes(100))
 _BURST = 250
 _WAIT_S_MAX = 120.0
@@ -74,7 +74,7 @@ async def measure_restart(trial: str, down_s: float, folder: Path) -> dict[str, 
             for node in (*followers, leader):
                 await cluster.stop(node)
                 await trio.sleep(down_s)
-                await cluster.start(node, code_fingerprint="next" if trial == "rolling deploy" else None)
+                await cluster.start(node)
                 if trial in _SIGNALS:
                     await _wait_for_log(cluster, node, leader)
                     cluster.kill(leader, _SIGNALS[trial])

@@ -54,7 +54,7 @@ class AskTimers(msgspec.Struct, array_like=True, frozen=True, tag=2):
     """Asks for ``StoredTimers`` from the position ``start`` on, and with ``method`` only for those that call it.
 
     The parked timers follow the pending ones from ``PARKED_START`` on. No answer has both kinds. ``etag`` selects one
-    timer. A node of release 0.12 ignores it.
+    timer.
     """
 
     start: Annotated[bytes, msgspec.Meta(max_length=TIMER_CURSOR_BYTES_MAX)]

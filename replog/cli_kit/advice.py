@@ -16,12 +16,12 @@ named_endpoints: ContextVar[tuple[str, ...]] = ContextVar("named_endpoints", def
 _CHANGING = (
     r"replog (join|rejoin|submit|leader|call [^`]+|compact(?! [^-])|log append|table (import|set|delete))",
     r"replog timer (cancel|retry)",
-    r"replog (member (add|promote|remove|replace|set-address)|upgrade (finalize|activate|abort|reindex|proceed))",
+    r"replog (member (add|promote|remove|replace|set-address)|upgrade (finalize|activate|abort|reindex))",
     r"shop (customer|order|product|stock) (?!list|show|export)\w+",
 )
 _QUOTED = re.compile(rf"`(?![^`]*--endpoints)(({'|'.join(_CHANGING)})( [^`]*)?)`")
 _WITHOUT_ARGUMENTS = re.compile(
-    r"(replog ((re)?join|submit|(log|member|table|timer) [\w-]+|upgrade proceed$)|shop \w+ (?!expire)\w+)"
+    r"(replog ((re)?join|submit|(log|member|table|timer) [\w-]+)|shop \w+ (?!expire)\w+)"
     r"( --(?!all\b).*)?"
 )
 """Matches a command that needs arguments, if the advice gives at most its flags."""

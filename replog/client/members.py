@@ -45,7 +45,6 @@ REFUSAL_STEPS = {
     Code.OTHER_INCARNATION: "omit its incarnation, or join the new data directory under a new node id",
     Code.KEEPS_STATE: "add another node as the witness",
     Code.FEW_STATES: "first add another node that stores the state, or remove a witness",
-    Code.HALTED: "end the halt first, as `replog status` advises",
 }
 """The advice that the error message gives for each refusal code."""
 

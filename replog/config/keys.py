@@ -29,6 +29,9 @@ TABLES: Final[Mapping[str, type]] = {
 }
 """The options class for each table of the configuration file."""
 
+REMOVED_KEYS: Final = ("code_fingerprint", "node.verify_always", "node.verify_wait_s", "node.verify_backoff_s_max")
+"""The settings that only the previous release has. A user who still sets one is told to remove it."""
+
 
 def settings() -> Iterator[tuple[str, Any]]:
     """Yield the key and type of every setting, in documentation order. Keys in a table have the form ``table.key``."""
@@ -42,7 +45,11 @@ def settings() -> Iterator[tuple[str, Any]]:
 
 def environment_variables() -> dict[str, str]:
     """Map each environment variable to its key, such as ``REPLOG_PAXOS_WINDOW_SLOTS`` to ``paxos.window_slots``."""
-    return {ENVIRONMENT_PREFIX + key.upper().replace(".", "_"): key for key, _ in settings()}
+    return {variable_of(key): key for key, _ in settings()}
+
+
+def variable_of(key: str) -> str:
+    return ENVIRONMENT_PREFIX + key.upper().replace(".", "_")
 
 
 def setting_values(config: ReplicaConfig) -> dict[str, Any]:

@@ -181,7 +181,7 @@ class LocalCluster:
         self._base_port = base_port
         self._ports = ExitStack()
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        self._flags: dict[str, dict[str, str]] = {}
+        self._flags: dict[str, list[str]] = {}
         self._is_over = False
         self._certificates = certificates
         self.tls: TlsOptions = self._certificates.clients if self._certificates else TlsOptions()
@@ -397,20 +397,18 @@ class LocalCluster:
         *,
         timeout_s: float = START_TIMEOUT_S,
         state_machine: str | None = None,
-        code_fingerprint: str | None = None,
     ) -> None:
         """Restart a stopped node on its data directory, and wait until it answers.
 
         Args:
             state_machine: Deploy this ``module:Class`` to the node. It keeps running it after later restarts.
-            code_fingerprint: Give the node this code fingerprint from now on.
 
         Raises:
             Unavailable: The node exited again, or did not answer in time.
         """
         await self.wait_ended(name)
-        flags = {"--state-machine": state_machine, "--code-fingerprint": code_fingerprint}
-        self._flags.setdefault(name, {}).update((flag, value) for flag, value in flags.items() if value is not None)
+        if state_machine is not None:
+            self._flags[name] = [f"--state-machine={state_machine}"]
         self._spawn(name)
         await self._wait_until_answering(name, timeout_s=timeout_s)
 
@@ -439,7 +437,7 @@ class LocalCluster:
         return toml({**top, **others, **self._settings_of(name), "members": members})
 
     def _command(self, name: str) -> list[str]:
-        flags = [f"{flag}={value}" for flag, value in self._flags.get(name, {}).items()]
+        flags = self._flags.get(name, [])
         return [sys.executable, "-P", "-m", "replog", "serve", "--config", str(self._config_path(name)), *flags]
 
     def _spawn(self, name: str) -> None:

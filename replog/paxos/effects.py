@@ -114,7 +114,6 @@ class NoChangeCode(enum.Enum):
     OTHER_INCARNATION = "other_incarnation"
     KEEPS_STATE = "keeps_state"
     FEW_STATES = "few_states"
-    HALTED = "halted"
 
 
 class NoChange(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""The requests of ``replog upgrade``, and their reply. They need wire version 3, and ``ProceedRequest`` needs 4.
+"""The requests of ``replog upgrade``, and their reply. They need wire version 3.
 
 Each request is idempotent. The client repeats it until the reply is final. Each repetition checks the members again,
 and makes the current leader propose the next log entry if one is due.
@@ -7,11 +7,8 @@ and makes the current leader propose the next log entry if one is due.
 from __future__ import annotations
 
 import enum
-from typing import Annotated
 
 import msgspec
-
-from replog.paxos.ballot import NodeId
 
 from .version_negotiation import Version
 
@@ -49,13 +46,6 @@ class UpgradeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     reindexes: Version | None = None
 
 
-class ProceedRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=73):
-    """Asks the leader to end its wait after a deploy, without the records of the absent members ``without``."""
-
-    request: int
-    without: Annotated[tuple[NodeId, ...], msgspec.Meta(min_length=1, max_length=256)]
-
-
 class UpgradeState(enum.StrEnum):
     """The progress of a request to activate a cluster or state machine version, as the leader reports it."""
 
@@ -76,7 +66,7 @@ class UpgradeState(enum.StrEnum):
 
 
 class UpgradeAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=71):
-    """The leader's reply to ``UpgradeRequest`` or ``ProceedRequest``.
+    """The leader's reply to ``UpgradeRequest``.
 
     Attributes:
         reason: Why the request is not done, and what to do.

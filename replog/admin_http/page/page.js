@@ -6,7 +6,7 @@ const EVERY_MS = 2_000;
 const STALE_MS = 6_000;
 const $ = (id) => document.getElementById(id);
 
-const WORDS = { healthy: "Healthy:", degraded: "Degraded:", contradicted: "Contradicted:", halted: "Halted:", no_quorum: "No quorum:", hidden: "Hidden:", refused: "Refused:" };
+const WORDS = { healthy: "Healthy:", degraded: "Degraded:", contradicted: "Contradicted:", no_quorum: "No quorum:", hidden: "Hidden:", refused: "Refused:" };
 const PARTS = [
   ["queue_ms", "queueing"],
   ["log_write_ms", "the leader's disk"],
@@ -246,24 +246,21 @@ function byNode(statuses, valueOf) {
     const value = valueOf(status);
     if (value) groups.set(value, [...(groups.get(value) ?? []), status.node]);
   }
-  const text = [...groups].map(([value, names]) => (groups.size > 1 ? `${value} on ${names.join(", ")}` : value)).join(" and ");
-  return { text, isMixed: groups.size > 1 };
+  return [...groups].map(([value, names]) => (groups.size > 1 ? `${value} on ${names.join(", ")}` : value)).join(" and ");
 }
 
 // Return a sentence for each step of a deploy that is in progress or pending. `current` has the versions in force.
-function deploySteps(statuses, current, isMixed) {
+function deploySteps(statuses, current) {
   const machines = statuses.map((status) => status.versions).filter((versions) => versions.machine);
   const newest = machines.length ? Math.min(...machines.map((versions) => versions.machine_max)) : 0;
   const steps = [];
-  if (isMixed) steps.push(`the nodes run different code${current.is_guarded ? ", so replies wait until a quorum has verified them" : ""}.`);
+  if (new Set(statuses.map((status) => status.version)).size > 1) steps.push("the nodes run different releases of replog.");
+  if (machines.some((versions) => versions.has_other_code)) steps.push("the nodes run code with different tables or commands.");
   if (current.migrating_from !== null || current.activating_version !== null) {
     const work = current.activating_version === null ? `migration to version ${current.machine_version}` : `preparation of version ${current.activating_version}`;
     steps.push(current.migration_error ? `the ${work} is paused; \`replog upgrade status\` says why.` : `the ${work} is running, at step ${number(current.migration_steps)}.`);
   } else if (newest > current.machine_version) {
     steps.push(`version ${newest} is deployed but not active; see \`replog upgrade status\`.`);
-  }
-  if (Math.min(...statuses.map((status) => status.versions.cluster_max)) > current.cluster_version) {
-    steps.push("the upgrade of replog is not finalized; see `replog upgrade status`.");
   }
   return steps;
 }
@@ -274,17 +271,15 @@ function showVersions({ report, nodes }) {
   if (!furthest) return;
   const current = furthest.versions;
   const release = byNode(statuses, (status) => status.version);
-  const code = byNode(statuses, (status) => status.versions.code.slice(0, 8));
   const backup = Math.max(...statuses.map((status) => status.backup_time_ms));
   const now = Math.max(...statuses.map((status) => status.activity.at_ms)) || Date.now(); // the nodes' clock, not the browser's
   const facts = [
     ["State machine", `${current.machine ? `${current.machine}, ` : ""}version ${current.machine_version}`],
-    ["Code", code.text || "unknown"],
-    ["replog", `${release.text}, cluster version ${current.cluster_version}`],
+    ["replog", `${release}, cluster version ${current.cluster_version}`],
     ["Last backup", backup ? `${span(now - backup)} ago` : "none reported"],
   ];
   fill("facts", facts, (shown) => shown.map(([name, text]) => element("div", {}, element("dt", {}, name), element("dd", {}, text))));
-  const steps = deploySteps(statuses, current, release.isMixed || code.isMixed);
+  const steps = deploySteps(statuses, current);
   $("deploy").hidden = !steps.length;
   fill("deploy", steps, (shown) => [element("b", {}, "Deploy in progress"), ...shown.map(written)]);
 }

@@ -23,7 +23,7 @@ log = Logger(__name__)
 def watch_commands(machine: StateMachine) -> None:
     """Log the nondeterministic calls and the slow commands of this instance, each once.
 
-    The methods are replaced on the instance. A wrapper class would change the code fingerprint.
+    The methods are replaced on the instance. The log would take a wrapper class for other code.
     """
     checks = _Checks(Detector(machine, WATCHED_CALLS_MAX))
     vars(machine).update(apply=checks.around(machine.apply), migrate_step=checks.around(machine.migrate_step))

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from replog.apply.deploys.versions import LOGGED_RESULTS
 from replog.wire.status import MethodActivity
 
 if TYPE_CHECKING:
@@ -16,15 +17,16 @@ if TYPE_CHECKING:
 def cluster_methods(observation: ClusterObservation) -> list[MethodActivity]:
     """Return the activity of each method, those that failed first.
 
-    A query runs on one node, so its counts are added. Every node runs every command, so one node's counts are taken:
-    the leader's, because a node that catches up runs old commands.
+    Each call runs on one node, so the nodes' counts are added, also those of an earlier leader. Before cluster version
+    17, every node runs every command. Only the leader's counts of commands are then taken.
     """
     statuses = observation.statuses
     source = observation.report.leader or max(statuses, key=lambda node: statuses[node].applied_through, default="")
+    runs_once = any(status.versions.cluster_version >= LOGGED_RESULTS for status in statuses.values())
     reported: defaultdict[tuple[str, str], list[MethodActivity]] = defaultdict(list)
     for node, status in statuses.items():
         for one in status.methods:
-            if one.kind == "query" or node == source:
+            if runs_once or one.kind == "query" or node == source:
                 reported[one.kind, one.method].append(one)
     return sorted(map(_sum, reported.values()), key=MethodActivity.urgency)
 

@@ -26,7 +26,7 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from replog.wire.erasure_messages import EraseRequest
-from replog.wire.upgrade_messages import ProceedRequest, UpgradeRequest
+from replog.wire.upgrade_messages import UpgradeRequest
 from replog.wire.watch_messages import WatchAwait, WatchCancel, WatchNext, WatchStart
 
 REASONS: Final = {
@@ -53,7 +53,6 @@ def refusal_of(message: ClientMessage, code: str, reason: str) -> NodeMessage:
             | UpgradeRequest()
             | CompactRequest()
             | EraseRequest()
-            | ProceedRequest()
         ):
             return RequestRefused(message.request, code, reason)
         case WatchStart() | WatchNext() | WatchCancel() | WatchAwait():

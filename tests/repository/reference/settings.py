@@ -17,14 +17,14 @@ SECTIONS: dict[str, type] = {
     "Client options": ClientOptions,
 }
 COMMON = {
-    "Top-level keys": "data_dir members bind state_machine code_fingerprint insecure access",
+    "Top-level keys": "data_dir members bind state_machine insecure access",
     "`[tls]`": "certificate key ca mode",
     "`[admin]`": "address",
     "`[bootstrap]`": "cluster founders label address may_found",
     "`[log]`": "bytes_max",
     "`[paxos]`": "election_rounds",
     "`[transport]`": "connections_max",
-    "`[node]`": "leader_priority verify_always tenant_commands_per_s_max tenant_bytes_per_s_max",
+    "`[node]`": "leader_priority tenant_commands_per_s_max tenant_bytes_per_s_max",
     "Client options": "timeout_s follower_reads tracing",
 }
 """The settings that users have a reason to change, by section. The page lists all others apart."""

@@ -184,7 +184,6 @@ NAMED: Sequence[tuple[str, ...]] = (
     ("replog", "schema", "check", "@", *SERVICE, *QUICK),
     ("replog", "schema", "dump", "@", *SERVICE),
     ("replog", "upgrade", "activate", "--backup", "@", *NOBODY),
-    ("replog", "upgrade", "proceed", "--without", "@", *NOBODY),
     ("replog", "upgrade", "rehearse", "@", *SERVICE),
     ("replog", "completion", "@"),
     ("replog", "@"),

@@ -108,7 +108,7 @@ def test_a_command_that_lacks_required_arguments_shows_a_placeholder(named):
         if "--endpoints" in (advice := with_endpoints(f"`{name}`")) and not arguments.startswith("["):
             assert ("..." in advice) == bool(arguments), advice
     assert "--replace ... --endpoints" in with_endpoints("`replog join --replace`")
-    assert "..." not in with_endpoints("`replog upgrade proceed --without n3`, `replog compact --erase`")
+    assert "..." not in with_endpoints("`replog upgrade reindex --timeout 9`, `replog compact --erase`")
     assert "--all --endpoints" in with_endpoints("`replog timer retry --all`")
 
 

@@ -12,13 +12,9 @@ from replog.paxos.messages import (
     Accepted,
     AcceptedSlot,
     BelowFloor,
-    CommandResult,
-    CompareReply,
     CompareRequest,
-    Computed,
     Confirm,
     Confirmed,
-    DigestChain,
     DigestReport,
     DigestRequest,
     FetchSnapshot,
@@ -29,12 +25,10 @@ from replog.paxos.messages import (
     Message,
     Nack,
     Prepare,
-    Progress,
     Promise,
     ReadIndexReply,
     ReadIndexRequest,
     Removed,
-    Revealed,
     SnapshotChunk,
     TransferLeadership,
 )
@@ -68,7 +62,7 @@ from replog.wire.client_messages import (
 )
 from replog.wire.codec import Hello, Kind, Welcome, encode_frame
 from replog.wire.erasure_messages import EraseRequest
-from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
 from replog.wire.version_negotiation import Profile
 from replog.wire.watch_messages import WatchAwait, WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
 
@@ -114,23 +108,8 @@ PEER_MESSAGES: list[Message] = [
     ReadIndexRequest(2**61),
     ReadIndexReply(2**61, BALLOT, Slot(9)),
     DigestRequest(BALLOT, 3, Slot(9), True, "0123456789ab"),
-    DigestReport(BALLOT, 3, "v2", False, Slot(9), DigestChain(b"base", Slot(7), Slot(8), {Slot(7): b"digest"})),
     DigestReport(BALLOT, 3, "v2", True, Slot(9), None),
-    DigestRequest(BALLOT, 3, Slot(9), True, "v1", Slot(8), True),
-    DigestReport(
-        BALLOT,
-        3,
-        "v2",
-        False,
-        Slot(9),
-        DigestChain(b"base", Slot(7), Slot(8), {}, (NodeId(4),)),
-        Revealed(Slot(7), b"digest", Slot(2), Slot(8)),
-        512,
-    ),
-    CompareRequest({Slot(7): b"8 bytes."}),
-    CompareReply("v2", CommandResult(Slot(7), 1, b"8 bytes.", {b"key": b""})),
-    Progress(BALLOT, Slot(7), Slot(8), Slot(6), b"digest"),
-    Computed(Slot(7), b"digest", Slot(6)),
+    CompareRequest(),
 ]
 
 CLIENT_MESSAGES: list[ClientMessage] = [
@@ -153,7 +132,6 @@ CLIENT_MESSAGES: list[ClientMessage] = [
     WatchAwait(7, 70_002),
     QueryCancel([7, 9]),
     CompactRequest(7, is_log=True),
-    ProceedRequest(7, (NodeId(3),)),
     EraseRequest(7, "log", 70_000),
 ]
 

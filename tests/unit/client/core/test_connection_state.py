@@ -14,7 +14,7 @@ from replog.client.core.retry import Backoff
 from replog.client.options import ClientOptions
 from replog.client.waiters import Parked
 from replog.paxos.ballot import NodeId, Slot
-from replog.wire.client_messages import HALTED, NotLeader, Pong, Query, QueryAnswers, QueryRefused
+from replog.wire.client_messages import NotLeader, Pong, Query, QueryAnswers, QueryRefused
 from replog.wire.connection_byte_counters import ConnectionByteCounters
 
 A, B, C = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
@@ -353,20 +353,6 @@ def test_a_cancelled_read_is_never_sent(reads: Reads) -> None:
     reads.end_overdue(0.0, lambda: "")
     (query,) = asked(reads, 0.0)
     assert query.requests == [b"a"]
-
-
-def test_a_timeout_names_a_halt_until_a_node_serves_the_client_again(connection: Connection) -> None:
-    greeted(connection).on_message(HALTED)
-    assert "halted" in connection.situation()
-    connection.on_message(Pong(2))
-    assert "halted" not in connection.situation()
-    connection.on_not_leader(NotLeader(NodeId(0), ""), 0.0)
-    assert "elected" in connection.situation()
-    connection.on_message(HALTED)
-    assert "halted" in connection.situation()
-    assert "elected" not in connection.situation()
-    connection.on_lost(None, 0.0)
-    assert "halted" in connection.situation()
 
 
 @pytest.mark.parametrize("end", ["the leader answers", "the follower fails", "the follower loses it too"])

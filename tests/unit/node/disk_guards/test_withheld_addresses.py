@@ -16,9 +16,8 @@ from replog.client.admin.upgrade import _LeaderFinder
 from replog.client.core.endpoints import Endpoints
 from replog.node.driver.driver import on_notice
 from replog.node.monitoring.status_provider import AdminSource
-from replog.paxos.ballot import NodeId
 from replog.paxos.effects import Notice, NoticeKind
-from replog.wire.upgrade_messages import ProceedRequest
+from replog.wire.upgrade_messages import UpgradeRequest
 from tests.polling import eventually
 from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
 
@@ -57,7 +56,7 @@ async def test_an_upgrade_command_does_not_follow_a_copy_to_its_originals_addres
         copy.config = attrs.evolve(copy.config, members=copy.config.members | {copy.number: original})
         await copy.start()
         finder = _LeaderFinder([copy.address], cluster.tls, b"")
-        assert await finder.ask(ProceedRequest(1, (NodeId(2),)), trio.current_time() + DEADLINE_S) is None
+        assert await finder.ask(UpgradeRequest(1), trio.current_time() + DEADLINE_S) is None
         assert finder.problem == "the cluster has no leader"
         assert finder._addresses == [copy.address]
 

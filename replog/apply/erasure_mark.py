@@ -3,15 +3,17 @@
 The entry deletes the records that no guarantee still needs: the arguments and errors of failed timers, the errors
 of rows, and expired idempotency keys. It then counts the records that must stay, and stores the counts in the record
 ``erasure``. The count is taken at the entry because a record that is deleted later can still be in the erased files.
-None of this enters the digest.
+
+The entry's own delta names the records that it deletes, so the erasure includes all slots of that delta.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import TYPE_CHECKING, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from replog.paxos.values import Batch, MalformedValue, decode_value
 
@@ -33,7 +35,7 @@ _EXPIRY_STEPS_MAX: Final = 32
 
 
 class ErasureMark(msgspec.Struct, array_like=True, frozen=True):
-    """The slot of the newest ``Erase`` entry, and the records that outlived it. A time is 0 if there is no such record.
+    """The last slot of the newest ``Erase`` entry, and the records that outlived it. A time is 0 if there are none.
 
     Attributes:
         has_expired_keys: Whether expired idempotency keys remain, so that another entry is needed.
@@ -73,6 +75,12 @@ def write_mark(
         slot, 0 < first_ms <= time_ms, keys.totals.count, last_ms, len(replying), max(replying, default=0), timers
     )
     store.put_record(_MARK_KEY, msgspec.msgpack.encode(mark))
+
+
+def extend_mark(store: StateStore, changed_records: Container[bytes], last_slot: int) -> None:
+    """Move the mark to the ``last_slot`` of a delta, if that delta has written it."""
+    if _MARK_KEY in changed_records and (mark := read_mark(store)) is not None:
+        store.put_record(_MARK_KEY, msgspec.msgpack.encode(replace(mark, slot=last_slot)))
 
 
 def read_mark(store: Records) -> ErasureMark | None:

@@ -79,7 +79,7 @@ async def _copy(endpoints: Sequence[str], node: NodeStatus, first: Slot, last: S
     try:
         async with (
             connect(list(dict.fromkeys(endpoints)), name="replay") as client,
-            aclosing(client.follow(first, genesis=node.genesis)) as log,
+            aclosing(client.follow(first, genesis=node.genesis, with_deltas=True)) as log,
         ):
             async for entry in log:
                 writer.add(entry.slot, entry.value)

@@ -94,7 +94,7 @@ class Subscriber:
     def _ask(self, link: ClientLink, more: int) -> None:
         """Grant the node credit for ``more`` additional entries."""
         self._credit += more
-        link.send([Follow(self.next_slot, more)])
+        link.send([Follow(self.next_slot, more, with_deltas=True)])
 
     # --- LinkUser ---
 

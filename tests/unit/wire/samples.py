@@ -117,7 +117,7 @@ CLIENT_MESSAGES: list[ClientMessage] = [
     Submit(2**20, b"submission", INCARNATION, True, f"00-{INCARNATION.hex()}-{INCARNATION[:8].hex()}-01"),
     Query(7, False, [b"one", b""]),
     Query(9, True, []),
-    Follow(Slot(1), 256),
+    Follow(Slot(1), 256, with_deltas=True),
     StatusRequest(11),
     StatusRequest(11, "history"),
     TransferRequest(12, NodeId(2)),

@@ -71,7 +71,9 @@ def test_caught_up_subscribers_are_not_scanned_in_each_iteration() -> None:
     links = [Link(number) for number in range(100)]
 
     def follow(link: Link, credit: int) -> None:
-        followers.follow(ConnectedClient(cast("ClientLink", link), "", frozenset()), Follow(10, credit), 100)
+        followers.follow(
+            ConnectedClient(cast("ClientLink", link), "", frozenset()), Follow(10, credit, with_deltas=True), 100
+        )
 
     def turn() -> list[tuple[int, list[int]]]:
         speaker.told.clear()
@@ -101,7 +103,9 @@ def test_a_subscriber_is_sent_the_genesis_once_as_soon_as_it_is_known() -> None:
     """A subscriber is sent the log's genesis once, even if it waits for a slot that the log has not reached."""
     position, speaker = Position(), RecordingSender()
     followers = new_subscriptions(position, speaker)
-    followers.follow(ConnectedClient(cast("ClientLink", Link(1)), "", frozenset()), Follow(100, 10), 100)
+    followers.follow(
+        ConnectedClient(cast("ClientLink", Link(1)), "", frozenset()), Follow(100, 10, with_deltas=True), 100
+    )
     followers.feed(read_log, lambda: False)
     assert not speaker.told
 
@@ -122,7 +126,9 @@ def test_slots_skipped_by_a_restore_are_refused_as_replaced_not_compacted(wanted
     position.restored = Restored(b"before", Slot(7), 0, Slot(1_007))
     position.through, position.gone = Slot(1_020), Slot(1_010)
     followers = new_subscriptions(position, speaker)
-    followers.follow(ConnectedClient(cast("ClientLink", Link(1)), "", frozenset()), Follow(wanted, 10), 100)
+    followers.follow(
+        ConnectedClient(cast("ClientLink", Link(1)), "", frozenset()), Follow(wanted, 10, with_deltas=True), 100
+    )
     followers.feed(read_log, lambda: False)
     if is_replaced:
         assert isinstance(speaker.last, RequestRefused)

@@ -171,7 +171,7 @@ def test_a_subscriber_gets_one_batch_per_driver_iteration() -> None:
         leader.submit(b"%d" % number)
         cluster.settle()
     last = leader.driver.applied_through
-    leader.request(Follow(1, 1000))
+    leader.request(Follow(1, 1000, with_deltas=True))
     turns_before = leader.driver.turns
     cluster.settle()
     pieces = [[entry.slot for entry in message.entries] for message in leader.received(Entries) if message.entries]
@@ -199,7 +199,7 @@ def test_subscribers_are_served_fairly_by_client_identity() -> None:
         cluster.settle()
     many, other = [leader.connect_client("client/many") for _ in range(20)], leader.connect_client("client/shop")
     for link in (*many, other):
-        leader.driver.put(ClientMessages(link.number, [Follow(1, 1000)]))
+        leader.driver.put(ClientMessages(link.number, [Follow(1, 1000, with_deltas=True)]))
     followers = leader.driver.clients.subscriptions
     for turn in range(1, 41):
         leader.turn()
@@ -225,7 +225,7 @@ def test_a_partitioned_node_redirects_its_subscribers_after_a_delay() -> None:
     leader = cluster.leader()
     cut_off = next(node for node in cluster.nodes if node is not leader)
     cluster.until(lambda: cut_off.driver.applied_through == leader.driver.applied_through)
-    cut_off.request(Follow(1, 1000))
+    cut_off.request(Follow(1, 1000, with_deltas=True))
     cluster.until(lambda: cut_off.received(Entries))
     cut_off.is_partitioned = True
     cluster.until(lambda: cut_off.driver.replica.leader is None)

@@ -1,97 +1,42 @@
-"""The versions of the application's code that a simulation deploys."""
+"""The builds of the application's code that a simulation runs and deploys."""
 
-from __future__ import annotations
-
-import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
+from random import Random
+from typing import NamedTuple
 
-import attrs
+from replog.state_machine import StateMachine
 
-from replog.apply.machine_hooks import hooks_of
-from replog.apply.submission_format import CommandTable
-from replog.paxos.ballot import Slot
-from replog.state_machine import Command, State, StateMachine
-
+from .registers import SharedRegister, VaryingRegister, WideRegister
 from .workload import RegisterWorkload, Workload
 
 Behaviour = Callable[[], StateMachine]
-"""Creates a state machine. All machines that one such function creates must compute the same results."""
-
-CHANGED_ONE_IN = 6
-"""The share of commands whose result a behaviour change of the built-in machine affects."""
 
 
-@attrs.frozen
-class Code:
-    """What a simulated process runs.
+class Code(NamedTuple):
+    """What a simulated process runs. ``name`` is for the trace, and ``behaviour`` creates the state machine."""
 
-    Attributes:
-        fingerprint: If empty, the process does not take part in safe deploys.
-        behaviour: Creates the state machine.
-        by_slot: Other behaviours for single slots, as in code that branches on ``command.slot``.
-        common_commands: If the simulation adds a command to a service, the commands that the earlier code has too.
-    """
-
-    fingerprint: str
+    name: str
     behaviour: Behaviour
-    by_slot: Mapping[Slot, Behaviour] = attrs.field(factory=dict)
-    common_commands: frozenset[str] | None = None
 
 
-def all_commands(table: CommandTable | None) -> frozenset[str]:
-    """Return the commands that ``table`` has at any version."""
-    return frozenset(name for _, names in table or () for name in names)
-
-
-def releases(workload: Workload, deployed: Behaviour | None, *, may_change_behaviour: bool) -> list[Code]:
+def releases(workload: Workload, deployed: Behaviour | None, random: Random, *, is_shared: bool) -> list[Code]:
     """Return the code that a cluster starts with, followed by the code that may be deployed.
 
-    A service for replog's own tests can name its code from before a command was added, in ``replog_sim_earlier_code``.
+    The last one can read every row. A service for replog's own tests can name its code from before a command was added,
+    in ``replog_sim_earlier_code``.
 
     Args:
-        deployed: The user's new state machine. Without one, the simulator makes up the changes.
-        may_change_behaviour: Whether a made-up change may alter results. Only the built-in machine tolerates that.
+        deployed: The user's new state machine. Without one, the simulator makes up changes to the built-in machine.
+        random: Makes the results of the built-in machine vary from run to run.
+        is_shared: Whether the built-in machine starts as a deterministic one that every replica runs.
     """
     behaviour = workload.machine
-    first = Code("old", behaviour)
     if deployed is not None:
-        return [first, Code("new", deployed)]
+        return [Code("old", behaviour), Code("new", deployed)]
     if (earlier := getattr(behaviour(), "replog_sim_earlier_code", None)) is not None:
-        common = all_commands(hooks_of(earlier()).commands)
-        named = {"old": earlier, "added": behaviour, "harmless": behaviour}
-        return [Code(name, one, common_commands=common) for name, one in named.items()]
-    codes = [first, Code("harmless", behaviour)]
-    if may_change_behaviour and isinstance(workload, RegisterWorkload):
-        codes.append(Code("reply", partial(_changed, behaviour, _change_reply)))
-        codes.append(Code("write", partial(_changed, behaviour, _change_write)))
-    return codes
-
-
-def environments(workload: Workload) -> list[Code]:
-    """Return what a state machine that is not deterministic does in three environments, under one fingerprint."""
-    codes = releases(workload, None, may_change_behaviour=True)
-    behaviours = dict.fromkeys(code.behaviour for code in codes)
-    return [Code(codes[0].fingerprint, behaviour) for behaviour in behaviours]
-
-
-def _changed(behaviour: Behaviour, change: Callable[[State, Command, bytes], bytes]) -> StateMachine:
-    """Return a state machine that passes some of its results through ``change``."""
-    machine = behaviour()
-    apply = machine.apply
-
-    def apply_changed(state: State, command: Command) -> bytes:
-        reply = apply(state, command)
-        return reply if zlib.crc32(command.payload) % CHANGED_ONE_IN else change(state, command, reply)
-
-    machine.apply = apply_changed  # type: ignore[method-assign]
-    return machine
-
-
-def _change_reply(_state: State, _command: Command, reply: bytes) -> bytes:
-    return reply + b" (changed)"
-
-
-def _change_write(state: State, command: Command, reply: bytes) -> bytes:
-    state.put(b"count/changed", command.payload[:64])
-    return reply
+        return [Code("old", earlier), Code("added", behaviour)]
+    if not isinstance(workload, RegisterWorkload):
+        return [Code("old", behaviour), Code("harmless", behaviour)]
+    varying = [Code("varying", partial(VaryingRegister, random)), Code("wide", partial(WideRegister, random))]
+    return [Code("shared", SharedRegister), *varying] if is_shared else varying

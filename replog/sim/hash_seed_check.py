@@ -1,4 +1,4 @@
-"""Replays a log in subprocesses with other hash seeds, to detect state machines that depend on set order.
+"""Replays a log in subprocesses with other hash seeds, to detect a deterministic machine that depends on set order.
 
 The iteration order of a set of strings depends on PYTHONHASHSEED, which is random for each process. All replicas of a
 simulation share one process, so they agree on an order on which real replicas would differ. The log is therefore
@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import atexit
 import os
-import random
 import struct
 import subprocess
 import sys
@@ -27,7 +26,8 @@ from replog.errors import Lacking
 from replog.paxos.ballot import Slot
 from replog.storage.state.memory_store import MemoryStateStore
 
-from .workload import NONDETERMINISM_HINT, FlakyMemoryMachine, load_workload
+from .checkers.judge import replay_machine
+from .workload import NONDETERMINISM_HINT, load_workload
 
 HASH_SEEDS = {"1": "EAST-24", "2": "WEST+24"}
 """The PYTHONHASHSEED and TZ of each subprocess. The time zones shift the local date by a day in each direction."""
@@ -140,12 +140,12 @@ def _read(stream: IO[bytes]) -> bytes | None:
 
 
 def _replay(log: _Log) -> list[bytes]:
-    machine = FlakyMemoryMachine(load_workload(log.state_machine).machine(), random.Random(0), rate=0.0)
+    machine = replay_machine(load_workload(log.state_machine).machine())
     applier = Applier(machine, MemoryStateStore(), SessionOptions(**log.sessions))
     digests: list[bytes] = []
     for slot, value in enumerate(log.values, 1):
         applier.apply(Slot(slot), value)
-        digests.append(applier.digest)
+        digests.append(applier.digest if applier.applied_through == slot else b"")  # a delta may await more parts
     return digests
 
 

@@ -1,7 +1,7 @@
-"""An independent model of idempotency keys, which checks the calls of ``keyed_calls`` in a replay of the log.
+"""An independent model of idempotency keys, which checks the calls of ``keyed_calls`` in the chosen runs.
 
 The first call with a key runs, unless it fails. Until the key expires, an equal call writes nothing and gets the same
-reply, and any other call is refused. The replicas' digests cover their records, so the replicas agree with the replay.
+reply, and any other call is refused.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from replog.apply import limits
-from replog.apply.execution.state_access import StagedState
 from replog.apply.idempotency_table import CONFLICT_REPLY
 from replog.service.calls.methods import KeyedRequest, decode_request
 from replog.state_machine import Command
 
+from .runs import Step
 from .violations import Violation
 
 
@@ -30,8 +30,11 @@ class IdempotencyModel:
         self.violations: list[Violation] = []
         self._first: dict[tuple[str, str], _First] = {}
 
-    def on_answered(self, command: Command, reply: bytes, state: StagedState) -> None:
-        """Check a command that has returned a result or a rejection. ``state`` still has its writes."""
+    def on_answered(self, step: Step) -> None:
+        """Check a command that has returned a result or a rejection."""
+        command = step.command
+        reply = step.reply
+        assert reply is not None
         try:
             request = decode_request(command.payload)
         except ValueError:
@@ -42,9 +45,9 @@ class IdempotencyModel:
         first = self._first.get((request.scope, request.key))
         if first is None or command.time_ms >= first.time_ms + limits.IDEMPOTENCY_LIFETIME_MS:
             self._first[request.scope, request.key] = _First(command.time_ms, call, reply)
-            if not (state.staged or state.is_rejected):
+            if not (step.writes or step.is_rejected):
                 self._report(command, request, f"is free, but its call did not run and got {reply!r}")
-        elif state.staged or state.timer_writes:
+        elif step.writes or step.timer_writes:
             self._report(command, request, "is in use, but its call ran again")
         elif reply != (expected := first.reply if call == first.call else CONFLICT_REPLY):
             self._report(command, request, f"got {reply!r} instead of {expected!r}")

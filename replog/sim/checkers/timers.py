@@ -1,8 +1,8 @@
-"""An independent model of timers, which checks the timers that fire in a replay of the log.
+"""An independent model of timers, which checks the timers that fire in the runs that the log has chosen.
 
-Each timer fires once, in order of time and name, in the first batch whose log time has reached it. A cancelled or
-replaced timer never fires, and neither does one that a failed command scheduled. The replicas' digests cover their
-timers, so the replicas agree with the replay. A timer that fails is parked, unless it was rejected.
+Each timer fires once, in order of time and name, in the first batch whose log time has reached it. Only a batch that is
+cut or raises the cluster version may leave a due timer. A cancelled or replaced timer never fires, and neither does one
+that a failed command scheduled. A timer that fails is parked, unless it was rejected.
 """
 
 from __future__ import annotations
@@ -28,9 +28,10 @@ class TimerModel:
         self._time_ms = 0
         self._may_fire = 0
         """How many more timers may fire in this slot. It is 0 once a client's command has run."""
-        self._last_place = (0, 0)
+        self._may_leave = False
 
-    def begin_batch(self, time_ms: int) -> None:
+    def begin_batch(self, time_ms: int, *, may_leave_timers: bool = False) -> None:
+        self._may_leave = may_leave_timers
         self._time_ms = max(self._time_ms, time_ms)
         self._may_fire = TIMERS_PER_SLOT_MAX
 
@@ -39,9 +40,6 @@ class TimerModel:
 
         A command of session 0 is a timer that fires.
         """
-        place, self._last_place = self._last_place, (command.slot, command.offset)
-        if place == self._last_place:
-            return  # the applier retries a command that ran out of memory or stack
         self._firing = None
         if not command.is_timer:
             self.end_firing(command.slot)
@@ -77,7 +75,7 @@ class TimerModel:
 
     def end_firing(self, slot: int) -> None:
         """Check that no due timer was left out. Call this when the slot ends or anything else in it runs."""
-        if (due := self._due()) is not None:
+        if (due := self._due()) is not None and not self._may_leave:
             self._report(f"{due} does not fire in slot {slot} at {self._time_ms}")
         self._may_fire = 0
         self._firing = None  # a migration step that succeeds next is not that timer

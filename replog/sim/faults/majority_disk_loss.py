@@ -60,7 +60,7 @@ class VolumeFaults:
     def reattach(self) -> None:
         """Start the reformatted nodes on their original volumes."""
         for host, disk, store in self.detached:
-            host.cut_power("its original volume was found")
+            host.crash("its original volume was found")
             self._targets.scheduler.trace_line(f"-- {node_name(host.node)} gets its original volume back")
             host.disk = disk
             host.store = store

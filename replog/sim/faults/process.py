@@ -33,18 +33,18 @@ class ProcessFaults:
         }
 
     def _crash(self) -> bool:
-        """Kill a node or, less often, cut its power or stop it cleanly. A power loss may interrupt the clean stop."""
+        """Kill a node or, less often, stop it cleanly. A power loss may interrupt the clean stop."""
         host = self._targets.some_host()
         self._targets.after(self._targets.random_duration_s(), self._targets.restart, host)
         if self._ends.random() < 0.3:
             steps = self._ends.randrange(2) if self._ends.random() < 0.5 else math.inf
             self._targets.count["clean_stop"] += host.stop(steps)
             return False
-        return host.cut_power("power is lost") if self._ends.random() < 0.3 else host.crash("killed")
+        return host.crash("killed")
 
     def _crash_all(self) -> bool:
         for host in self._hosts.values():
-            host.cut_power("power is lost everywhere")
+            host.crash("power is lost everywhere")
             self._targets.after(self._targets.random_duration_s(), self._targets.restart, host)
         return True
 

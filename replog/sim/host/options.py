@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import attrs
 
+from replog.apply.deltas.parts import PART_BYTES
 from replog.apply.deploys.versions import BASE_CLUSTER_VERSION
 from replog.apply.sessions.session_table import SessionOptions
 from replog.node.settings import NodeOptions
@@ -60,8 +61,6 @@ class HostOptions:
     """The session options used after the first restart, to simulate an operator changing the configuration."""
     founding_version: int = BASE_CLUSTER_VERSION
     """The cluster version at which the node founds the cluster."""
-    served_version: int = BASE_CLUSTER_VERSION
-    """The version to which a leader raises an older cluster. The default adds no slot to a scripted scenario."""
     rollback_rate: float = 0.0
     """The probability that a restart uses the oldest code. If it is 0, even the first start uses the newest."""
     awaits_commits: bool = False
@@ -82,6 +81,10 @@ class HostOptions:
     """The least time that applying one slot takes. Unlike ``apply_s``, it is spread over many driver turns."""
     cut_rate: float = 0.0
     """The probability that a deadline check in the middle of a slot reports that the turn's time is used up."""
+    batch_cut_rate: float = 0.0
+    """The probability that a deadline check cuts the batch that a leader is running (L6)."""
+    part_bytes: int = PART_BYTES
+    """The most bytes of a delta in one slot."""
     query_cut_rate: float = 0.0
     """The probability that a query finds its time used up at a read, so that it is interrupted or suspended."""
     step_max: int = 1

@@ -9,7 +9,6 @@ from typing import ClassVar, Final
 
 import attrs
 
-from replog.apply.deploys.versions import SERVED_CLUSTER_VERSION
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.sim.checkers.linearizability import History
@@ -27,8 +26,6 @@ from .service import LEASE, Leased, LongLease, OldKinds
 
 FIRST_NUMBER: Final = 100
 """The number of the first process. The other simulated clients have lower ones."""
-UNFINALIZED_RATE: Final = 0.2
-"""The share of seeds that start at the previous release's cluster version."""
 HEALTHY_CLUSTER_S: Final = 1.5
 """How long the processes go on failing after the cluster is healed. A failing cluster grants few leases."""
 DRAIN_LIMIT_S: Final = 40.0
@@ -49,7 +46,6 @@ class LeaseClients:
     """
 
     _checker_class: ClassVar[type[LeaseChecker]] = LeaseChecker
-    _may_start_old: ClassVar[bool] = True
     drain_limit_s: ClassVar[float] = DRAIN_LIMIT_S
 
     def __init__(
@@ -77,15 +73,9 @@ class LeaseClients:
         self._queues = [Leased._jobs, OldKinds._jobs, LongLease._jobs]
 
     @classmethod
-    def adapt(cls, drawn: SwarmParameters, scheduler: Scheduler) -> SwarmParameters:
-        """Leave most of a simulation's events to the leases, and start some clusters before their upgrade."""
-        hosts = drawn.hosts
-        if cls._may_start_old and scheduler.stream("unfinalized").random() < UNFINALIZED_RATE:
-            upgraded = partial(attrs.evolve, founding_version=SERVED_CLUSTER_VERSION, rollback_rate=0.02)
-            hosts = {node: upgraded(options) for node, options in hosts.items()}
-        return drawn._replace(
-            hosts=hosts, clients=attrs.evolve(drawn.clients, think_s=0.3, burst_max=1, reader_rate=0.0)
-        )
+    def adapt(cls, drawn: SwarmParameters) -> SwarmParameters:
+        """Leave most of a simulation's events to the leases."""
+        return drawn._replace(clients=attrs.evolve(drawn.clients, think_s=0.3, burst_max=1, reader_rate=0.0))
 
     def start(self) -> None:
         for _ in range(self._random.randint(2, 3)):

@@ -11,7 +11,7 @@ import pytest
 
 import replog
 from replog.apply.applier import Applier
-from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION, VERSIONS_KEY
+from replog.apply.deploys.versions import COMMAND_LISTS, NEWEST_CLUSTER_VERSION, VERSIONS_KEY
 from replog.apply.submission_format import Commands, FoundCluster, OpenSession, Tick
 from replog.errors import SchemaChanged
 from replog.paxos.values import Batch, encode_value
@@ -79,13 +79,13 @@ def apply(applier: Applier, submission: object, time_ms: int = 1) -> list:
 
 def state_of(machine: type, *, has_timer: bool = True, is_named: bool = True, is_listed: bool = True):
     """Return a state of ``machine``. Without ``is_named`` it lacks the class's name, like that of release 0.5."""
-    applier = Applier(machine(), store := MemoryStateStore(), code="old" if is_named else "")
-    apply(applier, FoundCluster(NEWEST_CLUSTER_VERSION, 1))
+    applier = Applier(machine(), store := MemoryStateStore(), process="old" if is_named else "")
+    apply(applier, FoundCluster(NEWEST_CLUSTER_VERSION if is_named else COMMAND_LISTS, 1))
     session = apply(applier, OpenSession(KEY))[-1][1].session
     if has_timer:
         apply(applier, Commands(session, 1, 1, [SET_TIMER], KEY))
-    if is_listed:
-        versions = msgspec.structs.replace(applier.versions, commands=applier.local_versions.commands)
+    if is_listed and not is_named and applier.is_service:
+        versions = msgspec.structs.replace(applier.versions, commands={})
         store.put_record(VERSIONS_KEY, msgspec.msgpack.encode(versions))
     assert applier.begin_flush()
     applier.flush()
@@ -94,7 +94,7 @@ def state_of(machine: type, *, has_timer: bool = True, is_named: bool = True, is
 
 
 def rows_after_timers(machine: type, store: MemoryStateStore) -> list:
-    apply(Applier(machine(), store, code="new"), Tick(), 5_000)
+    apply(Applier(machine(), store, process="new"), Tick(), 5_000)
     return list(store.scan(b"", None))
 
 
@@ -108,7 +108,7 @@ def test_a_class_that_cannot_run_the_timers_is_refused_and_changes_nothing(
 ) -> None:
     store = state_of(old, is_named=is_named)
     with pytest.raises(SchemaChanged):
-        Applier(new(), store, code="new")
+        Applier(new(), store, process="new")
     assert rows_after_timers(old, store) == rows_after_timers(old, state_of(old)) != []
 
 
@@ -122,16 +122,16 @@ def test_a_renamed_or_wrapped_class_runs_each_timer_once(old: type, new: type, i
 
 @pytest.mark.parametrize(("old", "new"), OTHER_KINDS)
 def test_any_class_may_replace_one_without_timers(old: type, new: type) -> None:
-    Applier(new(), state_of(old, has_timer=False), code="new")
+    Applier(new(), state_of(old, has_timer=False), process="new")
 
 
 def test_a_class_that_has_replaced_a_service_under_release_0_5_still_starts() -> None:
-    Applier(Plain(), state_of(Offers, is_named=False, is_listed=False), code="new")
+    Applier(Plain(), state_of(Offers, is_named=False, is_listed=False), process="new")
 
 
 def test_a_service_refuses_the_description_of_a_plain_state_machine() -> None:
     with pytest.raises(SchemaChanged):
-        Applier(Offers(), state_of(Describing, has_timer=False), code="new")
+        Applier(Offers(), state_of(Describing, has_timer=False), process="new")
 
 
 class Base(replog.StateMachine):
@@ -170,7 +170,7 @@ def define(monkeypatch):
 
 
 def start(machine: type, store: MemoryStateStore) -> None:
-    Applier(machine(), store, code="new")
+    Applier(machine(), store, process="new")
 
 
 @pytest.mark.parametrize("is_from_release_0_12", [False, True])

@@ -142,7 +142,7 @@ def test_a_malformed_submission_is_skipped() -> None:
     poison = b"\x97" + msgspec.msgpack.encode(Commands(session, 1, 1, [b"9"], MINE))[1:] + b"\x91" * 100_000 + b"\xc0"
     told = log.put(poison, Commands(session, 1, 1, [b"1"], MINE))
     assert [message.replies for message in replies_in(told)] == [[bytes(1)]]
-    assert log.applier.submissions_malformed == 1
+    assert log.applier.counts()["submissions_malformed"] == 1
 
 
 def test_submissions_beyond_the_slots_offset_limit_are_not_run(monkeypatch: pytest.MonkeyPatch) -> None:

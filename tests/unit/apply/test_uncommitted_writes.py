@@ -1,4 +1,4 @@
-"""The undo log of unverified slots gives exactly the state after the last verified slot."""
+"""The undo log of uncommitted slots gives exactly the state after the last committed slot."""
 
 from __future__ import annotations
 
@@ -19,34 +19,36 @@ KEYS = [b"%d" % number for number in range(8)]
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_stale_read_sees_the_state_after_the_last_verified_slot(seed: int, tmp_path: Path) -> None:
+def test_a_stale_read_sees_the_state_after_the_last_committed_slot(seed: int, tmp_path: Path) -> None:
     draw = random.Random(seed)
     states: list[dict[bytes, bytes | None]] = [{}]
-    verified = 0
+    committed = 0
     with closing(LmdbStateStore.open(tmp_path / "state")) as store:
         snapshots = Snapshots(store)
-        unverified = snapshots.unverified
+        uncommitted = snapshots.uncommitted
         for slot in range(1, 40):
-            unverified.begin(slot, read_versions(store))
+            uncommitted.begin(slot, read_versions(store))
             states.append(dict(states[-1]))
             for _ in range(2):
                 writes = {key: draw.choice((None, draw.randbytes(2))) for key in draw.sample(KEYS, 2)}
                 snapshots.before_write(writes)
                 store.write(writes)
                 states[-1] |= writes
-            if draw.random() < 0.2:  # a sole voter flushes slots before they are verified
-                unverified.load_from_disk(after=verified)
+            if slot == committed + 1 and draw.random() < 0.5:
+                committed = slot
+                uncommitted.forget_through(committed)
                 store.begin_flush(Slot(slot), ())
                 store.flush()
                 store.end_flush()
+                continue
             if draw.random() < 0.5:
-                expected = sorted((key, value) for key, value in states[verified].items() if value is not None)
-                assert list(unverified.state_before().scan(b"", None)) == expected
-                long_query = snapshots.open(is_verified=True)
-                assert long_query.get_all(KEYS) == [states[verified].get(key) for key in KEYS]
+                expected = sorted((key, value) for key, value in states[committed].items() if value is not None)
+                assert list(uncommitted.state_before().scan(b"", None)) == expected
+                long_query = snapshots.open(is_committed=True)
+                assert long_query.get_all(KEYS) == [states[committed].get(key) for key in KEYS]
                 snapshots.close(long_query)
-            verified = draw.randint(verified, slot)
-            unverified.forget_through(verified)
+            committed = draw.randint(committed, slot)
+            uncommitted.forget_through(committed)
 
 
 @pytest.mark.parametrize("kind", sorted(DISKS))
@@ -57,20 +59,20 @@ def test_a_write_during_a_flush_saves_the_newest_buffered_value(kind: str, tmp_p
         store.begin_flush(Slot(1))
         store.write({b"changed": b"newer", b"deleted": None})
         snapshots = Snapshots(store)
-        snapshots.unverified.begin(3, read_versions(store))
-        writes = dict.fromkeys((b"changed", b"deleted", b"kept"), b"unverified")
+        snapshots.uncommitted.begin(3, read_versions(store))
+        writes = dict.fromkeys((b"changed", b"deleted", b"kept"), b"uncommitted")
         snapshots.before_write(writes)
         store.write(writes)
-        assert snapshots.unverified.state_before().get_all(list(writes)) == [b"newer", None, b"frozen"]
+        assert snapshots.uncommitted.state_before().get_all(list(writes)) == [b"newer", None, b"frozen"]
 
 
 def test_a_record_that_a_slot_writes_twice_is_restored_to_its_value_before_the_slot() -> None:
     store = MemoryStateStore()
-    store.put_record(b"old", b"verified")
-    unverified = Snapshots(store).unverified
-    unverified.begin(2, read_versions(store))
+    store.put_record(b"old", b"committed")
+    uncommitted = Snapshots(store).uncommitted
+    uncommitted.begin(2, read_versions(store))
     for value in (b"first", b"second"):
-        unverified.put_record(b"old", value)
-        unverified.put_record(b"new", value)
-    before = unverified.state_before()
-    assert (before.get_record(b"old"), before.get_record(b"new")) == (b"verified", None)
+        uncommitted.put_record(b"old", value)
+        uncommitted.put_record(b"new", value)
+    before = uncommitted.state_before()
+    assert (before.get_record(b"old"), before.get_record(b"new")) == (b"committed", None)

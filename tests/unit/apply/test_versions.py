@@ -41,9 +41,9 @@ ACTIVATE = ActivateMachine(2, membership_version=1)
 class Replica:
     """An applier with one session. Each call applies one slot."""
 
-    def __init__(self, machine: StateMachine, *first: LoggedSubmission, code: str = "") -> None:
+    def __init__(self, machine: StateMachine, *first: LoggedSubmission, process: str = "") -> None:
         self.store = MemoryStateStore()
-        self.applier = Applier(machine, self.store, code=code)
+        self.applier = Applier(machine, self.store, process=process)
         self._sequence = 1
         (opened,) = self.slot(*first, OpenSession(KEY))
         assert isinstance(opened, SessionOpened)
@@ -62,9 +62,9 @@ class Replica:
         self.applier.flush()
         self.applier.end_flush()
 
-    def restart(self, machine: StateMachine, code: str = "") -> None:
+    def restart(self, machine: StateMachine, process: str = "") -> None:
         self.store.crash()
-        self.applier = Applier(machine, self.store, code=code)
+        self.applier = Applier(machine, self.store, process=process)
 
     def migrate(self) -> None:
         while (progress := self.applier.versions.migration) is not None and not progress.error:
@@ -265,7 +265,7 @@ def test_code_that_is_too_new_stops_until_the_migration_has_ended() -> None:
 
 def test_a_state_too_old_for_the_code_is_marked_outdated() -> None:
     """A node with a code fingerprint marks its state as outdated and keeps running, because it may get a snapshot."""
-    replica = Replica(AccountsOnlyV2(), FoundCluster(NEW, 1), code="new")
+    replica = Replica(AccountsOnlyV2(), FoundCluster(NEW, 1), process="new")
     assert replica.applier.refutation is not None
     assert replica.applier.refutation.is_outdated
 
@@ -274,7 +274,7 @@ def test_the_preparation_of_an_unknown_version_ends_its_slot_at_once() -> None:
     class Earlier(Service):
         pass
 
-    replica = Replica(Earlier(), FoundCluster(NEW, 1), code="old")
+    replica = Replica(Earlier(), FoundCluster(NEW, 1), process="old")
     assert replica.slot(ACTIVATE, replica.commands(b"a")) == []
     assert replica.applier.refutation.is_outdated
     assert (replica.applier.applied_through, replica.applier.commands_applied) == (2, 0)

@@ -9,15 +9,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from replog.apply.deploys.loaded_code import files
-from replog.apply.deploys.loaded_code.files import CodeFile, code_of
-from replog.apply.deploys.loaded_code.import_scan import imports_of
 from replog.apply.execution import fixed_stack
 from replog.state_machine import Command, State
 
 from .harness import Run
-
-NOISY_SOURCE = b"__import__('rules' + '.fees')\npattern = '\\d'\nis_one = pattern is 1\n"
 
 
 @pytest.fixture(autouse=True)
@@ -122,40 +117,3 @@ def test_the_filters_are_restored_in_a_list_that_another_thread_has_saved() -> N
     before = saved[:]
     during_a_command(lambda: setattr(warnings, "filters", saved[:]))
     assert saved == before
-
-
-def compile_both_ways() -> None:
-    file = CodeFile("bank", "bank.py", None, b"", NOISY_SOURCE, is_own=True)
-    assert code_of(file.path, NOISY_SOURCE) is not None
-    assert imports_of(file, NOISY_SOURCE, "", is_reached=True).names == {"rules.fees"}
-
-
-def test_the_compilers_warnings_do_not_raise_in_a_fingerprint() -> None:
-    before = warnings.filters[:]
-    compile_both_ways()
-    assert code_of("broken.py", b"def") is None
-    assert warnings.filters == before
-
-
-def test_the_host_keeps_its_warnings_and_its_new_filters_while_a_fingerprint_compiles(monkeypatch) -> None:
-    before = warnings.filters[:]
-    added = ("ignore", None, ImportWarning, None, 0)
-
-    def compile_beside_the_host(*arguments, **options):
-        with pytest.raises(UserWarning):
-            warnings.warn("the host's own", stacklevel=1)
-        add_filter(added)
-        return builtins.compile(*arguments, **options)
-
-    monkeypatch.setattr(files, "compile", compile_beside_the_host, raising=False)
-    compile_both_ways()
-    assert warnings.filters == [added, added, *before]
-
-
-def test_a_fingerprint_compiles_while_a_command_runs() -> None:
-    """The command may be waiting for the thread that opens another replica, for example in an import."""
-    before = warnings.filters[:]
-    compiled = []
-    during_a_command(lambda: compiled.append(code_of("bank.py", NOISY_SOURCE)))
-    assert compiled[0] is not None
-    assert warnings.filters == before

@@ -119,22 +119,11 @@ def test_the_core_sets_a_deadline_for_a_held_batch() -> None:
     assert replica.status().batches_held == 1
 
 
-def test_a_delayed_batch_waits_until_its_deadline_unless_it_is_urgent() -> None:
+def test_the_rest_of_a_cut_batch_goes_first_and_at_once() -> None:
     role = waiting(1)
-    role.not_before_s = 5.005
     add(role, 10)
-    assert not role.is_batch_ready(5.0)
-    assert role.held_until_s == 5.005
-    assert role.is_batch_ready(5.005)
-    role.is_urgent = True
+    lent = role.lend_batch()
+    add(role, 1)
+    role.take_back([b"rest"])
     assert role.is_batch_ready(5.0)
-    role.next_batch()
-    add(role, 10)
-    assert role.is_batch_ready(5.0)
-
-
-def test_a_batch_that_fills_a_slot_is_not_delayed() -> None:
-    role = waiting(1)
-    role.not_before_s = 5.005
-    add(role, PaxosOptions().batch_submissions_max + 1)
-    assert role.is_batch_ready(5.0)
+    assert role.next_batch() == [b"rest", lent[0]]

@@ -85,7 +85,7 @@ def state_of(machine: type, *, has_timer: bool = True, is_named: bool = True, is
     if has_timer:
         apply(applier, Commands(session, 1, 1, [SET_TIMER], KEY))
     if is_listed and not is_named and applier.is_service:
-        versions = msgspec.structs.replace(applier.versions, commands={})
+        versions = msgspec.structs.replace(applier.versions, commands=((1, ("open",)),))
         store.put_record(VERSIONS_KEY, msgspec.msgpack.encode(versions))
     assert applier.begin_flush()
     applier.flush()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import builtins
 import threading
 import warnings
 from collections.abc import Callable, Iterator

@@ -81,16 +81,16 @@ def deploy(cluster, number, machine):
 
 
 def started(machine=Notes):
-    """Return a cluster in which n1 leads and has written a note."""
+    """Return a cluster in which n3 leads and has written a note."""
     cluster = Drivers(3, lambda _clock: machine())
     commit(cluster, cluster.leader(), call("write", text="first"))
-    assert cluster[1].is_leading
+    assert cluster[3].is_leading
     return cluster
 
 
 @pytest.mark.parametrize(
     ("machine", "is_other", "would_misread"),
-    [(Notes, False, False), (WithQuery, False, False), (WithCommand, True, False), (WithField, True, True)],
+    [(Notes, False, False), (WithQuery, False, False), (WithCommand, True, False), (WithField, True, False)],
 )
 def test_a_follower_compares_its_code_with_the_logged_one(machine, is_other, would_misread):
     fit = deploy(started(), 2, machine).driver.applier.code_fit
@@ -98,21 +98,21 @@ def test_a_follower_compares_its_code_with_the_logged_one(machine, is_other, wou
 
 
 @pytest.mark.parametrize("machine", [WithCommand, WithField])
-@pytest.mark.parametrize("new", [2, 3])
+@pytest.mark.parametrize("new", [1, 2])
 def test_a_deploy_takes_effect_when_the_last_voter_with_the_old_code_stops(machine, new):
     cluster = started()
     deploy(cluster, new, machine)
-    cluster[1].request(TransferRequest(1, new))
+    cluster[3].request(TransferRequest(1, new))
     cluster.settle()
-    (answer,) = cluster[1].received(TransferAnswer)
+    (answer,) = cluster[3].received(TransferAnswer)
     assert not answer.is_accepted
-    assert f"n{new} has other tables or commands than n1" in answer.reason
-    deploy(cluster, 1, machine)
-    old = 5 - new
+    assert f"restart n{3 - new}, n3 with the code of n{new}" in answer.reason
+    deploy(cluster, 3, machine)
+    old = 3 - new
     assert cluster.wait_for_leader().number == old
     cluster.stop(old)
     cluster.wait_for_leader()
-    cluster.until(lambda: not any(node.driver.applier.code_fit.is_due for node in cluster.nodes))
+    cluster.until(lambda: not any(node.driver.applier.code_fit.is_other for node in cluster.nodes))
     cluster.start(old, Notes())
     wait(cluster, 2.0)
     assert cluster[old].driver.applier.code_fit.is_other
@@ -123,22 +123,22 @@ def test_a_node_that_would_misread_a_table_answers_no_query():
     cluster.stop(2)
     old = cluster.start(2, Notes())
     wait(cluster, 2.0)
-    for node in (old, cluster[3]):
+    for node in (old, cluster[1]):
         node.request(Query(1, True, [call("count")]), Query(2, False, [call("count")], is_local=True))
     wait(cluster, 0.5)
-    assert (len(old.received(QueryAnswers)), len(cluster[3].received(QueryAnswers))) == (0, 2)
+    assert (len(old.received(QueryAnswers)), len(cluster[1].received(QueryAnswers))) == (0, 2)
 
 
 def test_old_code_never_leads_over_rows_with_a_new_field():
     cluster = started(WithField)
-    for number in (2, 3):
+    for number in (1, 2):
         deploy(cluster, number, Notes)
-    cluster.stop(1)
+    cluster.stop(3)
     cluster.until(lambda: all(node.driver.applier.code_fit.refusal for node in cluster.nodes))
     wait(cluster, 2.0)
     assert not any(node.is_leading for node in cluster.nodes)
     assert all("stars" in node.driver.applier.code_fit.refusal for node in cluster.nodes)
-    new = cluster.start(1, WithField())
+    new = cluster.start(3, WithField())
     assert cluster.wait_for_leader() is new
     new.open_session(b"t" * 16)
     commit(cluster, new, call("write", text="second"))
@@ -151,14 +151,14 @@ class LuckyShop(Shop):
 
 
 def test_the_plain_shop_runs_on_every_node_even_where_a_subclass_is_served():
-    machines = iter([Shop(), Shop(), LuckyShop()])
+    machines = iter([LuckyShop(), Shop(), Shop()])
     cluster = Drivers(3, lambda _clock: next(machines))
     leader = cluster.leader()
     leader.submit(b"draw a 8")
     cluster.until(lambda: leader.received(Replies))
     wait(cluster, 0.5)
     assert len({node.driver.applier.digest for node in cluster.nodes}) == 1
-    assert cluster[3].store.get(b"a") is None
+    assert cluster[1].store.get(b"a") is None
 
 
 def test_a_subclass_of_the_shop_runs_only_on_the_leader():

@@ -10,7 +10,7 @@ import pytest
 
 from replog.apply.submission_format import Submission, decode_submission
 from replog.paxos.ballot import BALLOT_ZERO
-from replog.paxos.messages import DigestReport, DigestRequest, Heartbeat, HeartbeatReply, Message, Promise
+from replog.paxos.messages import CompareRequest, DigestRequest, Heartbeat, HeartbeatReply, Message, Promise
 from replog.paxos.values import Batch, NoOp, decode_value, encode_value
 from replog.wire.client_messages import ClientMessage, NodeMessage
 from replog.wire.codec import FrameSplitter, Hello, Kind, Welcome, decode_payload, encode_frame
@@ -111,10 +111,10 @@ def test_an_older_senders_missing_field_is_filled_in() -> None:
             assert found == msgspec.structs.replace(message, **later)
 
 
-def test_the_digest_messages_of_release_0_2_decode_with_defaults() -> None:
+def test_the_requests_of_a_node_of_release_0_13_decode() -> None:
     released = {
-        "9196509211010309c3ac303132333435363738396162": DigestRequest,
-        "91975192110103a27632c20994c4046261736507088107c406646967657374": DigestReport,
+        "9198509211010309c3ac30313233343536373839616200c2": DigestRequest,
+        "9192528107c408382062797465732e": CompareRequest,
     }
     for payload, kind in released.items():
         sample = next(message for message in PEER_MESSAGES if isinstance(message, kind))

@@ -16,7 +16,23 @@ from .interface import breaking_changes
 from .recorded_interface import ReleaseInterface, describe_release, read_interface, write_interface
 from .releases import PREVIOUS, TODAY, Release, Tree
 
-ANNOUNCED_REMOVALS = ()
+_SETTINGS = "(code_fingerprint|(node\\.)?verify_(always|wait_s|backoff_s_max))"
+_STATUS_FIELDS = (
+    "(code|code_in_force|is_guarded|certified_through|needed_code|awaited_members|unreported_members|tied_slot|"
+    "tied_methods|waiting_commands|missing_commands)"
+)
+ANNOUNCED_REMOVALS = (
+    rf"setting {_SETTINGS}: removed",
+    rf"name replog\.(config\.)?(NodeOptions|ReplicaConfig)\.{_SETTINGS}: removed",
+    rf"name \S+: parameter {_SETTINGS} was removed or renamed",
+    rf"json `replog config check n1.toml` \[\]\.settings\.{_SETTINGS}(\.origin|\.value)?: removed",
+    r"(command|flag|variable \w+ of) (replog upgrade proceed|bench deploy)( \S+)?: removed",
+    rf"json .*\.versions\.{_STATUS_FIELDS}: removed",
+    rf"name replog\.(client\.)?(NodeVersions|UpgradeStatus)\.{_STATUS_FIELDS}: removed",
+    rf"name replog\.(client\.)?(NodeVersions|UpgradeStatus): parameter {_STATUS_FIELDS} was removed or renamed",
+    r"metric replog_(replies_guarded|code_outvoted|deploy_halted|slots_unverified_timestamp_seconds): removed",
+    r"metric replog_state_refutations_total: removed",
+)
 """Patterns of the breaking changes that the changelog's upgrade steps name. Each must match a change."""
 
 

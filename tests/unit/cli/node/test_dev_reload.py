@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from replog import Command, State, StateMachine, StateView
-from replog.cli.node.dev_import import ImportResult, _load
+from replog.cli.node.dev_import import ImportResult, _load, try_import
 from replog.cli.node.dev_node import watch_commands
 from replog.cli.node.dev_reload import Reloader, SourceFiles
 from replog.local_cluster.workdir import set_aside
@@ -69,6 +69,34 @@ def test_a_missing_module_is_a_change_in_whichever_folder_it_appears(
     (tmp_path / "tax_rules/eu").mkdir(parents=True, exist_ok=True)
     (tmp_path / "tax_rules/eu/vat.py").touch()
     assert sources.take_changes()
+
+
+@pytest.mark.slow
+async def test_a_module_that_only_a_command_imports_is_watched_and_not_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    watched = {
+        "billing/__init__.py": "",
+        "billing/app.py": (
+            "from replog import Service\n"
+            "lazy import late\n"
+            "class App(Service):\n"
+            "    def _price(self):\n"
+            "        import json, absent.module\n"
+            "        from .rules.eu import vat\n"
+        ),
+        "billing/rules/eu/__init__.py": "raise SystemExit",
+        "billing/rules/eu/vat.py": "from ..rates import RATE",
+        "billing/rules/rates.py": "import billing.app; import broken",
+        "broken.py": "def (",
+        "late.py": "",
+    }
+    for name, source in (watched | {"billing/unused.py": "", "test_billing.py": ""}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(source)
+    monkeypatch.chdir(tmp_path)
+    result = await try_import("billing.app:App")
+    assert (result.problem, result.files) == ("", sorted(str(tmp_path / name) for name in watched))
 
 
 def test_emptying_keeps_the_old_data_and_touches_no_other_file(tmp_path: Path) -> None:

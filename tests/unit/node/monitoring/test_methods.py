@@ -21,7 +21,6 @@ from replog.node.monitoring.status_provider import encode_status_part, metrics
 from replog.service.calls.method_lookup import method_of
 from replog.service.values.value_codecs import pack
 from replog.testing import Sandbox
-from tests.polling import eventually
 from tests.unit.node.in_process_cluster import running_cluster
 from tests.unit.node.machines import Ledger
 from tests.unit.service.billing import SandboxClient
@@ -149,21 +148,25 @@ def test_a_failure_stays_in_the_report_after_its_minute() -> None:
 @pytest.mark.slow
 async def test_a_cluster_reports_its_methods_and_no_user_data(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, machine=lambda _: App()) as cluster, cluster.client() as client:
+        first = await cluster.leader()
         for text in ("ok secret", "reject secret", "fail secret"):
             with suppress(replog.Rejected, replog.CommandFailed):
                 await client.call(App.write, text)
+        await cluster.wait_until_converged()
         for member in cluster.members:
-            line = 'replog_method_calls_total{kind="command",method="write"} 3\n'
-            await eventually(lambda member=member, line=line: line in metrics(member.node))
             async with cluster.client(member.number) as near:
                 await near.query(method_of(App.read).encode_call(("secret",), {}), consistency="stale")
-        text = metrics(cluster.members[0].node)
+        assert [member for member in cluster.members if 'method="write"' in metrics(member.node)] == [first]
+        text = metrics(first.node)
+        assert 'replog_method_calls_total{kind="command",method="write"} 3\n' in text
         assert 'replog_method_rejections_total{kind="command",method="write"} 1\n' in text
         assert 'replog_method_failures_total{kind="command",method="write"} 1\n' in text
+        await client.transfer_leadership()
+        await client.call(App.write, "ok secret")
         assert "secret" not in text + "".join(encode_status_part(one.node, "").decode() for one in cluster.members)
         observation = await poll_cluster([cluster.members[0].address], timeout_s=30)
     assert [(one.method, one.calls, one.failures) for one in cluster_methods(observation)] == [
-        ("write", 3, 1),
+        ("write", 4, 1),
         ("read", 3, 0),
     ]
     assert ["write"] in [slot.methods for status in observation.statuses.values() for slot in status.slow]

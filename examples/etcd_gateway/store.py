@@ -32,7 +32,7 @@ TTL_MAX_S = 9_000_000_000
 OUTAGE = timedelta(seconds=1)
 """A timer that fires later than this has waited for a leader."""
 READS_MAX = 5_000
-"""The rows that a transaction may read. Every replica runs it, so a long one would stall the whole cluster."""
+"""The rows that a transaction may read. The leader runs one at a time, so a long one would stall the whole cluster."""
 
 _FIELDS = {"CREATE": "create_revision", "MOD": "mod_revision"}
 """The field of a ``KeyValue`` that a sort or compare target names, if it is not the target's name in lower case."""

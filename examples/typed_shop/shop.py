@@ -1,4 +1,4 @@
-"""The shop's data and rules. Every node runs this class, and clients import it to call its methods."""
+"""The shop's data and rules. The nodes run this class, and clients import it to call its methods."""
 
 from collections import Counter
 from collections.abc import Iterator

@@ -1,1 +1,1 @@
-"""Safe deploys: which code and versions are in force, and which of their results are verified."""
+"""Deploys: which code and versions are in force, and whether this node's code fits them."""

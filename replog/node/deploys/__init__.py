@@ -1,1 +1,1 @@
-"""Safe deploys: change versions, and reveal only verified results while nodes run different code (sans-IO)."""
+"""Deploys: change the versions in force, and replace a state that the code cannot use (sans-IO)."""

@@ -621,7 +621,7 @@ def test_the_rows_are_tried_by_the_rules_that_hold_after_finalize(
 
     monkeypatch.setattr(ClusterState, "_ask", at_version_10)
     result = project.check()
-    assert (result.code, "upgrade finalize" in result.out) == (0, True), result.out
+    assert (result.code, "Finish the upgrade of replog" in result.out) == (0, True), result.out
 
 
 @pytest.mark.slow

@@ -20,11 +20,15 @@ async def test_the_blocking_client_has_the_same_methods(tmp_path: Path) -> None:
         with blocking.connect([address]) as client:
             with pytest.raises(TypeError, match="version"):
                 client.activate_version("2")
-            before = client.upgrade_status().cluster_version
-            return [before, client.finalize_upgrade().cluster_version, client.activate_version(2).machine_version]
+            finalized = client.finalize_upgrade().cluster_version
+            return [finalized, client.upgrade_status().cluster_version, client.activate_version(2).machine_version]
 
     async with running_cluster(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
-        assert await trio.to_thread.run_sync(upgrade, cluster[1].address) == [15, NEWEST_CLUSTER_VERSION, 2]
+        assert await trio.to_thread.run_sync(upgrade, cluster[1].address) == [
+            NEWEST_CLUSTER_VERSION,
+            NEWEST_CLUSTER_VERSION,
+            2,
+        ]
 
 
 @pytest.mark.slow

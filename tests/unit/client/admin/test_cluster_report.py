@@ -470,16 +470,6 @@ def test_replacing_a_node_is_not_advised_without_a_quorum() -> None:
     assert "`replog join --replace` needs a quorum" in step
 
 
-def test_upgrade_status_advises_a_rollback_while_a_node_is_outvoted() -> None:
-    old = NodeVersions(code="old")
-    new = NodeVersions(code="new", machine_max=2, code_problem="it computed another result")
-    report = cluster_report(*(attrs.evolve(up(number), versions=one) for number, one in enumerate((old, old, new), 1)))
-    status = upgrade_status_of(report)
-    assert status is not None
-    assert status.next_steps == report.next_steps
-    assert status.next_steps[-1].startswith("start n3 with the code that the others run")
-
-
 def test_upgrade_status_has_the_latest_call_of_each_client_version_on_any_node() -> None:
     seen = ({3: 1.0, 1: 900.0}, {2: 700.0, 3: 0.5}, {2: 4.0})
     nodes = (NodeVersions(machine_max=3, machine_version=3, client_versions=one) for one in seen)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Iterable
 
 from replog.state_machine import Command, Migration, State, StateMachine, StateView, version_range
@@ -35,3 +36,13 @@ class MachineWrapper(HookedMachine):
 
     def _replog_hooks(self) -> MachineHooks:
         return hooks_of(self.machine)
+
+
+def application_machines(machine: StateMachine) -> list[StateMachine]:
+    """Return a state machine and those that it wraps in its attributes, outermost first, without replog's wrappers."""
+    machines = [machine]
+    for outer in machines:
+        for _, value in inspect.getmembers_static(outer):
+            if issubclass(type(value), StateMachine) and not any(value is one for one in machines):
+                machines.append(value)
+    return [one for one in machines if issubclass(type(one), StateMachine) and not isinstance(one, MachineWrapper)]

@@ -1,8 +1,9 @@
-"""``AttributeCheck`` notices a state machine that keeps data in its own attributes, where a restart loses it.
+"""``AttributeCheck`` notices a state machine that changes data deep inside one of its attributes.
 
-It compares an outline of each attribute with the one from the start, so it adds nothing to a command. An outline covers
-a bounded number of objects, and runs none of the application's code. The check can therefore miss a change deep inside
-a large value, or inside an object that is written in C.
+A command that rebinds or resizes an attribute fails (``apply.execution.attributes``). A deeper look would be too slow
+for each command, so this check runs now and then, and can only warn. It compares an outline of each attribute with an
+earlier one. An outline covers a bounded number of objects, and runs none of the application's code. The check can
+therefore miss a change deep inside a large value, or inside an object that is written in C.
 """
 
 from __future__ import annotations
@@ -16,9 +17,10 @@ from contextlib import suppress
 from decimal import Decimal
 from functools import cached_property
 from itertools import chain, islice
-from types import MemberDescriptorType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Any, Final
 
+from replog.apply.execution.attributes import is_data_name, own_classes, stored_attributes
 from replog.state_machine import StateMachine
 
 OBJECTS_MAX: Final = 200
@@ -54,7 +56,8 @@ class AttributeCheck:
 
     def check(self) -> bool:
         """Return whether a further attribute has changed. Call this between two commands."""
-        found = [name for name, outline in self._take_outlines().items() if outline != self._outlines.get(name)]
+        before, self._outlines = self._outlines, self._take_outlines()
+        found = [name for name, outline in self._outlines.items() if outline != before.get(name, outline)]
         self.changed += found
         return bool(found)
 
@@ -63,19 +66,19 @@ class AttributeCheck:
         """The warning about the changed attributes."""
         return (
             f"{type(self._machine).__name__} has changed {', '.join(f'self.{name}' for name in self.changed)}. An "
-            "attribute is not replicated, and a restart loses it. Keep the data in the state, or keep your own store "
-            "with replog.recipes.Log and its method replicate. If the attribute is only a cache, put `cache` in its "
-            "name."
+            "attribute is not replicated, so the next leader lacks the change. Keep the data in the state, or keep "
+            "your own store with replog.recipes.Log and its method replicate. If the attribute is only a cache, put "
+            "`cache` in its name."
         )
 
     def _take_outlines(self) -> dict[str, list[object]]:
-        classes = [cls for cls in reversed(type(self._machine).__mro__) if not _is_opaque(cls)]
+        classes = reversed(own_classes(type(self._machine)))
         members = ((name, _unwrapped(one)) for cls in classes for name, one in vars(cls).items())
         shared = {name: one for name, one in members if issubclass(type(one), _MUTABLE)}
         return {
             name: _outline(value, self._machine)
             for name, value in (shared | _attributes(self._machine)).items()
-            if not (name.startswith(("__", "_replog")) or "cache" in name.lower() or name in self.changed)
+            if value is not None and is_data_name(name) and name not in self.changed
         }
 
 
@@ -89,18 +92,12 @@ def _is_opaque(cls: type) -> bool:
 
 
 def _attributes(value: object) -> dict[str, Any]:
-    found: dict[str, Any] = {}
-    if not _is_opaque(type(value)):
-        with suppress(Exception):  # the object has only slots, or is a proxy
-            found.update(object.__getattribute__(value, "__dict__"))
-        for cls in type(value).__mro__[:-1]:
-            for name, member in vars(cls).copy().items():
-                if type(member) is cached_property:
-                    found.pop(name, None)
-                elif type(member) is MemberDescriptorType:
-                    with suppress(AttributeError, TypeError):  # the slot is empty, or belongs to another class
-                        found[name] = member.__get__(value)
-    return found
+    """Return the attributes of an object, without the results of its cached properties."""
+    cls = type(value)
+    if _is_opaque(cls):
+        return {}
+    cached = {name for base in cls.__mro__ for name, one in vars(base).copy().items() if type(one) is cached_property}
+    return {name: one for name, one in stored_attributes(value).items() if name not in cached}
 
 
 def _outline(root: object, machine: StateMachine) -> list[object]:

@@ -106,7 +106,7 @@ def _is_decorator(frame: FrameType) -> bool:
 
 def _application_frame(frames: Sequence[FrameType]) -> FrameType | None:
     """Return the innermost frame outside of libraries. An installed application is the package that replog called."""
-    written = [frame for frame in frames if not _is_standard(frame) and not _is_generated(frame)]
+    written = [frame for frame in frames if not is_standard(frame) and not _is_generated(frame)]
     if local := [frame for frame in written if is_application_file(frame.f_code.co_filename)]:
         return local[0]
     packages = [_package(frame) for frame in written if _package(frame) not in _RECORD_PACKAGES]
@@ -115,7 +115,7 @@ def _application_frame(frames: Sequence[FrameType]) -> FrameType | None:
 
 def _action(called: Sequence[FrameType], source: Source) -> str:
     """Describe what the application called. If that is not in the standard library, add what it called in turn."""
-    standard = list(takewhile(_is_standard, called))
+    standard = list(takewhile(is_standard, called))
     if source is ENVIRON and all(_module(frame) in ("os", "collections.abc", "_collections_abc") for frame in standard):
         inner = "reads os.environ"
     else:
@@ -142,7 +142,8 @@ def _is_installed(path: str) -> bool:
     return any(f"{os.sep}{name}-packages{os.sep}" in path for name in ("site", "dist"))
 
 
-def _is_standard(frame: FrameType) -> bool:
+def is_standard(frame: FrameType) -> bool:
+    """Return whether a frame runs code of the standard library."""
     return frame.f_code.co_filename.startswith(_STANDARD) and not _is_installed(frame.f_code.co_filename)
 
 

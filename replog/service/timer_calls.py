@@ -32,8 +32,8 @@ _NAME_BYTES_MAX: Final = 256
 def set_timer(frame: Frame, at_ms: int, target: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     """Set or move the timer that calls ``target`` at log time ``at_ms``.
 
-    A call fails if some member may lack that command. A timer does not fail for this, because no caller can retry it.
-    The command may belong to a version that is not active yet.
+    The command may belong to a version that is not active yet. Below cluster version 17, a call fails if the log does
+    not list that command. A timer does not fail for this, because no caller can retry it.
     """
     method = method_of(target)
     name, payload = prepare_timer(frame, method, args, kwargs)

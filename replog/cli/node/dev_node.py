@@ -21,7 +21,7 @@ log = Logger(__name__)
 
 
 def watch_commands(machine: StateMachine) -> None:
-    """Log the nondeterministic calls and the slow commands of this instance, each once.
+    """Log the side effects and the slow commands of this instance, each once.
 
     The methods are replaced on the instance. The log would take a wrapper class for other code.
     """

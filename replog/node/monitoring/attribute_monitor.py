@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 
 import trio
-
-from replog.errors import StorageError
 
 from .node_view import NodeView
 
@@ -27,12 +24,3 @@ def check_attributes(node: NodeView) -> None:
     """Log a warning if a further attribute has changed."""
     if node.attributes.check():
         node.log.warning("machine_attribute_changed", reason=node.attributes.message)
-
-
-def attribute_warning(node: NodeView) -> str:
-    """Return the warning for the node's status, or "". If the state has keys, a changed attribute may be a cache."""
-    if node.attributes.changed and not (node.applier.is_stateless or node.driver.jobs.is_installing):
-        with suppress(StorageError), node.state_lock():  # the code that needs the state reports the error
-            if not any(node.state_store.scan(b"", None)):
-                return node.attributes.message
-    return ""

@@ -1,4 +1,4 @@
-"""The sandbox names each nondeterministic call at the application's line, and stays silent about harmless ones."""
+"""The detector names a command's side effects and a conversion's impure calls at the application's line."""
 
 from __future__ import annotations
 
@@ -43,6 +43,7 @@ import structlog
 
 import replog
 from replog import NondeterminismWarning
+from replog.determinism.call_sites import CallSite
 from replog.determinism.detector import Detector
 from replog.testing import Sandbox
 from tests.call_counts import without_garbage_collection
@@ -90,40 +91,40 @@ def act(action: Callable[[], object]) -> tuple[str, list[warnings.WarningMessage
     return result, [one for one in caught if one.category is NondeterminismWarning]
 
 
-CLOCK, ARGUMENT, VALUE, ZONE = "use self.now", "pass it as", "pass the value", "pass the time zone"
 FILE, NETWORK, PROCESS, SLEEP = "pass the data", "pass the answer", "pass the result", "set a timer"
 MOMENT = datetime(2030, 1, 1, tzinfo=UTC)
+IMPURE = [
+    (lambda: time.time(), "calls time.time()"),
+    (lambda: renamed_clock(), "calls time.time()"),
+    (lambda: time.monotonic_ns(), "calls time.monotonic_ns()"),
+    (lambda: time.strftime("%Y"), "calls time.strftime()"),
+    (lambda: time.gmtime(), "calls time.gmtime()"),
+    (lambda: datetime.now(UTC), "calls datetime.now()"),
+    (lambda: date.today(), "calls date.today()"),
+    (lambda: email.utils.formatdate(), "calls formatdate()"),
+    (lambda: Stamped(), "calls Stamped(), which calls time.time(),"),
+    (lambda: Model(), "calls Model(), which calls datetime.now(),"),
+    (lambda: Model.model_validate({}), "calls model_validate(), which calls datetime.now(),"),
+    (lambda: datetime.fromtimestamp(0), "calls datetime.fromtimestamp()"),
+    (lambda: MOMENT.astimezone(), "calls datetime.astimezone()"),
+    (lambda: datetime(2030, 1, 1).timestamp(), "calls datetime.timestamp()"),
+    (lambda: ZoneInfo.no_cache("Europe/Oslo"), "calls ZoneInfo()"),
+    (lambda: uuid.uuid4(), "calls uuid4()"),
+    (lambda: Keyed(), "calls Keyed(), which calls uuid4(),"),
+    (lambda: random.random(), "calls random.random()"),
+    (lambda: random.choice("ab"), "calls choice()"),
+    (lambda: random.Random().randint(1, 6), "calls randint()"),
+    (lambda: random.SystemRandom().random(), "calls random()"),
+    (lambda: secrets.token_hex(), "calls token_hex()"),
+    (lambda: os.environ["PATH"], "reads os.environ"),
+    (lambda: os.environ.get("UNSET"), "reads os.environ"),
+    (lambda: "UNSET" in os.environ, "reads os.environ"),
+    (lambda: os.getenv("UNSET"), "reads os.environ"),
+    (lambda: os.path.expandvars("$PATH"), "calls expandvars()"),
+    (lambda: os.getpid(), "calls os.getpid()"),
+    (lambda: socket.gethostname(), "calls socket.gethostname()"),
+]
 MISTAKES = [
-    (lambda: time.time(), "calls time.time()", CLOCK),
-    (lambda: renamed_clock(), "calls time.time()", CLOCK),
-    (lambda: time.monotonic_ns(), "calls time.monotonic_ns()", CLOCK),
-    (lambda: time.strftime("%Y"), "calls time.strftime()", CLOCK),
-    (lambda: time.gmtime(), "calls time.gmtime()", CLOCK),
-    (lambda: datetime.now(UTC), "calls datetime.now()", CLOCK),
-    (lambda: date.today(), "calls date.today()", CLOCK),
-    (lambda: email.utils.formatdate(), "calls formatdate()", CLOCK),
-    (lambda: Stamped(), "calls Stamped(), which calls time.time(),", CLOCK),
-    (lambda: Model(), "calls Model(), which calls datetime.now(),", CLOCK),
-    (lambda: Model.model_validate({}), "calls model_validate(), which calls datetime.now(),", CLOCK),
-    (lambda: datetime.fromtimestamp(0), "calls datetime.fromtimestamp()", ZONE),
-    (lambda: MOMENT.astimezone(), "calls datetime.astimezone()", ZONE),
-    (lambda: datetime(2030, 1, 1).timestamp(), "calls datetime.timestamp()", ZONE),
-    (lambda: ZoneInfo.no_cache("Europe/Oslo"), "calls ZoneInfo()", ZONE),
-    (lambda: ZoneInfo.no_cache("UTC"), "calls ZoneInfo()", "use datetime.timezone.utc"),
-    (lambda: uuid.uuid4(), "calls uuid4()", ARGUMENT),
-    (lambda: Keyed(), "calls Keyed(), which calls uuid4(),", ARGUMENT),
-    (lambda: random.random(), "calls random.random()", ARGUMENT),
-    (lambda: random.choice("ab"), "calls choice()", ARGUMENT),
-    (lambda: random.Random().randint(1, 6), "calls randint()", ARGUMENT),
-    (lambda: random.SystemRandom().random(), "calls random()", ARGUMENT),
-    (lambda: secrets.token_hex(), "calls token_hex()", ARGUMENT),
-    (lambda: os.environ["PATH"], "reads os.environ", VALUE),
-    (lambda: os.environ.get("UNSET"), "reads os.environ", VALUE),
-    (lambda: "UNSET" in os.environ, "reads os.environ", VALUE),
-    (lambda: os.getenv("UNSET"), "reads os.environ", VALUE),
-    (lambda: os.path.expandvars("$PATH"), "calls expandvars()", VALUE),
-    (lambda: os.getpid(), "calls os.getpid()", VALUE),
-    (lambda: socket.gethostname(), "calls socket.gethostname()", VALUE),
     (lambda: open(__file__).close(), "calls open()", FILE),
     (lambda: Path(__file__).read_text(), "calls read_text()", FILE),
     (lambda: os.path.exists("absent"), "calls exists()", FILE),
@@ -149,6 +150,20 @@ def test_a_call_is_named_at_its_line_with_advice(action: Callable[[], object], w
     assert advice in str(warning.message)
 
 
+def converted(action: Callable[[], object]) -> list[CallSite]:
+    """Run ``action`` as a conversion of a row, and return its impure calls."""
+    detector = Detector(None)
+    detector.run(action)
+    return [finding.site for finding in detector.take()]
+
+
+@pytest.mark.parametrize(("action", "what"), IMPURE, ids=[what for _, what in IMPURE])
+def test_an_impure_call_is_named_in_a_conversion_and_not_in_a_command(action: Callable[[], object], what: str) -> None:
+    (site,) = converted(action)
+    assert (site.path, site.line, site.action) == (__file__, action.__code__.co_firstlineno, what)
+    assert act(action)[1] == []
+
+
 def test_a_file_and_a_socket_that_were_opened_earlier_are_named() -> None:
     near, far = socket.socketpair()
     with near, far, open(__file__) as file:
@@ -158,12 +173,12 @@ def test_a_file_and_a_socket_that_were_opened_earlier_are_named() -> None:
 
 class TimedHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
-        time.time()
+        time.sleep(0)
 
 
 class Finalized:
     def __del__(self) -> None:
-        time.time()
+        time.sleep(0)
 
 
 def log_through_own_handler() -> None:
@@ -179,7 +194,7 @@ def seed_later() -> float:
 
 
 def collect_with_a_callback() -> None:
-    gc.callbacks.append(lambda phase, facts: time.perf_counter())
+    gc.callbacks.append(lambda phase, facts: time.sleep(0))
     gc.collect(0)
     gc.callbacks.pop()
 
@@ -208,10 +223,12 @@ HARMLESS = [
 @pytest.mark.parametrize("action", HARMLESS)
 def test_a_harmless_call_gives_no_warning(action: Callable[[], object]) -> None:
     assert [str(one.message) for one in act(action)[1]] == []
+    with warnings.catch_warnings(action="ignore"):
+        assert converted(action) == []
 
 
 def test_a_first_import_gives_no_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "imported_late.py").write_text("import os, time\nSTART = time.time(), os.getenv('HOME')\n")
+    (tmp_path / "imported_late.py").write_text("import os, time\nSTART = time.sleep(0), os.listdir()\n")
     monkeypatch.syspath_prepend(tmp_path)
     assert act(lambda: __import__("imported_late"))[1] == []
     del sys.modules["imported_late"]
@@ -225,30 +242,30 @@ def installed(package: str, source: str, **names: object) -> dict[str, Any]:
 
 
 def test_an_installed_library_is_named_at_the_line_that_calls_it() -> None:
-    new_id = installed("ids", "import uuid\ndef new_id(): return uuid.uuid4()")["new_id"]
+    new_id = installed("ids", "import os\ndef new_id(): return os.path.exists('id')")["new_id"]
     (warning,) = act(lambda: new_id())[1]
     assert warning.filename == __file__
-    assert "calls new_id(), which calls uuid4(), in a command" in str(warning.message)
+    assert "calls new_id(), which calls exists(), in a command" in str(warning.message)
 
 
 def test_a_decorator_for_telemetry_is_harmless_and_the_function_inside_it_is_not() -> None:
     source = "def trace(f):\n def wrapper(*args, **kwargs): return clock(), f(*args, **kwargs)\n return wrapper"
-    trace = installed("sentry_sdk", source, clock=time.perf_counter)["trace"]
+    trace = installed("sentry_sdk", source, clock=os.listdir)["trace"]
     assert act(lambda: trace(int)())[1] == []
-    (warning,) = act(trace(lambda: uuid.uuid4()))[1]
-    assert "calls uuid4()" in str(warning.message)
+    (warning,) = act(trace(lambda: os.listdir()))[1]
+    assert "calls os.listdir()" in str(warning.message)
 
 
 def test_an_installed_application_is_named_at_its_own_line() -> None:
-    new_id = installed("ids", "import uuid\ndef new_id(): return uuid.uuid4()")["new_id"]
-    source = "def key(): return new_id()\nclass Plain(Base):\n def apply(self, state, command): return key().bytes"
+    new_id = installed("ids", "import os\ndef new_id(): return os.path.exists('id')")["new_id"]
+    source = "def key(): return new_id()\nclass Plain(Base):\n def apply(self, state, command): return bytes(key())"
     machine = installed("billing", f"{source}\n query = None", new_id=new_id, Base=replog.StateMachine)["Plain"]()
     with pytest.warns(NondeterminismWarning, match=r"^billing/__init__.py:1 calls new_id\(\)"):
         Sandbox(machine).submit(b"")
 
 
 def test_a_timer_is_watched_and_a_query_is_not() -> None:
-    ACTIONS[:] = [lambda: time.time()]
+    ACTIONS[:] = [lambda: time.sleep(0)]
     sandbox = Sandbox(App())
     sandbox.call(App.look)
     sandbox.call(App.act_later)
@@ -258,18 +275,18 @@ def test_a_timer_is_watched_and_a_query_is_not() -> None:
 
 class Plain(replog.StateMachine, version=2):
     def apply(self, state: replog.State, command: replog.Command) -> bytes:
-        return b"%d" % time.time()
+        return bytes(time.sleep(0) or 0)
 
     def query(self, view: replog.StateView, request: bytes) -> bytes:
         return b""
 
     def migrate_step(self, state: replog.State, migration: replog.Migration) -> None:
-        state.put(b"key", os.urandom(1))
+        os.listdir()
 
 
 def test_a_plain_state_machine_and_its_migration_are_watched() -> None:
     sandbox = Sandbox(Plain(), version=1)
-    with pytest.warns(NondeterminismWarning, match=r"use command\.time_ms"):
+    with pytest.warns(NondeterminismWarning, match=r"with state\.schedule"):
         sandbox.submit(b"")
     with pytest.warns(NondeterminismWarning, match="in a migration"):
         sandbox.upgrade()
@@ -278,7 +295,7 @@ def test_a_plain_state_machine_and_its_migration_are_watched() -> None:
 def test_a_command_cannot_swallow_the_error_and_the_sandbox_goes_on() -> None:
     def swallow() -> None:
         with suppress(BaseException):
-            time.time()
+            time.sleep(0)
 
     ACTIONS[:] = [swallow]
     sandbox = Sandbox(App())
@@ -295,7 +312,7 @@ def test_a_command_that_fails_is_reported_too() -> None:
 
 
 def test_the_default_filter_shows_a_line_once() -> None:
-    ACTIONS[:] = [lambda: time.time()]
+    ACTIONS[:] = [lambda: time.sleep(0)]
     sandbox = Sandbox(App())
     with warnings.catch_warnings(record=True, action="default") as caught:
         sandbox.call(App.act)
@@ -361,26 +378,26 @@ def test_a_long_command_runs_once_and_only_its_start_is_watched() -> None:
     calls = []
 
     def long(state: object, command: object) -> None:
-        time.time()
+        time.sleep(0)
         calls.extend(range(100))
         for _ in range(100):
             len(calls)
-        time.monotonic()
+        os.listdir()
 
     detector, unused = Detector(App(), calls_max=50), Any
     detector.watching(long)(unused, replog.Command(b"", 1, 0, 1, 0, 1))
-    assert (len(calls), [one.site.action for one in detector.take()]) == (100, ["calls time.time()"])
+    assert (len(calls), [one.site.action for one in detector.take()]) == (100, ["calls time.sleep()"])
 
 
 def test_it_works_beside_a_trace_function_such_as_that_of_coverage() -> None:
     lines = []
 
     def trace(frame: FrameType, event: str, argument: object) -> Any:
-        lines.append((frame.f_code.co_name, event, time.time()))
+        lines.append((frame.f_code.co_name, event, time.sleep(0)))
         return trace
 
     def traced() -> None:
-        time.monotonic()
+        os.listdir()
 
     def measure() -> None:
         before = sys.gettrace()
@@ -389,7 +406,7 @@ def test_it_works_beside_a_trace_function_such_as_that_of_coverage() -> None:
         sys.settrace(before)
 
     (warning,) = act(measure)[1]
-    assert "time.monotonic()" in str(warning.message)
+    assert "os.listdir()" in str(warning.message)
     assert ("traced", "line") in [line[:2] for line in lines]
 
 
@@ -397,10 +414,10 @@ def test_it_works_beside_a_debugger() -> None:
     screen = io.StringIO()
 
     def debugged() -> None:
-        typed = io.StringIO("p os.getpid() > 0\nnext\nlist\ncontinue\n")
+        typed = io.StringIO("p os.path.exists('.')\nnext\nlist\ncontinue\n")
         pdb.Pdb(stdin=typed, stdout=screen, nosigint=True, readrc=False).set_trace()
-        time.time()
-        time.monotonic()
+        time.sleep(0)
+        os.listdir()
 
     tracer = sys.gettrace()
     try:
@@ -408,11 +425,11 @@ def test_it_works_beside_a_debugger() -> None:
     finally:
         sys.settrace(tracer)
     assert "True" in screen.getvalue()
-    assert [str(one.message).split()[2] for one in caught] == ["time.time()", "time.monotonic()"]
+    assert [str(one.message).split()[2] for one in caught] == ["time.sleep()", "os.listdir()"]
 
 
 def test_a_profiler_keeps_its_hook() -> None:
     with cProfile.Profile():
         hook = sys.getprofile()
-        act(lambda: time.time())
+        act(lambda: time.sleep(0))
         assert sys.getprofile() is hook

@@ -1,4 +1,4 @@
-"""The warning about a state machine that keeps data in its own attributes."""
+"""The warning about a state machine that changes data deep inside one of its attributes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Side:
 
 
 class Book(replog.StateMachine):
-    shared: ClassVar[list[int]] = []
+    shared: ClassVar[list[list[int]]] = [[]]
 
     def __init__(self, change: Callable[[Book], object]) -> None:
         self.change, self.log, self.unknown = change, logging.getLogger("book"), float("nan")
@@ -39,8 +39,7 @@ class Book(replog.StateMachine):
     def apply(self, state: replog.State, command: replog.Command) -> bytes:
         self.change(self)
         self.cache.append(self.log.isEnabledFor(len(self.cache) + self.rates))
-        if command.payload:
-            state.put(command.payload, b"")
+        state.put(b"key", b"")
         return b""
 
     def query(self, view: replog.StateView, request: bytes) -> bytes:
@@ -48,11 +47,9 @@ class Book(replog.StateMachine):
 
 
 CHANGES: dict[str, Callable[[Any], object]] = {
-    "total": lambda book: setattr(book, "total", 1),
-    "new": lambda book: setattr(book, "new", 1),
     "counts": lambda book: book.counts.update("a"),
     "side": lambda book: book.side.levels[1].append(1),
-    "shared": lambda book: book.shared.append(1),
+    "shared": lambda book: book.shared[0].append(1),
 }
 
 
@@ -65,16 +62,17 @@ def test_a_sandbox_names_the_changed_attribute_once(name: str) -> None:
     sandbox.submit(b"")
 
 
-def test_a_possible_cache_is_only_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_helper_that_a_command_builds_and_a_change_by_the_test_give_no_warning() -> None:
     sandbox = Sandbox(book := Book(id))
-    book.change = CHANGES["counts"]
+    book.change = lambda book: vars(book).setdefault("helper", [1])
     book.total = 7
-    sandbox.submit(b"key")
-    assert "changed self.counts. " in caplog.text
+    for _ in range(2):
+        sandbox.submit(b"")
+    assert book.helper == [1]
 
 
 @pytest.mark.slow
-def test_a_node_warns_in_its_status_while_its_state_is_empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_warns_in_its_status(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(attribute_monitor, "CHECK_INTERVAL_S", 0.01)
     members = {"n1": f"127.0.0.1:{reserved_ports(1)[0]}"}
     replog.format_directory(tmp_path, node="n1", members=members, cluster="test")
@@ -82,5 +80,3 @@ def test_a_node_warns_in_its_status_while_its_state_is_empty(tmp_path: Path, mon
     with replog.blocking.open_replica(config, Book(CHANGES["side"])) as replica:
         replica.submit(b"", timeout=60)
         wait_until(lambda: "self.side" in str(replica.status().warnings))
-        replica.submit(b"key", timeout=60)
-        assert "self.side" not in str(replica.status().warnings)

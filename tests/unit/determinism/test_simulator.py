@@ -1,4 +1,4 @@
-"""The simulator fails on a nondeterministic call and names its line, even if the replicas agree."""
+"""The simulator fails on a command's side effect, and names its line."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Plain(replog.StateMachine):
 
 class Configured(Plain):
     def apply(self, state: replog.State, command: replog.Command) -> bytes:
-        return os.environ.get("UNSET", "").encode()
+        return bytes(os.path.exists("absent"))
 
 
 class Yearly(replog.Service):
@@ -31,19 +31,19 @@ class Yearly(replog.Service):
 
     @replog.command(internal=True)
     def report(self) -> None:
-        os.getcwd()
+        os.listdir()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "deploy", "expected"),
     [
-        ("Configured", None, "reads os.environ in a command"),
-        ("Plain", "Configured", "reads os.environ in a command"),
-        ("Yearly", None, "calls os.getcwd() in a timer"),
+        ("Configured", None, "calls exists() in a command"),
+        ("Plain", "Configured", "calls exists() in a command"),
+        ("Yearly", None, "calls os.listdir() in a timer"),
     ],
 )
-def test_a_nondeterministic_call_is_a_violation(machine: str, deploy: str | None, expected: str) -> None:
+def test_a_side_effect_is_a_violation(machine: str, deploy: str | None, expected: str) -> None:
     names = {"state_machine": f"{__name__}:{machine}", "deploy": deploy and f"{__name__}:{deploy}"}
     ((_, checker, sentence),) = run_seeds(range(1, 8), replicas=3, processes=1, violations_max=1, **names).violations
     assert checker == "determinism"

@@ -7,12 +7,14 @@ import errno
 import os
 import shutil
 import socket
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 
 import anyio
+import msgspec
 import pytest
 import trio
 import trio.testing
@@ -60,6 +62,23 @@ async def linked(certificates: Path, budget: MemoryBudget | None = None) -> Asyn
 async def _secure(link: Link, shown: Path, is_server: bool) -> None:
     credentials = Credentials(TlsOptions.in_folder(shown))
     link.principal = credentials.recognise(await link.secure(credentials, is_server=is_server), is_server=is_server)
+
+
+@pytest.mark.parametrize("size", [0, 2**21], ids=["an idle link", "a full socket"])
+async def test_frames_that_another_thread_writes_arrive_whole_and_in_order(certificates: Path, size: int) -> None:
+    sent = [[bytes(size)], [], [], [b"last"]]
+    async with linked(certificates) as (node, client):
+        node.write(encode_frame(Kind.PEER, sent[0]))
+        for messages in sent[1:3]:
+            thread = threading.Thread(target=node.write_from_thread, args=[encode_frame(Kind.PEER, messages)])
+            thread.start()
+            thread.join()
+        assert bool(node.unsent_bytes) == bool(size)
+        node.write(encode_frame(Kind.PEER, sent[3]))
+        frames = []
+        while len(frames) < len(sent):
+            frames += await client.receive()
+    assert [msgspec.msgpack.decode(payload) for _, payload in frames] == sent
 
 
 async def _talk(certificates: Path) -> None:

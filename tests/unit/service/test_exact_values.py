@@ -318,7 +318,6 @@ def test_an_unstored_field_that_loses_nothing_is_allowed() -> None:
     assert round_trip(Task, Task()).state == "new"
 
 
-@pytest.mark.filterwarnings("ignore::replog.NondeterminismWarning")  # the random id shows whether the field is kept
 def test_a_row_with_such_a_field_stays_readable() -> None:
     class Events(replog.Service):
         events = replog.Table[int, Stamped]()

@@ -106,23 +106,13 @@ def test_a_reindex_ends_and_what_it_cannot_correct_is_reported(cls, left):
     assert left in scrub(sandbox)
 
 
-@pytest.mark.parametrize(
-    ("last", "now", "cls", "starts"),
-    [
-        ("a", "a", Signed, True),
-        ("unsure-1", "unsure-2", Signed, True),
-        ("a", "", Signed, True),
-        ("a", "b", Signed, False),
-        ("unsure-1", "unsure-2", Capped, False),
-    ],
-)
-def test_only_other_code_than_the_last_is_refused_for_a_stale_index(last, now, cls, starts):
+@pytest.mark.parametrize(("cls", "starts"), [(Signed, True), (Capped, False)])
+def test_only_other_index_functions_than_the_last_are_refused_for_a_stale_index(cls, starts):
     sandbox = started_with(Signed)
-    Applier(Signed(), sandbox._store, code=last)
     for key in range(20):
         sandbox.call(Signed.put, key, None)
     with nullcontext() if starts else pytest.raises(replog.SchemaChanged, match="by_value"):
-        Applier(cls(), sandbox._store, code=now)
+        Applier(cls(), sandbox._store, process="node")
 
 
 def lookup_service(value_of):
@@ -147,7 +137,7 @@ def lookup_service(value_of):
 
 
 @pytest.mark.parametrize("how", range(4))
-def test_queries_of_each_mismatched_index_fail_until_a_reindex_has_ended_and_commands_do_not(how):
+def test_queries_of_each_mismatched_index_fail_until_a_reindex_has_ended_and_commands_of_a_plain_batch_do_not(how):
     old, new = lookup_service(abs), lookup_service(int)
     sandbox = Sandbox(old())
     for key in range(31):

@@ -1,4 +1,4 @@
-"""A rejected command gives the same digest on every replica, whatever its rejection contains.
+"""Below cluster version 17, a rejected command gives the same digest on every replica, whatever its rejection contains.
 
 Two classes that reject differently stand for two replicas, or for one node before and after a deploy.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 import pytest
@@ -22,9 +22,7 @@ from replog.apply.metadata import SESSION_PREFIX
 from replog.apply.outcomes import Replies
 from replog.apply.sessions import session_table
 from replog.apply.sessions.rejection_limits import SLOT_UNCOUNTED_BYTES_MAX
-from replog.apply.submission_format import ActivateCluster, CodeInForce, Commands, FoundCluster, OpenSession
-from replog.backup.replay_trace import CommandTrace, _TracedMachine
-from replog.backup.upgrade_rehearsal import _first_difference
+from replog.apply.submission_format import ActivateCluster, Commands, FoundCluster, OpenSession
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.service.calls.method_lookup import method_of
@@ -112,7 +110,7 @@ class Node:
 
     def __init__(self, machine: Shop, cluster_version: int = CLUSTER_VERSION_11) -> None:
         self.store = MemoryStateStore()
-        self.applier = Applier(machine, self.store, code="first")
+        self.applier = Applier(machine, self.store)
         self.sequence = 1
         self.slot(FoundCluster(cluster_version, 1), OpenSession(KEY))
 
@@ -132,7 +130,7 @@ class Node:
         assert self.applier.begin_flush()
         self.applier.flush()
         self.applier.end_flush()
-        self.applier = Applier(machine, self.store, code="first")
+        self.applier = Applier(machine, self.store)
 
 
 @pytest.mark.parametrize("other", OTHERS)
@@ -224,25 +222,6 @@ def test_the_session_table_drops_the_oldest_large_rejections(
     assert (dropped.replies[0], dropped.failed, kept) == (sent[0].replies[0], [1], sent[1:])
     assert len(dropped.replies[1]) <= FAILURE_BYTES_MAX
     assert small.applier.digest == large.applier.digest
-
-
-def test_the_search_for_the_first_differing_command_skips_rejections() -> None:
-    nodes = Node(Shop()), Node(raising(OTHERS["text"]))
-    for node in nodes:
-        node.slot(CodeInForce("first", is_guarded=True))
-        (replies,) = node.submit(PUT, ORDER, request(Shop.try_order))
-    own, other = ([node.applier.command_result(replies.slot, offset) for offset in range(3)] for node in nodes)
-    assert None not in own
-    assert [one == two for one, two in zip(own, other, strict=True)] == [True, True, False]
-
-
-def test_a_rehearsal_skips_a_reworded_rejection() -> None:
-    traces: list[list[CommandTrace]] = []
-    for machine in (Shop(), raising(OTHERS["text"])):
-        traced = _TracedMachine(machine)
-        Node(cast(Shop, traced)).submit(ORDER, request(Shop.try_order))
-        traces.append(traced.commands)
-    assert _first_difference(Slot(2), *traces).offset == 1
 
 
 def test_below_cluster_version_11_a_rejection_is_an_ordinary_reply() -> None:

@@ -135,7 +135,7 @@ def test_a_host_without_zone_files_reads_the_package_tzdata(monkeypatch: pytest.
 
 
 def test_a_zone_from_the_nodes_own_files_never_enters_the_state() -> None:
-    with pytest.warns(replog.NondeterminismWarning), pytest.raises(replog.CommandFailed, match="this node's files"):
+    with pytest.raises(replog.CommandFailed, match="this node's files"):
         Sandbox(Offices()).call(Offices.add_from_the_host)
 
     @attrs.frozen

@@ -474,8 +474,8 @@ def test_a_row_that_is_deleted_after_the_one_that_up_reads_leaves_no_index_entry
     sandbox.restart(Merged())  # compares the index with the rows
 
 
-def test_a_failed_step_of_a_migration_asks_for_a_new_backup():
+def test_a_failed_step_of_a_migration_needs_no_new_backup_because_no_replay_runs_it():
     (sandbox := with_prepared_row()).call(Deleting.delete, ["addresses"])
     assert "KeyError" in run(sandbox)
     assert sandbox._applier.versions.machine == 2
-    assert sandbox._applier.versions.abandoned_at_ms
+    assert not sandbox._applier.versions.abandoned_at_ms

@@ -91,35 +91,25 @@ def _report_added(comparison: Comparison, name: str, *, is_gated: bool) -> None:
     subject = f"{method.kind} {name}"
     if is_gated or is_library(method.function) or "previous" in comparison.keywords:
         comparison.report("safe", subject, "is new")
-    elif advice := _why_version_is_needed(comparison, name):
+    elif _uses_new_type(comparison, name):
+        advice = "It uses a type of the new version. since= refuses it until that version is active."
         comparison.report("missing", subject, "is new", advice)
         comparison.require_version()
         _propose_keywords(comparison, name, f"since={comparison.target}")
     else:
-        advice = "The cluster refuses it until every member has it." if method.is_command else ""
-        comparison.report("safe", subject, "is new", advice)
+        comparison.report("safe", subject, "is new", _new_command_advice(comparison, name) if method.is_command else "")
 
 
-def _why_version_is_needed(comparison: Comparison, name: str) -> str:
-    """Return why a new method needs ``since=``, or "" if it does not."""
-    method = comparison.layout.methods[name]
+def _uses_new_type(comparison: Comparison, name: str) -> bool:
     classes = {fact.code.partition(" = ")[0] for fact in comparison.new.methods[name].values()}
-    if any(one.annotation in classes for one in comparison.introduced):
-        return "It uses a type of the new version. since= refuses it until that version is active."
-    if not method.is_command:
-        return ""
-    if setters := timer_setters(comparison, method, comparison.old.methods):
-        return f"Its timers change what {' and '.join(setters)} did so far, and a change of behaviour needs a version."
-    if _is_already_listed(comparison, name):
-        return "The cluster still runs a command of this name, so it would not wait until every member has this one."
-    return ""
+    return any(one.annotation in classes for one in comparison.introduced)
 
 
-def _is_already_listed(comparison: Comparison, name: str) -> bool:
-    """Return whether the cluster allows the command ``name`` already, as it does while an old form has that name."""
-    if comparison.state is not None and (allowed := comparison.state.versions.allowed_commands) is not None:
-        return name in allowed
-    return any(key.startswith(name + UNTIL) for key in comparison.old.methods)
+def _new_command_advice(comparison: Comparison, name: str) -> str:
+    advice = "It runs once the last voter with the deployed code has stopped."
+    if setters := timer_setters(comparison, comparison.layout.methods[name], comparison.old.methods):
+        advice += f" A rollback is refused while a timer of it is pending, which {' and '.join(setters)} can set."
+    return advice
 
 
 def _report_older_form(comparison: Comparison, key: str, broken: Mapping[str, str]) -> None:

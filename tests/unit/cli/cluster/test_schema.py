@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from replog import CommandFailed, Rejected, SchemaChanged
 from replog.apply.deploys import schema_query
-from replog.apply.submission_format import ListCommands
 from replog.cli.support.cluster_state import ClusterState
 from replog.testing import Sandbox
 from tests.unit.cli.conftest import CommandResult, Replog
@@ -321,34 +320,30 @@ def test_a_proposed_decorator_does_not_seem_to_replace_the_present_keywords(proj
 
 
 @pytest.mark.slow
-def test_a_new_command_needs_a_version_only_if_a_deployed_one_sets_its_timers(project: Project) -> None:
+def test_a_new_command_needs_no_version_but_its_timers_can_block_a_rollback(project: Project) -> None:
     set_clear = "self.at(self.now, self.clear)"
     project.edit({END: NEW_COMMAND + f"\n    @replog.command\n    def plan(self) -> None:\n        {set_clear}\n"})
-    assert project.check().code == 0
+    result = project.check()
+    assert (result.code, "rollback" in result.out) == (0, False)
     project.edit({SET_TIMER: f"{SET_TIMER}; {set_clear}"})
-    assert "@replog.command(since=2)\n    def clear(" in project.check().out
+    result = project.check()
+    assert (result.code, "rollback" in result.out) == (0, True)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("keeper", ["old form", "previous class", "list"])
-def test_a_command_that_comes_back_needs_a_version_only_while_the_cluster_runs_its_name(
-    project: Project, keeper: str
-) -> None:
+@pytest.mark.parametrize("keeper", ["old form", "previous class"])
+def test_a_command_that_comes_back_needs_no_version(project: Project, keeper: str) -> None:
     project.write(DEPLOYED.replace(END, NEW_COMMAND), "store_v1")
     project.write(DEPLOYED)
     edits = {"Shop(replog.Service)": "Shop(replog.Service, version=2)"}
     if keeper == "old form":
         edits[END] = NEW_COMMAND.replace("command", "command(name='clear', until=2)").replace("clear(self", "old(self")
-    elif keeper == "previous class":
+    else:
         edits |= {"version=2": "version=2, previous=store_v1.Shop", "import replog\n": "import replog, store_v1\n"}
     project.cluster = Sandbox(project.edit(edits).Shop())
     assert project.replog("schema", "dump", project.file, "--state-machine", "store:Shop").code == 0
     project.edit({END: NEW_COMMAND})
-    if keeper == "list":
-        assert project.check().code == 0
-        project.cluster._apply(ListCommands(((1, ("clear",)),), 1, is_from_all=True))
-    out = project.check(*[project.file] * (keeper != "list")).out
-    assert ("safe     command clear: is new" if keeper == "previous class" else "since=3)\n    def clear(") in out
+    assert "safe     command clear: is new" in project.check(project.file).out
 
 
 @pytest.mark.slow

@@ -10,19 +10,23 @@ from replog.wire.erasure_messages import EraseRequest
 from tests.unit.node.drivers import Drivers
 
 
+def numbers_of(value_of, row=-1):
+    class Numbers(replog.Service):
+        numbers = replog.Table[int, type(row)]()
+        by_value = numbers.index(value_of)
+
+        @replog.command
+        def put(self) -> None:
+            self.numbers[7] = row
+
+    return Numbers
+
+
 def node_with_one_row(value_of):
     """Return a cluster and its node, whose index function becomes ``value_of`` once it has stored a row."""
     functions = [abs]
 
-    class Numbers(replog.Service):
-        numbers = replog.Table[int, int]()
-        by_value = numbers.index(lambda number: functions[-1](number))
-
-        @replog.command
-        def put(self) -> None:
-            self.numbers[7] = -1
-
-    cluster = Drivers(1, machine=lambda _clock: Numbers())
+    cluster = Drivers(1, machine=lambda _clock: numbers_of(lambda number: functions[-1](number))())
     node = cluster.leader()
     node.submit(msgspec.msgpack.encode(("put", {})))
     cluster.settle()
@@ -33,6 +37,32 @@ def node_with_one_row(value_of):
 def test_a_node_finds_a_changed_index_function():
     cluster, node = node_with_one_row(int)
     cluster.until(lambda: "does not match numbers[7]" in node.driver.index_scrubber.problem)
+
+
+def test_a_new_leader_checks_its_indexes_again():
+    cluster = Drivers(3, machine=lambda _clock: numbers_of(int)())
+    leader = cluster.leader()
+    followers = [node for node in cluster.nodes if node is not leader]
+    cluster.until(lambda: all(node.driver.applier.upkeep.are_indexes_checked for node in cluster.nodes))
+    type(leader.driver.applier._machine).by_value._value_of = abs
+    leader.submit(msgspec.msgpack.encode(("put", {})))
+    cluster.until(lambda: all(any(node.store.scan(b"", None)) for node in followers))
+    assert not any(node.driver.index_scrubber.problem for node in followers)
+    cluster.stop(leader.number)
+    successor = cluster.wait_for_leader()
+    cluster.until(lambda: "does not match numbers[7]" in successor.driver.index_scrubber.problem)
+
+
+def test_a_node_that_would_misread_the_rows_reports_no_mismatch():
+    builds = iter([numbers_of(abs), *[numbers_of(len, "text")] * 2])
+    cluster = Drivers(3, machine=lambda _clock: next(builds)())
+    follower = cluster[1]
+    cluster.leader().submit(msgspec.msgpack.encode(("put", {})))
+    cluster.until(lambda: follower.driver.applier.code_fit.would_misread)
+    ends_s = cluster.clock.now_s + 5
+    cluster.until(lambda: cluster.clock.now_s > ends_s)
+    assert any(follower.store.scan(b"", None))
+    assert follower.driver.index_scrubber.problem == ""
 
 
 @pytest.mark.parametrize("error", [OSError, RecursionError, MemoryError, SystemExit])

@@ -56,6 +56,26 @@ def test_the_second_longest_pause_of_the_voters_with_a_state_decides(membership,
     assert role.extra_wait_s == extra_s
 
 
+@pytest.mark.parametrize(
+    ("took_s", "peers_ms", "timeout_s"),
+    [(5, (0, 0), 0.3), (5, (6000, 0), 6), (5, (11_000, 0), 6), (5, (2000, 0), 3), (0.1, (6000, 0), 0.3)],
+)
+def test_a_command_that_two_leaders_have_lost_raises_the_timeout_to_cover_it(took_s, peers_ms, timeout_s):
+    role = tracker()
+    for peer, pause_ms in zip(role._peers.values(), peers_ms, strict=True):
+        peer.pause_ms = pause_ms
+    role.on_command_lost(took_s)
+    pause(role, took_s)
+    assert role.timeout_s == timeout_s
+
+
+def test_no_other_pause_raises_the_timeout_beyond_three_seconds():
+    role = tracker()
+    role._peers[N2].pause_ms = pause(tracker(), 2.9, 2.9)
+    pause(role, 2.9, 2.9)
+    assert role.timeout_s == 3
+
+
 def test_a_node_reports_its_longest_pause_of_five_minutes():
     role, draw, pauses = tracker(), random.Random(1), {}
     for now_s in range(1, 6000, 23):

@@ -60,9 +60,8 @@ async def test_the_status_and_a_refused_transfer_name_the_voters_that_hold_a_dep
         await restart(cluster[3], build(beds=2))
         report = await healthy_report(cluster)
         assert [one.versions.has_other_code for one in report.members] == [False, False, True]
-        assert [one.versions.passes_queries for one in report.members] == [False, False, True]
-        assert "To finish that deploy, restart n1, n2 with it" in report.next_steps[0]
-        assert "queries go from n3 to the leader" in report.next_steps[1]
+        (step,) = report.next_steps
+        assert "To finish that deploy, restart n1, n2 with it" in step
         with pytest.raises(replog.Refused, match="restart n1, n2 with the code of n3"):
             await client.transfer_leadership("n3")
 
@@ -74,6 +73,21 @@ async def test_the_status_and_a_refused_transfer_name_the_voters_that_hold_a_dep
         await client.call(type(build()).open, 2)
         assert (await healthy_report(cluster)).next_steps == ()
         assert "\nreplog_slots_void_total " in metrics(cluster[1].node)
+
+
+async def test_the_status_names_a_node_that_would_misread_the_leaders_rows(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, machine=lambda _: build()) as cluster, cluster.client() as client:
+        await healthy_report(cluster)
+        for member, machine in ((cluster[2], build(beds=2)), (cluster[3], build(floor=1))):
+            await restart(member, machine)
+            await healthy_report(cluster)
+        await cluster[1].stop()
+        await client.call(type(build()).open, 1)
+        await cluster.wait_until_converged()
+        (follower,) = await cluster.followers()
+        report = (await poll_cluster(cluster.endpoints, timeout_s=30)).report
+        assert report.can_write
+        assert f"queries go from n{follower.number} to the leader" in report.next_steps[1]
 
 
 class Described(Ledger):

@@ -60,6 +60,7 @@ async def test_the_status_and_a_refused_transfer_name_the_voters_that_hold_a_dep
         await restart(cluster[3], build(beds=2))
         report = await healthy_report(cluster)
         assert [one.versions.has_other_code for one in report.members] == [False, False, True]
+        assert len(report.next_steps) == 1, report.next_steps
         (step,) = report.next_steps
         assert "To finish that deploy, restart n1, n2 with it" in step
         with pytest.raises(replog.Refused, match="restart n1, n2 with the code of n3"):

@@ -67,25 +67,30 @@ class Instance:
 
 
 @attrs.frozen(kw_only=True)
-class VoteInstance:
-    """One run of TLC on LeaderVote.tla. ``Instance`` describes the attributes."""
+class RunInstance:
+    """One run of TLC on RunOnce.tla. ``Instance`` describes the attributes."""
 
-    model: ClassVar[str] = "LeaderVote.tla"
+    model: ClassVar[str] = "RunOnce.tla"
 
     name: str
-    ballots: tuple[int, ...] = (11, 12)
-    nodes: int = 3
+    ballots: tuple[int, ...] = (1, 2)
+    slots: int = 3
+    parts_max: int = 2
     fault: tuple[str, ...] = ()
     is_small: bool = False
 
     def config(self) -> str:
         """Return the content of TLC's configuration file."""
-        nodes = range(1, self.nodes + 1)
-        constants = {"Nodes": _set(nodes), "Ballots": _set(self.ballots), "Faults": _names(self.fault)}
-        return _config(constants, ("ReleasedIsChosen", "Agree", "ReadSafe"))
+        constants = {
+            "NSlots": str(self.slots),
+            "Ballots": _set(self.ballots),
+            "PartsMax": str(self.parts_max),
+            "Faults": _names(self.fault),
+        }
+        return _config(constants, ("Serial", "RevealedIsChosen"))
 
 
-AnyInstance = Instance | VoteInstance
+AnyInstance = Instance | RunInstance
 
 
 def _config(constants: dict[str, str], invariants: tuple[str, ...]) -> str:
@@ -142,15 +147,17 @@ HOLD: tuple[AnyInstance, ...] = (
         is_small=True,
     ),
     Instance(name="a lost disk is replaced", start="one", ballots=(11, 12, 112), set_a=(1, 2, 4), may_lose=(3,)),
-    VoteInstance(name="announced votes", is_small=True),
-    VoteInstance(name="announced votes of four ballots", ballots=(11, 12, 13, 21)),
-    VoteInstance(name="announced votes of five", nodes=5),
+    RunInstance(name="deltas", is_small=True),
+    RunInstance(name="deltas of three parts", slots=4, parts_max=3),
 )
 FAULTS: tuple[AnyInstance, ...] = (
-    VoteInstance(name="P12 write", fault=("announces before its write",)),
-    VoteInstance(name="P12 ballot", fault=("a vote of another ballot counts",)),
-    VoteInstance(name="P12 quorum", nodes=5, fault=("any two votes are a quorum",)),
-    VoteInstance(name="P12 read index", fault=("the read index omits the vote",), is_small=True),
+    RunInstance(name="L3", fault=("a delta names its base",), is_small=True),
+    RunInstance(name="L3 ballot", fault=("a name has a ballot",)),
+    RunInstance(name="L3 plain", fault=("a batch without a delta counts",)),
+    RunInstance(name="L5", fault=("a leader compares the chosen values",)),
+    RunInstance(name="L5 parts", fault=("a leader waits for its last part",)),
+    RunInstance(name="L6", fault=("a delta waits for all parts",)),
+    RunInstance(name="L6 ballot", fault=("parts have one ballot",), is_small=True),
     Instance(
         name="M2",
         start="one",

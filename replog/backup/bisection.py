@@ -1,6 +1,6 @@
 """Finds a command before which an invariant holds and after which it fails, by binary search as in ``git bisect``.
 
-The state machine runs only once, in a replay whose digests are checked. The search then moves the state back and forth
+The log is replayed only once. The search then moves the state back and forth
 with that replay's journal, so it sees exactly the states that the replicas had, also between the commands of a slot.
 It checks the invariant about log2(n) times for n commands.
 """
@@ -23,7 +23,7 @@ from replog.paxos.ballot import Slot
 from replog.service.service import Service
 from replog.service.tools.json.cli_values import closest
 from replog.service.tools.replay.stored_values import layouts_of
-from replog.state_machine import StateMachine
+from replog.state_machine import StateMachine, version_range
 from replog.storage.state.interface import StateStore
 from replog.storage.state.write_buffer import buffer_bytes_max, size_of
 
@@ -133,6 +133,9 @@ class Bisection:
         """Return an invariant's violations after ``position`` steps, or None if the version in force lacks it."""
         self._move(position)
         machine = self._machine
+        oldest, newest = version_range(machine)
+        if not oldest <= read_versions(self._store).machine <= newest:
+            return None
         found = None
         with closing(Reader(self._store)) as view:
             try:

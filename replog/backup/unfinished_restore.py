@@ -1,7 +1,8 @@
 """Keeps the verified part of a replay, so that a restore can continue with another build of the state machine.
 
-No single build replays an archive that spans a change of behaviour, and two builds cannot share a process. So a restore
-that meets other results saves its last verified state in the data directory, as a backup. The next run starts from it.
+Slots from before cluster version 17 do not hold their results. No single build replays such slots across a change of
+behaviour, and two builds cannot share a process. So a restore that meets other results saves its last verified state in
+the data directory, as a backup. The next run starts from it.
 Only a state that has matched a digest of the replicas is saved, so a wrong build cannot change its data.
 """
 

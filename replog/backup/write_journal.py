@@ -16,6 +16,7 @@ from typing import IO, Final, Literal
 import attrs
 import msgspec
 
+from replog.apply.deploys.logged_code import read_logged_code
 from replog.apply.deploys.versions import Versions, describe_range
 from replog.apply.execution.command_loop import Writes
 from replog.apply.offline_replay import Diverged, Replay
@@ -108,7 +109,7 @@ class _Recorder:
         self._store = store
         self._journal = journal
         self._key = key
-        self._versions = replay.applier.versions
+        self._versions = replay.applier.applied_versions
         replay.applier.observe_writes(self._on_writes)
 
     def _on_writes(self, command: Command, writes: Writes, is_other_function: bool) -> None:
@@ -123,7 +124,7 @@ class _Recorder:
 
     def follow_versions(self, slot: Slot) -> None:
         before = self._versions
-        after = self._applier.versions
+        after = self._applier.applied_versions
         if after is not before and self._key is None:
             command = Command(b"", slot, 0, 0, self._applier.log_time_ms, after.machine)
             self._journal.append(Step("activation", command, [], (before, after)))
@@ -147,7 +148,8 @@ def journaled_replay(
         through: Stop once this slot is verified.
 
     Raises:
-        Refused: ``machine`` is not the code that the cluster ran, or no digest shows whether it is.
+        Refused: The replay contradicts a digest. Or it has slots from before cluster version 17, and no digest shows
+            that ``machine`` is the code that ran them.
     """
     with tempfile.TemporaryFile(prefix="replog-journal-") as file:
         journal = WriteJournal(file)
@@ -163,6 +165,8 @@ def journaled_replay(
                     break
         except Diverged as error:
             assert replay is not None
+            if replay.verified_through >= error.slot:  # the state machine has run none of these slots
+                raise
             first = max(replay.began_after, replay.compared_through) + 1
             refusal = Refused(
                 f"{_name(machine)} computes another state than the cluster did, in slots {first:,} to {error.slot:,}, "
@@ -173,6 +177,8 @@ def journaled_replay(
                 refusal.add_note(doubt)
             raise refusal from None
         except UnsupportedVersion:
+            if read_logged_code(store) is not None:  # the error names the class or the release that is missing
+                raise
             reached = replay.applier.applied_through if replay else source.began_after
             raise Refused(
                 f"the log needs another version after slot {reached:,} than this replog or {_name(machine)} has "

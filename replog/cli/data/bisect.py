@@ -49,7 +49,7 @@ def bisect(
 ) -> int:
     """Find a call before which an invariant holds and after which it fails, as `git bisect` would.
 
-    The invariant may be new: add it to the code that the cluster ran, or to a subclass. The command replays the log as
+    The invariant may be new: add it to your code, or to a subclass. The command replays the log as
     `replog history` does, and keeps every write in the temporary directory (TMPDIR). It exits with code 1 if it finds
     a call, and with 0 if the invariants hold at the end.
 
@@ -89,11 +89,11 @@ def bisect(
         checked = bisection.check_end(names, last)
         failing = [name for name, violations in checked.items() if violations]
         culprit = bisection.find(failing, first, last) if failing else None
-    found = None if culprit is None else _fields(culprit, StoredValues(machine))
+    found = None if culprit is None else _fields(culprit, StoredValues(machine, is_exact=True))
     if json:
         print_json(attrs.asdict(span) | {"good": first, "bad": last, "checked": list(checked), "found": found})
     else:
-        print_line(f"searched     slots {first + 1:,} to {last:,}, as the cluster's digests confirm them")
+        print_line(f"searched     slots {first + 1:,} to {last:,}")
         _print(found, list(checked), last)
     if found is not None:
         return ExitCode.BUG

@@ -40,8 +40,8 @@ def history(
 ) -> int:
     """Print each call, timer, migration step and repair that wrote a row, with the row before and after.
 
-    The command replays the log on this host, in the temporary directory (TMPDIR). It prints only what the cluster's
-    digests confirm, and refuses other code than the cluster ran. It exits with code 4 if a gap ends the history early.
+    The command replays the log on this host, in the temporary directory (TMPDIR). It prints the writes that the log
+    records, and exits with code 4 if a gap ends the history early.
 
     Example: `replog history invoices 1042 --state-machine app:Billing --backup latest.backup --archive wal`
 
@@ -56,7 +56,7 @@ def history(
     from replog.service.tools.replay.stored_values import StoredValues
 
     machine = load_machine(state_machine)
-    values = StoredValues(machine)
+    values = StoredValues(machine, is_exact=True)
     stored_key = values.stored_key(table, key)
     with (
         opened_source(backup, archive, endpoints) as source,
@@ -80,9 +80,7 @@ def history(
             for fields in writes:
                 print_line(step_line(fields))
                 print_change(fields)
-            print_line(
-                f"ends at      slot {span.verified_through:,}, as the cluster's digests confirm; writes: {count:,}"
-            )
+            print_line(f"ends at      slot {span.verified_through:,}; writes: {count:,}")
         warn_of_missing_end(span)
         if count < len(journal):
             print_note("warning: the replay writes the row in the slots that are left out.")

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from replog.backup.write_journal import Span, Step
     from replog.service.tools.replay.stored_values import StoredValues
 
-ReplayedMachine = Annotated[str, Parameter(metavar="MODULE:CLASS", help="The code that the cluster ran.")]
+ReplayedMachine = Annotated[str, Parameter(metavar="MODULE:CLASS", help="The class that decodes the calls and rows.")]
 FirstBackup = Annotated[
     PathOrDash | None,
     Parameter(

@@ -92,6 +92,7 @@ class Log:
         self.archive.mkdir()
         self.life = life = ReplicaHistory(folder / "state")
         life.applier = Applier(machine, life.store)
+        life.is_leading = True
         life.slot(FoundCluster(cluster_version, 1))
         life.open()
         self._sequence, self._archived = 1, 0
@@ -106,6 +107,10 @@ class Log:
         self._sequence += len(payloads)
         return self.last
 
+    def deploy(self, machine: replog.StateMachine) -> None:
+        self.life.flush()
+        self.life.applier = Applier(machine, self.life.store)
+
     def activate(self, version: int) -> None:
         self.life.slot(ActivateMachine(version, 1))
         while (progress := self.life.applier.versions.migration) is not None:
@@ -118,10 +123,14 @@ class Log:
         """Leave the slots since the last segment out of the archive, which then begins anew."""
         self._archived, self._previous = self.last, None
 
-    def close_segment(self, *, has_digest: bool = True) -> Path:
+    def close_segment(
+        self, *, has_digest: bool = True, through: int = 0, digests: dict[Slot, str] | None = None
+    ) -> Path:
+        last = through or self.last
+        known = {self.last: self.life.applier.digest.hex()} if has_digest else {}
         writer = SegmentWriter(self.archive, CLUSTER.hex(), self._previous)
-        for slot in map(Slot, range(self._archived + 1, self.last + 1)):
+        for slot in map(Slot, range(self._archived + 1, last + 1)):
             writer.add(slot, self.life.log[slot])
-        self._previous = writer.finish({self.last: self.life.applier.digest.hex()} if has_digest else {})
-        self._archived = self.last
+        self._previous = writer.finish(digests or known)
+        self._archived = last
         return self._previous.path

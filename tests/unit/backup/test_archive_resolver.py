@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from replog.apply import offline_replay
-from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
+from replog.apply.deploys.versions import VERIFIED_RESULTS
 from replog.apply.submission_format import Certificate, FoundCluster
 from replog.backup import segment_file
 from replog.backup.archive_listing import ArchiveListing, list_archive
@@ -256,12 +256,14 @@ def test_chains_without_a_digest_are_refused_at_once_until_trusted(logs, folder,
 
 def test_a_digest_certificate_confirms_a_chain(quick_path, folder):
     life = ReplicaHistory(quick_path / "state")
-    life.slot(FoundCluster(NEWEST_CLUSTER_VERSION, 1))
+    life.slot(FoundCluster(VERIFIED_RESULTS, 1))
     life.open()
     facts = save(life, backup := quick_path / "one.backup")
     life.slot(life.commands(1, b"a"))
     applier = life.applier
-    life.slot(Certificate(applier.code_state.certified_digest, applier.applied_through, applier.digest, "code", 0))
+    life.slot(
+        Certificate(applier.old_certificates.state.certified_digest, applier.applied_through, applier.digest, "code", 0)
+    )
     life.store.close()
     folder.mkdir()
     writer = SegmentWriter(folder, facts.cluster_id, None)

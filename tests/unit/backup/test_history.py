@@ -10,9 +10,12 @@ import msgspec
 import pytest
 
 import replog as library
+from replog.apply.deploys.versions import LOGGED_RESULTS
+from replog.apply.execution.time_slice import never
 from replog.apply.repairs import RowRepair, etag_of
-from replog.apply.submission_format import Repairs
-from tests.unit.apply.accounts import Accounts
+from replog.apply.submission_format import ActivateMachine, Repairs
+from replog.paxos.values import Batch
+from tests.unit.apply.accounts import Accounts, AccountsV2
 from tests.unit.cli.conftest import CommandResult, Replog, replog
 
 from .billing import Billing, BillingV2, InCents, Invoice, Log, Rounding, call, in_cents
@@ -20,6 +23,7 @@ from .billing import Billing, BillingV2, InCents, Invoice, Log, Rounding, call, 
 __all__ = ["replog"]
 
 NewLog = Callable[..., Log]
+WITHOUT_DELTAS = LOGGED_RESULTS - 1
 
 
 class Checked(Billing):
@@ -143,7 +147,7 @@ def test_history_says_where_it_begins_and_keeps_text_harmless(replog: Replog, ne
         "2023-11-14T22:13:23.000+00:00  slot 4  call void(number=1)",
         f"  before     {row}",
         "  after      no row",
-        "ends at      slot 4, as the cluster's digests confirm; writes: 2",
+        "ends at      slot 4; writes: 2",
     ]
 
 
@@ -182,16 +186,40 @@ def test_a_wrong_name_is_a_usage_error(replog: Replog, new_log: NewLog, words: l
 
 
 @pytest.mark.parametrize("words", [["history", "invoices", "1"], ["bisect"]])
-def test_the_wrong_code_gives_no_answer(replog: Replog, new_log: NewLog, words: list[str]) -> None:
-    log = new_log(Rounding())
+def test_the_wrong_code_gives_no_answer_for_old_slots(replog: Replog, new_log: NewLog, words: list[str]) -> None:
+    log = new_log(Rounding(), cluster_version=WITHOUT_DELTAS)
     log.submit(create(1), add(1, "-10.4"))
     log.close_segment()
     done = run(replog, log, Checked, *words)
     assert (done.code, done.out, "computes another state" in done.err) == (4, "", True)
 
 
-def test_code_without_a_version_of_the_log_gives_no_answer(replog: Replog, new_log: NewLog) -> None:
-    log = new_log(BillingV2())
+@pytest.mark.slow
+def test_other_code_shows_what_really_happened(replog: Replog, new_log: NewLog) -> None:
+    log = new_log(Rounding())
+    log.life.applier.part_bytes = 50
+    log.submit(create(1), add(1, "0.4"), add(1, "-10.6"))
+    log.deploy(BillingV2())
+    log.activate(2)
+    log.close_segment(has_digest=False)
+    done = run(replog, log, Billing, "history", "invoices", 1, "--json")
+    assert (done.code, [write[-1] for write in summary(done)]) == (0, ["10", "10", "-1", -100])
+    found = run(replog, log, CheckedBoth, "bisect", "--json").fields["found"]
+    assert (found["arguments"]["amount"], found["rows"][0]["after"]["amount"]) == ("-10.6", "-1")
+    assert "cannot be checked" in run(replog, log, Checked, "bisect").err
+
+
+def test_a_change_of_the_version_ends_its_batch(new_log: NewLog) -> None:
+    log = new_log(AccountsV2())
+    applier = log.life.applier
+    submissions = [msgspec.msgpack.encode(one) for one in (ActivateMachine(2, 1), log.life.commands(1, b"a"))]
+    applier.begin_ahead(applier.next_slot, applier.last_batch.ballot, Batch(applier.log_time_ms, submissions.copy()))
+    applier.run(never)
+    assert applier.take_proposal().rest == submissions[1:]
+
+
+def test_code_without_a_version_of_old_slots_gives_no_answer(replog: Replog, new_log: NewLog) -> None:
+    log = new_log(BillingV2(), cluster_version=WITHOUT_DELTAS)
     log.activate(2)
     log.close_segment()
     done = run(replog, log, Billing, "history", "invoices", 1)
@@ -199,8 +227,8 @@ def test_code_without_a_version_of_the_log_gives_no_answer(replog: Replog, new_l
 
 
 @pytest.mark.slow
-def test_writes_that_no_digest_verifies_are_left_out(replog: Replog, new_log: NewLog) -> None:
-    log = new_log(Rounding())
+def test_old_slots_that_no_digest_verifies_are_left_out(replog: Replog, new_log: NewLog) -> None:
+    log = new_log(Rounding(), cluster_version=WITHOUT_DELTAS)
     log.submit(create(1))
     log.close_segment()
     log.submit(add(1, "-10.4"))

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.deploys.verified_results import Basis
 from replog.apply.submission_format import ActivateCluster, Certificate
 from replog.backup.segment_file import SegmentWriter
 from replog.paxos.ballot import Slot
 from replog.state_machine import Command, State
+from shop_sm import Shop
 from tests.unit.apply.accounts import Accounts
 from tests.unit.cli.conftest import CommandResult, Replog, replog
 
+from .billing import Log
 from .sample_backups import CLUSTER, ReplicaHistory, save
 
 __all__ = ["replog"]
@@ -43,7 +45,10 @@ class Failing(Accounts):
 
 
 def history(folder: Path, *, digests: str = "header") -> None:
-    """Write a backup at slot 2 and an archive up to slot 5 or 6. The command ``d`` is the second of slot 4."""
+    """Write a backup at slot 2 and an archive without deltas up to slot 5 or 6.
+
+    The command ``d`` is the second of slot 4.
+    """
     life = ReplicaHistory(folder / "state")
     life.applier = Applier(Accounts(), life.store)
     life.open()
@@ -53,7 +58,7 @@ def history(folder: Path, *, digests: str = "header") -> None:
         life.slot(life.commands(first, *payloads))
     known = {Slot(5): life.applier.digest.hex()} if digests == "header" else {}
     if digests == "certificate":
-        fields = {"slot": 5, "digest": life.applier.digest, "previous_digest": b"", "code": "", "basis": Basis.QUORUM}
+        fields = {"slot": 5, "digest": life.applier.digest, "previous_digest": b"", "code": "", "basis": 0}
         life.slot(Certificate(**{field.name: fields[field.name] for field in msgspec.structs.fields(Certificate)}))
     (folder / "archive").mkdir()
     writer = SegmentWriter(folder / "archive", CLUSTER.hex(), None)
@@ -85,3 +90,43 @@ def test_a_rehearsal_that_compares_nothing_does_not_pass(replog: Replog, tmp_pat
     history(tmp_path, digests="none")
     done = rehearse(replog, tmp_path, "ChangedReply")
     assert (done.code, "nothing to compare with" in " ".join(done.err.split())) == (4, True)
+
+
+@pytest.mark.parametrize(
+    ("machine", "lines"),
+    [
+        ("ChangedReply", ["old reply    b'1'", "new reply    b'1!'"]),
+        (
+            "ChangedWrite",
+            ["  old        b'v1'", "  new        b'other'", "  old        not written", "  new        deleted"],
+        ),
+        ("Failing", ["old reply    b'1'", "new error    b\"KeyError: 'balance'\"", "  new        not written"]),
+    ],
+)
+def test_logged_results_show_the_differing_command_and_values(
+    replog: Replog, new_log: Callable[..., Log], tmp_path: Path, machine: str, lines: list[str]
+) -> None:
+    log = new_log(Accounts())
+    log.save()
+    log.submit(b"a", b"b")
+    log.submit(b"c", b"d")
+    log.close_segment(has_digest=False)
+    assert rehearse(replog, tmp_path, "tests.unit.apply.accounts:AccountsV2").code == 0
+    done = rehearse(replog, tmp_path, machine)
+    assert done.code == 1
+    assert {"DIFFERENT: the command in slot 4 at offset 1", "command      b'd'", *lines} <= {*done.out.splitlines()}
+
+
+class ChangedShop(Shop):
+    def apply(self, state: State, command: Command) -> bytes:
+        return super().apply(state, command) + b"!"
+
+
+def test_a_subclass_of_the_shop_is_compared_with_the_digests(
+    replog: Replog, new_log: Callable[..., Log], tmp_path: Path
+) -> None:
+    log = new_log(Shop())
+    log.save()
+    log.submit(b"any command")
+    log.close_segment()
+    assert [rehearse(replog, tmp_path, machine).code for machine in ("shop_sm:Shop", "ChangedShop")] == [0, 1]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from replog.backup.replay_source import stored_source
-from replog.backup.upgrade_rehearsal import OldCode, rehearse
+from replog.backup.upgrade_rehearsal import rehearse
 from replog.backup.write_journal import journaled_replay
 from replog.errors import Refused
 from tests.unit.node.machines import Ledger
@@ -52,13 +52,6 @@ def test_a_mismatch_in_a_new_chain_is_not_blamed_on_the_code_alone(own, other, f
     with pytest.raises(Refused, match=DOUBT):
         journal_span(own.backup(10), folder)
     assert DOUBT in rehearse(own.backup(10), folder, Ledger()).warnings[0]
-
-
-@pytest.mark.slow
-def test_a_mismatch_in_a_new_chain_is_not_blamed_on_the_old_code_alone(own, other, folder):
-    other.write(folder, 21, 30)
-    with pytest.raises(Refused, match=DOUBT):
-        rehearse(own.backup(10), folder, Ledger(), OldCode(state_machine="tests.unit.node.machines:Ledger"))
 
 
 def test_a_chain_that_a_digest_confirms_is_replayed_without_a_warning(own, folder):

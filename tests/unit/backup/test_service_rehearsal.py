@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import date
+from datetime import date, timedelta
 from decimal import Decimal
 from typing import Any
 
 import pytest
 
 import replog as library
-from replog.apply.deploys.versions import FULL_PREPARATIONS
+from replog.apply.deploys.versions import FULL_PREPARATIONS, LOGGED_RESULTS
 from replog.apply.submission_format import ActivateMachine, MigrateStep
-from replog.backup.upgrade_rehearsal import Difference
-from replog.cli.data.rehearse import _decoded, _print_call
-from replog.paxos.ballot import Slot
-from replog.service.tools.replay.stored_values import StoredValues
 from tests.unit.apply.accounts import Accounts
 from tests.unit.cli.conftest import CommandResult, Replog, replog
 
@@ -156,23 +152,57 @@ def test_a_migration_that_makes_no_progress_is_reported(replog: Replog, new_log:
     assert (done.code, "never ends" in done.out) == (1, True)
 
 
-@pytest.mark.parametrize(("cursor", "shown"), [(b"", '""'), (b"\x01\xff", '"01ff"'), (None, "null")])
-def test_the_cursor_of_a_differing_migration_step_is_shown(
-    capsys: pytest.CaptureFixture[str], cursor: bytes | None, shown: str
-) -> None:
-    difference = Difference(
-        first_slot=Slot(5),
-        slot=Slot(5),
-        payload=b"",
-        is_migration_step=True,
-        old_reply=b"\x02",
-        new_reply=cursor,
-        version=2,
+class Delaying(Billing):
+    def add_later(self, number: int, amount: Decimal) -> None:
+        self.after(timedelta(hours=1), self.add, number, amount)
+
+
+def test_a_difference_names_the_method_and_shows_decoded_values(replog: Replog, log: Log) -> None:
+    done = rehearse(replog, log, billing.Rounding)
+    assert (done.code, done.out.splitlines()[1:]) == (
+        1,
+        [
+            "DIFFERENT: add, in slot 4 at offset 1",
+            'call         add(number=1, amount="0.25")',
+            'old result   "10.75"',
+            'new result   "10.50"',
+            "key          invoices[1]",
+            '  old        {"customer": "ann", "amount": "10.75"}',
+            '  new        {"customer": "ann", "amount": "10.50"}',
+        ],
     )
-    decoded = _decoded(difference, StoredValues(BillingV2()))
-    assert decoded is not None
-    _print_call(difference, decoded)
-    assert capsys.readouterr().out.splitlines()[-1].split() == ["new", "cursor", shown]
+
+
+def test_a_difference_in_slots_without_results_names_their_methods(replog: Replog, new_log: Callable[..., Log]) -> None:
+    log = new_log(Billing(), cluster_version=LOGGED_RESULTS - 1)
+    log.save()
+    log.submit(call(Billing.create, 1, "Ann", Decimal(1)), call(Billing.add, 1, Decimal("0.25")))
+    log.close_segment()
+    done = rehearse(replog, log, billing.Rounding)
+    assert (done.code, "methods      add, create" in done.out) == (1, True)
+
+
+def test_a_timer_with_another_time_is_shown_with_its_call(replog: Replog, log: Log) -> None:
+    log.submit(call(Billing.add_later, 1, Decimal(2)))
+    log.close_segment()
+    done = rehearse(replog, log, Delaying)
+    assert (done.code, "DIFFERENT: add_later" in done.out) == (1, True)
+    assert '  new        add(number=1, amount="2") at 2023-11-14 23:13:24 UTC' in done.out
+
+
+class OnlyV2(library.Service, version=2, min_version=2):
+    invoices = library.Table[int, InCents](row_version=2)
+    charge = BillingV2.charge
+
+
+def test_code_must_have_only_the_version_in_force_at_the_end(replog: Replog, log: Log) -> None:
+    assert rehearse(replog, log, OnlyV2).code != 0
+    log.activate(2)
+    log.submit(call(BillingV2.charge, 1, 5))
+    log.close_segment()
+    done = rehearse(replog, log, OnlyV2, "--json")
+    assert (done.code, sum(done.fields["inconclusive"].values())) == (0, 2)
+    assert rehearse(replog, log, Billing).code != 0
 
 
 class Yearly(BillingV2):

@@ -60,9 +60,7 @@ Store(replica, parts) ==
 Apply(before, slot, value) ==
     LET replica == IF Continues(before.held, value) THEN before ELSE [before EXCEPT !.held = <<>>]
         parts == Append(replica.held, value)
-    IN  CASE value = Plain ->
-                [replica EXCEPT !.state = Append(@, <<slot, 0>>),
-                                !.last = IF Without("a batch without a delta counts") THEN @ ELSE <<slot, 0>>]
+    IN  CASE value = Plain -> [replica EXCEPT !.state = Append(@, <<slot, 0>>), !.last = <<slot, 0>>]
           [] ~Continues(replica.held, value) -> replica
           [] Len(parts) = value.count \/ Without("a delta waits for all parts") -> Store(replica, parts)
           [] OTHER -> [replica EXCEPT !.held = parts]

@@ -20,7 +20,7 @@ from replog.apply.machine_wrapper import MachineWrapper
 from replog.apply.repairs import RowRepair, decode_repair, etag_of
 from replog.apply.timers.timer_table import TimerWrites
 from replog.errors import Rejected
-from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot
+from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.values import Batch, BatchName, decode_value
 from replog.state_machine import Command, Migration, StateMachine
 from replog.storage.state.memory_store import MemoryStateStore
@@ -145,9 +145,8 @@ class Span(NamedTuple):
     is_whole: bool = True
 
 
-def spans_of(chosen: Mapping[Slot, bytes]) -> Iterator[Span]:
-    """Group the slots of a log by the rule L6. Stop before a gap, or before a delta whose last slots are undecided."""
-    first = Slot(1)
+def spans_of(chosen: Mapping[Slot, bytes], first: Slot) -> Iterator[Span]:
+    """Group the slots from ``first`` on by the rule L6. Stop before a gap, or a delta with an undecided slot."""
     while first in chosen:
         value = decode_value(chosen[first])
         span = Span(first, first, value if isinstance(value, Batch) else None)
@@ -169,6 +168,3 @@ def _name_in(chosen: Mapping[Slot, bytes], slot: Slot) -> BatchName | None:
     if not isinstance(value, Batch) or value.delta is None:
         return None
     return BatchName(Slot(slot - value.delta.number), value.delta.ballot)
-
-
-NO_BATCH = BatchName(BEFORE_LOG, BALLOT_ZERO)

@@ -13,6 +13,8 @@ _GENERATOR = random.Random()
 class StoresRandom(StateMachine):
     """Each replica stores its own random number. The generator exists before the command, so only digests show it."""
 
+    _replog_is_deterministic = True
+
     def apply(self, state: State, command: Command) -> bytes:
         state.put(b"eyes", b"%d" % _GENERATOR.randrange(1 << 30))
         return b""
@@ -36,6 +38,7 @@ class Counter(StateMachine):
 class CachesTotal(Counter):
     """Caches its total in memory, so it misses a snapshot install that replaces its state."""
 
+    _replog_is_deterministic = True
     total = -1
 
     def apply(self, state: State, command: Command) -> bytes:
@@ -48,6 +51,8 @@ class CachesTotal(Counter):
 
 class SetOrder(StateMachine):
     """Iterates over a set of strings, whose order differs between processes."""
+
+    _replog_is_deterministic = True
 
     def apply(self, state: State, command: Command) -> bytes:
         words = {f"{command.payload.hex()}/{number}" for number in range(6)}

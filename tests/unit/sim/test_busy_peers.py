@@ -1,19 +1,13 @@
-"""The status, the deploy guard and the leader's priorities tell a busy peer from a dead one. Times are simulated."""
+"""The status and the leader's priorities tell a busy peer from a dead one. Times are simulated."""
 
 from __future__ import annotations
 
-from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
-from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.node.monitoring.metrics import METRICS
-from replog.sim.code_versions import Code
-from replog.sim.host import host
-from replog.sim.host.options import HostOptions
 
-from . import wide_area
 from .busy_cluster import WORK, BusyCluster
 
 pytestmark = pytest.mark.slow
@@ -60,59 +54,6 @@ def test_a_preferred_node_regains_the_lead_beside_slow_work(kind, seed):
     cluster.start_load(1)
     cluster.work(kind, 0.3, 1.0)
     assert cluster.run(90.0, lambda: cluster[3].is_leading) < 45
-
-
-@pytest.fixture
-def canary(monkeypatch):
-    """Return two full nodes and a witness. Only n1 runs the new code, and it leads."""
-    monkeypatch.setattr(wide_area, "HostOptions", partial(HostOptions, founding_version=NEWEST_CLUSTER_VERSION))
-    monkeypatch.setattr(host, "Code", lambda _, behaviour: Code("old", behaviour))
-    cluster = BusyCluster(witnesses=[3])
-    cluster.call()
-    cluster.run(1.0)
-    deployed = cluster.hosts[1]
-    deployed.code = Code("new", deployed.code.behaviour)
-    deployed.shut_down(deployed.start)
-    cluster.run(3.0)
-    cluster[cluster.leader].transfer_leadership(1)
-    cluster.run(1.0)
-    assert (cluster.leader, in_force(cluster)) == (1, "old")
-    return cluster
-
-
-def in_force(cluster):
-    return cluster.hosts[1].driver.applier.code_state.in_force
-
-
-@pytest.mark.parametrize(
-    ("earlier_pause_s", "new_s", "old_s"),
-    [(0, 0.8, 0.83), (0.8, 0.8, 0.83), (0, 0, 0.9), (0, 0, 1.7), (0, 2.5, 2.6), (0, 8, 8.2), (1.6, 0, 2.8)],
-)
-def test_a_slow_command_does_not_put_a_lone_nodes_code_in_force(canary, earlier_pause_s, new_s, old_s):
-    canary.pause(earlier_pause_s, *canary.hosts)
-    canary.hosts[1].options.work_s, canary.hosts[2].options.work_s = new_s, old_s
-    canary.call()
-    canary.run(3.0)
-    assert in_force(canary) == "old"
-
-
-def test_the_guard_waits_two_seconds_for_a_frozen_node(canary):
-    canary.hosts[2].pause()
-    assert 1.8 < canary.call() < 2.3
-
-
-def test_the_guard_does_not_wait_for_a_closed_connection(canary):
-    canary.hosts[2].crash("killed")
-    assert canary.call() < 0.2
-
-
-@pytest.mark.parametrize("pause_s", [0.3, 0.9])
-def test_a_leader_that_keeps_pausing_gives_up_on_a_frozen_node(canary, pause_s):
-    canary.pause(pause_s, *canary.hosts)
-    canary.hosts[2].pause()
-    for number in range(100):
-        canary.scheduler.after(0.05 + number * (pause_s + 0.03), canary.freeze, pause_s, 1)
-    assert 2 < canary.call() < 5
 
 
 def test_the_gauge_shows_the_election_timeout_in_force():

@@ -153,7 +153,6 @@ HOLD: tuple[AnyInstance, ...] = (
 FAULTS: tuple[AnyInstance, ...] = (
     RunInstance(name="L3", fault=("a delta names its base",), is_small=True),
     RunInstance(name="L3 ballot", fault=("a name has a ballot",)),
-    RunInstance(name="L3 plain", fault=("a batch without a delta counts",)),
     RunInstance(name="L5", fault=("a leader compares the chosen values",)),
     RunInstance(name="L5 parts", fault=("a leader waits for its last part",)),
     RunInstance(name="L6", fault=("a delta waits for all parts",)),

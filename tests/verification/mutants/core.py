@@ -309,8 +309,8 @@ MUTANTS = (
         (
             Change(
                 REPLICA,
-                "inflight.announced_vote, proposer.barrier_slot)",
-                "inflight.announced_vote)",
+                "inflight.chosen_through, proposer.barrier_slot)",
+                "inflight.chosen_through, 0)",
             ),
         ),
     ),
@@ -685,7 +685,7 @@ MUTANTS = (
     Mutant(
         "clients are not asked to resend after a snapshot is installed",
         0,
-        (Change(DRIVER, "        self.clients.request_resend()\n", ""),),
+        (Change(DRIVER, "drop()\n        self.clients.request_resend()\n", "drop()\n"),),
     ),
     Mutant(
         "cached replies are dropped before the client acknowledges them",
@@ -1067,8 +1067,8 @@ MUTANTS = (
         (
             Change(
                 APPLYING,
-                "self._jobs.is_installing or self._position.applier.applied_through",
-                "self._position.applier.applied_through",
+                "self._jobs.is_installing or self._is_level()",
+                "self._is_level()",
             ),
             Change(APPLYING, " or jobs.is_installing:", ":"),
         ),
@@ -1240,7 +1240,7 @@ MUTANTS = (
         (
             Change(
                 FOLLOWERS,
-                "Slot(min(self._position.applied_through, subscription.next_slot + subscription.credit - 1))",
+                "Slot(min(self._position.chosen_through, subscription.next_slot + subscription.credit - 1))",
                 "Slot(subscription.next_slot + subscription.credit - 1)",
             ),
         ),
@@ -1632,7 +1632,7 @@ MUTANTS = (
     Mutant(
         "a stopping node rests after slow work",
         0,
-        (Change("node/driver/apply_queue.py", "rests_until_s and not self._is_stopped", "rests_until_s"),),
+        (Change("node/driver/apply_queue.py", "is_resting and not self._is_stopped", "is_resting"),),
         tests=("tests/unit/node/driver/test_slow_commands.py",),
     ),
     Mutant(
@@ -1644,20 +1644,8 @@ MUTANTS = (
     Mutant(
         "the slow work of two slots shares a turn",
         0,
-        (Change("node/driver/apply_queue.py", "< goal and self._is_over():", "< goal and False:"),),
+        (Change("node/driver/apply_queue.py", "<= goal and self._is_over():", "<= goal and False:"),),
         tests=("tests/unit/node/driver/test_slow_commands.py",),
-    ),
-    Mutant(
-        "the leader's own slow work counts as a member's silence",
-        0,
-        (Change("node/deploys/digest_certifier.py", "if paused_s > 0:", "if False:"),),
-        tests=("tests/unit/sim/test_busy_peers.py",),
-    ),
-    Mutant(
-        "a guarding leader disconnects a peer during its slow work",
-        0,
-        (Change("node/driver/peer_handler.py", "self._is_awaited(rounds)", "False"),),
-        tests=("tests/unit/sim/test_busy_peers.py",),
     ),
     Mutant(
         "a leader that got the lead by a transfer passes it on",

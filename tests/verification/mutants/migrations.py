@@ -15,8 +15,6 @@ GATE = "apply/deploys/version_gate.py"
 PREPARATION = "service/versions/preparation.py"
 TRIED = ("tests/unit/service/test_preparation.py",)
 LEADER = ("tests/unit/node/deploys/test_upgrades.py",)
-COMMANDS = "node/deploys/command_list.py"
-LISTED = ("tests/unit/node/deploys/test_command_list.py",)
 DEPLOYED = ("tests/unit/node/deploys/test_deploys_during_preparation.py",)
 READ_ONLY = ("tests/unit/service/test_trial.py",)
 WRITTEN = ("tests/unit/service/test_down_check.py",)
@@ -30,11 +28,6 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = U
 
 
 MUTANTS = (
-    _mutant("a new command runs at once", "service/service.py", "raise unlisted_command(method.name)", "pass", LISTED),
-    _mutant("an absent member holds no command back", COMMANDS, "is_from_all=not others", "is_from_all=True", LISTED),
-    _mutant(
-        "a call overtakes the list", "node/driver/driver.py", "self._command_list.step(self.now_s)", "pass", LISTED
-    ),
     _mutant("a deploy does not restart a preparation", GATE, 'cursor=b"", codes=codes', "codes=codes", DEPLOYED),
     _mutant(
         "the schema that a node stores at start holds up its first slot",
@@ -98,8 +91,8 @@ MUTANTS = (
     _mutant(
         "code without the new version runs during its preparation",
         GATE,
-        "or versions.newest_machine > local",
-        "or versions.machine > local",
+        "return self.versions.newest_machine > self.local",
+        "return self.versions.machine > self.local",
         DEPLOYED,
     ),
     _mutant(

@@ -21,8 +21,8 @@ MUTANTS = (
     ),
     _mutant(
         "a repair runs before the upgrade is finalized",
-        "apply/applier.py",
-        "is_repair and self.versions.cluster < LOGGED_REPAIRS",
+        "apply/batch_runner.py",
+        "is_repair and self._gate.versions.cluster < LOGGED_REPAIRS",
         "False",
         REPAIR_TESTS,
     ),

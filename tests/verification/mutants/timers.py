@@ -96,9 +96,7 @@ MUTANTS = (
     ),
     _mutant("a rejected timer is parked", RUNNER, " and not issubclass(run.last_failure, Rejected)", "", PARKED),
     _mutant("a timer is parked below cluster version 16", RUNNER, "cluster_version >= PARKED_TIMERS and ", "", PARKED),
-    _mutant(
-        "the digest misses a parking", RUNNER, "run.digest.note(WRITTEN_TAG, parked.name, parked.at_ms)", "", PARKED
-    ),
+    _mutant("the digest misses a parking", RUNNER, "run.sink.note(WRITTEN_TAG, parked.name, parked.at_ms)", "", PARKED),
     _mutant(
         "a parked timer blocks a deploy", "apply/timers/timer_table.py", "if not timer.is_parked:", "if True:", PARKED
     ),

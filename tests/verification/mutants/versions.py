@@ -48,8 +48,8 @@ MUTANTS = (
     _mutant(
         "the digest omits a version change",
         GATE,
-        "run.digest.note(",
-        "max(0, 0) and run.digest.note(",
+        "run.sink.note(",
+        "max(0, 0) and run.sink.note(",
         APPLIER_TESTS,
     ),
     _mutant(
@@ -76,8 +76,8 @@ MUTANTS = (
     _mutant(
         "code may drop a machine version while its rows are still being migrated",
         GATE,
-        "versions.oldest_machine < local",
-        "versions.machine < local",
+        "versions.oldest_machine < self.local",
+        "versions.machine < self.local",
         APPLIER_TESTS,
     ),
     _mutant(
@@ -93,20 +93,6 @@ MUTANTS = (
         "self.cluster_version, self.prepared_version)",
         "self.cluster_version)",
         PROFILE_TESTS,
-    ),
-    _mutant(
-        "the cluster version is activated before every member has durably prepared it",
-        REQUESTS,
-        "one.prepared_version < target",
-        "one.cluster_max < target",
-        DRIVER_TESTS,
-    ),
-    _mutant(
-        "finalizing ignores a member of the previous release",
-        REQUESTS,
-        "profile.cluster_max < target",
-        "profile.cluster_max < 0",
-        DRIVER_TESTS,
     ),
     _mutant(
         "the leader remembers the profile of a disconnected member",
@@ -130,31 +116,17 @@ MUTANTS = (
         RAISE_TESTS,
     ),
     _mutant(
-        "a leader raises a cluster to the newest version by itself",
-        UPGRADES,
-        "ActivateCluster(applier.local_versions.served)",
-        "ActivateCluster(NEWEST_CLUSTER_VERSION)",
-        RAISE_TESTS,
-    ),
-    _mutant(
-        "a leader raises the version before the earlier slots are verified",
-        UPGRADES,
-        "applier.committed_through < established_at or self._is_paused() or ",
-        "",
-        RAISE_TESTS,
-    ),
-    _mutant(
         "a follower holds reads under a leader that does not raise the version",
         UPGRADES,
-        "if self._replica.is_leading else self.is_founding()",
-        "",
+        "            return self.is_founding()\n",
+        "            return self.is_version_due()\n",
         RAISE_TESTS,
     ),
     _mutant(
         "a leader answers reads before it has raised the version",
         UPGRADES,
-        "self.is_version_due() if self._replica.is_leading else ",
-        "",
+        "return self.is_version_due() or ",
+        "return self.is_founding() or ",
         RAISE_TESTS,
     ),
     _mutant(

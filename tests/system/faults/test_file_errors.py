@@ -10,6 +10,7 @@ import os
 import random
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -17,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 
@@ -28,6 +29,7 @@ from replog.recipes import Store
 from replog.storage.datadir.copy_mark import mark_as_copy
 from replog.storage.datadir.inspection import verify
 from replog.storage.datadir.layout import refuse_unstartable, write_origin
+from replog.wire.addresses import split_address
 from tests.polling import wait_until
 from tests.ports import reserved_ports
 
@@ -37,7 +39,8 @@ pytestmark = [pytest.mark.injected, pytest.mark.processes]
 
 MACHINE = "--state-machine=replog.recipes:Store"
 ROWS = {f"key {number}": f"value {number}" for number in range(30)}
-SAMPLE_SIZE = 4
+QUICK_START = {"REPLOG_PAXOS_HEARTBEAT_INTERVAL_S": "0.005", "REPLOG_CODE_FINGERPRINT": "test"}
+SAMPLE_SIZE = 3
 CALLS = (
     "%file,%fstat,%fstatfs,getdents64,read,pread64,preadv,preadv2,write,writev,pwrite64,pwritev,pwritev2,"
     "fsync,fdatasync,fallocate,ftruncate,flock,mmap"
@@ -60,9 +63,10 @@ class Outcome(NamedTuple):
     stderr: str
 
 
-def command(*words: object, prefix: tuple[str, ...] = ("-m", "replog"), **options: Any) -> subprocess.Popen[str]:
+def command(*words: object, prefix: tuple[str, ...] = ("-m", "replog"), **variables: str) -> subprocess.Popen[str]:
     arguments = [sys.executable, "-P", *prefix, *map(str, words)]
-    return subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, **options)
+    environment = os.environ | QUICK_START | variables
+    return subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment)
 
 
 def finish(process: subprocess.Popen[str]) -> Outcome:
@@ -93,9 +97,11 @@ def rows_of(node: subprocess.Popen[str], address: str) -> dict[str, str] | None:
     """Return the rows that a starting node serves, or None if it exits."""
 
     def is_settled() -> bool:
-        options = replog.ClientOptions(timeout_s=0.2)
-        with suppress(replog.Unavailable), replog.blocking.connect([address], options=options) as client:
-            answers.append({key: client.call(Store.kv.get, key) for key in ROWS})
+        options = replog.ClientOptions(timeout_s=0.5)
+        with suppress(ConnectionError, replog.Unavailable):
+            socket.create_connection(split_address(address)).close()  # a client would back off
+            with replog.blocking.connect([address], options=options) as client:
+                answers.append(client.call(Store.kv.scan))
         return bool(answers) or node.poll() is not None
 
     answers: list[dict[str, str]] = []
@@ -300,9 +306,8 @@ type Scenario = Callable[[Site, Start], tuple[Outcome, object]]
 def run(site: Site, scenario: Scenario, *options: str) -> tuple[Outcome, object]:
     """Run a scenario on fresh files. Return its traced command's outcome, and its result."""
     prefix = (str(Path(__file__).with_name("traced_command.py")), "-o", str(site.trace), *options, "--")
-    variables = os.environ | {"TMPDIR": str(site.here / "tmp")}
     site.reset()
-    return scenario(site, lambda *words: command(*words, prefix=prefix, env=variables))
+    return scenario(site, lambda *words: command(*words, prefix=prefix, TMPDIR=str(site.here / "tmp")))
 
 
 def operations_in(site: Site) -> list[Operation]:

@@ -26,7 +26,6 @@ FORKED = tuple(
         "system/cli/test_bench.py",
         "system/cli/test_completion.py",
         "system/client/",
-        "system/faults/test_file_errors.py",
         "system/http_gateway/",
         "system/log_format_3/",
         "system/platforms/test_windows.py",

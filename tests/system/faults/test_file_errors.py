@@ -30,6 +30,7 @@ from replog.storage.datadir.copy_mark import mark_as_copy
 from replog.storage.datadir.inspection import verify
 from replog.storage.datadir.layout import refuse_unstartable, write_origin
 from replog.wire.addresses import split_address
+from tests.fork_server import ForkedPopen
 from tests.polling import wait_until
 from tests.ports import reserved_ports
 
@@ -66,7 +67,7 @@ class Outcome(NamedTuple):
 def command(*words: object, prefix: tuple[str, ...] = ("-m", "replog"), **variables: str) -> subprocess.Popen[str]:
     arguments = [sys.executable, "-P", *prefix, *map(str, words)]
     environment = os.environ | QUICK_START | variables
-    return subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment)
+    return ForkedPopen(arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment)
 
 
 def finish(process: subprocess.Popen[str]) -> Outcome:
@@ -105,7 +106,7 @@ def rows_of(node: subprocess.Popen[str], address: str) -> dict[str, str] | None:
         return bool(answers) or node.poll() is not None
 
     answers: list[dict[str, str]] = []
-    wait_until(is_settled, "the node serves or exits")
+    wait_until(is_settled, "the node serves or exits", interval_s=0.01)
     return answers[0] if answers else None
 
 

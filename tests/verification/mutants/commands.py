@@ -37,7 +37,7 @@ MUTANTS = (
     Mutant(
         "a configuration file hides the origin of the kept addresses",
         0,
-        (Change("config/loader.py", "if os.path.lexists(path):", "if is_required and os.path.lexists(path):"),),
+        (Change("config/loader.py", "    if has_file:", "    if is_required and has_file:"),),
         tests=INIT_TESTS,
     ),
 )

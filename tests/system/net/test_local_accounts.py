@@ -60,7 +60,7 @@ async def test_another_account_is_refused_at_every_kind_of_address(user: int, ho
 
 
 async def test_the_own_user_and_the_members_of_the_own_group_are_served(monkeypatch: pytest.MonkeyPatch) -> None:
-    name, groups = account_of(NOBODY)
+    name, _, groups = account_of(NOBODY)
     monkeypatch.setattr(os, "geteuid", lambda: STRANGER)
     for user in (0, STRANGER):
         with caller(user) as ends:

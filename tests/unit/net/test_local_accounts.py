@@ -8,6 +8,7 @@ import socket
 import struct
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import attrs
@@ -81,6 +82,34 @@ async def test_the_advice_never_grants_the_group_of_root(user_at: Mock, monkeypa
     monkeypatch.setattr(os, "getegid", lambda: group)
     refusal = await account_refusal(("127.0.0.1", 1), ("127.0.0.1", 2))
     assert f"usermod -aG {group or 'replog'} " in refusal
+
+
+@pytest.mark.parametrize(
+    ("group_name", "is_primary", "is_listed", "is_served"),
+    [
+        ("nogroup", True, False, False),
+        ("nogroup", True, True, True),
+        ("nogroup", False, True, True),
+        ("replog", True, False, True),
+        ("replog", False, False, False),
+    ],
+)
+async def test_a_primary_group_admits_only_if_it_is_named_after_the_own_user(
+    user_at: Mock, monkeypatch: pytest.MonkeyPatch, group_name: str, is_primary: bool, is_listed: bool, is_served: bool
+) -> None:
+    own_user, own_group, other_group = 100, 200, 300
+    users = {
+        own_user: SimpleNamespace(pw_name="replog", pw_gid=own_group),
+        STRANGER: SimpleNamespace(pw_name="shop", pw_gid=own_group if is_primary else other_group),
+    }
+    groups = {own_group: SimpleNamespace(gr_name=group_name, gr_mem=["shop"] if is_listed else [])}
+    monkeypatch.setattr("pwd.getpwuid", users.__getitem__)
+    monkeypatch.setattr("grp.getgrgid", groups.__getitem__)
+    monkeypatch.setattr(os, "getgrouplist", lambda _name, primary: [primary, own_group] if is_listed else [primary])
+    monkeypatch.setattr(os, "geteuid", lambda: own_user)
+    monkeypatch.setattr(os, "getegid", lambda: own_group)
+    refusal = await account_refusal(("127.0.0.1", 1), ("127.0.0.1", 2))
+    assert not refusal if is_served else f"usermod -aG {group_name} shop" in refusal
 
 
 async def test_a_running_client_goes_on_once_its_account_is_admitted(tmp_path: Path, user_at: Mock) -> None:

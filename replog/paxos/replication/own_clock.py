@@ -76,11 +76,7 @@ class OwnClock:
             limit_ms: How far the wall clock may pass log time without a doubt.
         """
         was_doubted = self.state is ClockState.DOUBTED
-        # A clock that is already believed far beyond log time, for example since startup, may still be adjusted.
-        is_small_step = wall_lead_ms - self.lead_ms <= limit_ms
-        was_far_ahead = self.lead_ms - log_lead_ms > limit_ms
-        is_adjustment = not was_doubted and is_small_step and was_far_ahead
-        if is_adjustment or not self._doubt(wall_lead_ms, now_s, log_lead_ms, limit_ms):
+        if not self._doubt(wall_lead_ms, now_s, log_lead_ms, limit_ms):
             self.believe(wall_lead_ms)
             return
         self.wall_lead_ms = wall_lead_ms

@@ -93,7 +93,7 @@ def test_a_brief_step_of_all_clocks_is_reported_but_moves_neither_log_time_nor_e
 
 @pytest.mark.parametrize(
     ("membership", "offset_max_s", "limit_ms"),
-    [(THREE, 5, 7 * DAY_MS), (THREE, 30 * 86_400, 30 * DAY_MS), (ONE, 5, 5_000), (ONE, 60, 60_000)],
+    [(THREE, 5, 5_000), (THREE, 30 * 86_400, 30 * DAY_MS), (ONE, 5, 5_000), (ONE, 60, 60_000)],
 )
 @pytest.mark.parametrize("excess_ms", [0, 1])
 def test_only_a_step_beyond_the_threshold_is_doubted(membership, offset_max_s, limit_ms, excess_ms) -> None:
@@ -104,7 +104,7 @@ def test_only_a_step_beyond_the_threshold_is_doubted(membership, offset_max_s, l
 
 @pytest.mark.parametrize(
     ("membership", "step_ms", "wait_s"),
-    [(THREE, 90 * DAY_MS, 77_760), (THREE, 8 * DAY_MS, 6_912), (ONE, 8 * HOUR_MS, 300), (ONE, DAY_MS, 864)],
+    [(THREE, 90 * DAY_MS, 77_760), (THREE, 60_000, 300), (ONE, 8 * HOUR_MS, 300), (ONE, DAY_MS, 864)],
 )
 def test_a_step_is_believed_after_a_hundredth_of_its_size_and_at_least_five_minutes(membership, step_ms, wait_s):
     cluster = Cluster(membership)
@@ -142,9 +142,9 @@ def test_a_second_step_during_a_doubt_must_last_on_its_own(membership, first_ms,
 def test_small_corrections_do_not_prolong_a_doubt() -> None:
     cluster = Cluster()
     for number in range(8):
-        cluster.set_clocks(8 * DAY_MS + number * 10_000)
+        cluster.set_clocks(8 * DAY_MS + number * 4_000)
         cluster.run(1_000)
-    assert cluster.stamp() == near(8 * DAY_MS + 70_000)
+    assert cluster.stamp() == near(8 * DAY_MS + 28_000)
 
 
 def test_a_step_is_measured_from_log_time_and_not_from_the_clock_before() -> None:
@@ -165,10 +165,10 @@ def test_restarting_a_majority_accepts_a_step_and_restarting_a_minority_does_not
     cluster.restart(N3)
     cluster.run(1)
     assert [cluster.stamp(node) for node in (N1, N2, N3)] == [near(0)] * 3
-    cluster.set_clocks(YEAR_MS + 10_000)  # n3 goes on believing its clock
+    cluster.set_clocks(YEAR_MS + 4_000)  # n3 goes on believing its clock
     cluster.restart(N2)
     cluster.run(1)
-    assert cluster.stamp() == near(YEAR_MS + 10_000)
+    assert cluster.stamp() == near(YEAR_MS + 4_000)
     assert not any(one.is_astray for one in cluster.nodes.values())
 
 
@@ -317,10 +317,10 @@ def test_brief_steps_with_restarts_of_a_minority_never_move_log_time(seed: int) 
     nodes = list(cluster.nodes)
     minority = draw.sample(nodes, len(nodes) // 2)
     for _ in range(30):
-        cluster.set_clocks(draw.choice((0, 8 * DAY_MS, YEAR_MS, 30 * YEAR_MS)), *draw.sample(nodes, draw.randint(1, 3)))
+        cluster.set_clocks(draw.choice((0, 2 * DAY_MS, YEAR_MS, 30 * YEAR_MS)), *draw.sample(nodes, draw.randint(1, 3)))
         cluster.restart(*(node for node in minority if draw.random() < 0.2))
         cluster.cut_off = set(draw.sample(nodes, draw.randint(0, len(minority))))
-        cluster.run(draw.choice((0.5, 4, 100)))
+        cluster.run(draw.choice((0.5, 4, 50)))
         assert cluster.stamp(draw.choice([node for node in nodes if node not in cluster.cut_off])) == near(0)
 
 
@@ -328,7 +328,7 @@ class Rules:
     """The manual's rules for voters that share one time server, in absolute times and with a stamp at every moment."""
 
     def __init__(self, wall_ms: float, *, is_single: bool) -> None:
-        self.is_single, self.threshold_ms = is_single, 5_000 if is_single else 7 * DAY_MS
+        self.is_single, self.threshold_ms = is_single, 5_000
         self.wall_ms = self.clock_ms = self.log_ms = wall_ms
         self.lasted_ms: float | None = None
 

@@ -223,7 +223,7 @@ def test_the_last_quorum_clock_is_extrapolated_without_enough_readings() -> None
     """Without a quorum of recent readings, the node extrapolates the last quorum clock, however old the log is."""
     harness = LogTimeHarness()
     harness.role.on_stamp(harness.true_ms() - YEARS_MS)
-    harness.offsets[N1] = HOUR_MS
+    harness.offsets[N1] = 4_000  # too little for a doubt
     harness.pass_time(2, is_heard=False)
     assert (harness.role.offset_ms, harness.ahead_ms()) == (None, 0)
 
@@ -242,7 +242,7 @@ def test_a_skewed_clock_is_detected_and_reported_once() -> None:
 def test_clocks_that_are_set_together_are_not_reported_as_skewed() -> None:
     """When all clocks are set together, a node sees its own change a round before the others'. It reports no skew."""
     harness = LogTimeHarness()
-    harness.offsets = dict.fromkeys((N1, N2, N3), HOUR_MS)
+    harness.offsets = dict.fromkeys((N1, N2, N3), -HOUR_MS)
     harness.pass_time(0.05, is_heard=False)
     harness.role.judge()
     harness.pass_time(0.1)

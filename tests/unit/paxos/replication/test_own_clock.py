@@ -11,7 +11,7 @@ LOG_MS = 1_700_000_000_000
 
 
 def weigh(clock: OwnClock, step_ms: float, now_s: float) -> tuple[ClockState, float]:
-    clock.weigh_step(LOG_MS + step_ms, now_s, log_lead_ms=LOG_MS, limit_ms=7 * DAY_MS)
+    clock.weigh_step(LOG_MS + step_ms, now_s, log_lead_ms=LOG_MS, limit_ms=5000)
     return clock.state, clock.lead_ms - LOG_MS
 
 

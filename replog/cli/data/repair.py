@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import aclosing, closing
 from functools import partial
+from itertools import batched, chain
 from typing import Annotated, Any
 
 import attrs
 import trio
 from cyclopts import Parameter
 
+from replog.apply.inspection import PAGE_ROWS_MAX
 from replog.apply.repairs import Repair, TimerRepair, TimerRetry
 from replog.cli.support import payloads
 from replog.cli.support.arguments import parse_pairs
 from replog.cli.support.row_view import changed_text, json_text, row_fields, row_text
+from replog.cli.support.spool import Spool
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.cli_kit.printing import print_result, reporting_result
+from replog.cli_kit.printing import print_json_with_list, print_line, print_result, reporting_result
 from replog.client.data.data_reader import PendingTimer
 from replog.client.data.repair import RepairClient, check_cancellation, check_retry, checked_reason, open_repairs
 from replog.errors import ConfigError, OutcomeUnknown
@@ -221,20 +225,36 @@ async def _repair_parked(
     verb: str,
 ) -> None:
     """Cancel or retry one timer, or without ``arguments`` all parked ones. Change none unless all pass ``check``."""
-    async with open_repairs(options.endpoints, options.timeout_s) as repairs:
-        if arguments is None:
-            timers = await repairs.parked_timers(which)
+    with closing(Spool[PendingTimer]()) as selected, closing(Spool[PendingTimer]()) as repaired:
+
+        def select(timers: list[PendingTimer]) -> None:
+            for timer in timers:
+                check(timer)
+            selected.extend(timers)
+
+        async with open_repairs(options.endpoints, options.timeout_s) as repairs:
+            if arguments is None:
+                async with aclosing(repairs.parked_timers(which)) as pages:
+                    async for page in pages:
+                        select(page)
+            else:
+                select([await repairs.find_timer(which, arguments)])
+            if not options.is_dry_run:
+                for batch in batched(selected, PAGE_ROWS_MAX, strict=False):
+                    repaired.extend(await repairs.submit_for_each(kind, batch, options.reason))
+        if options.is_dry_run:
+            _print_timers(selected, f"Dry run: nothing was changed. Selected timers: {len(selected):,}.", options)
         else:
-            timers = [await repairs.find_timer(which, arguments)]
-        for timer in timers:
-            check(timer)
-        result = f"Dry run: nothing was changed. Selected timers: {len(timers):,}."
-        if not options.is_dry_run:
-            timers = await repairs.submit_for_each(kind, timers, options.reason)
-            result = f"{verb} timers: {len(timers):,}."
+            _print_timers(repaired, f"{verb} timers: {len(repaired):,}.", options)
+
+
+def _print_timers(timers: Iterable[PendingTimer], result: str, options: _Options) -> None:
     with reporting_result(result.lower().rstrip(".")):
-        fields = {"timers": list(map(timer_fields, timers)), "is_dry_run": options.is_dry_run}
-        print_result(fields, *map(timer_line, timers), result, is_json=options.is_json)
+        if options.is_json:
+            print_json_with_list({"is_dry_run": options.is_dry_run}, "timers", map(timer_fields, timers))
+        else:
+            for line in chain(map(timer_line, timers), [result]):
+                print_line(line)
 
 
 async def _submit(repairs: RepairClient, repair: Repair, options: _Options, reading: str) -> int | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
@@ -18,7 +18,6 @@ from replog.client.factory import connect
 from replog.errors import ConfigError, Refused
 from replog.service.tools.json import json_form
 from replog.service.tools.queries.data_queries import AskPlan, RowPlan
-from replog.state_machine import TIMERS_MAX
 
 from .data_reader import PARKED_CURSOR, DataReader, PendingTimer, bytes_text
 from .table_import import ImportOptions, TableImport, importable_table
@@ -73,23 +72,23 @@ class RepairClient:
             )
         return found[0]
 
-    async def parked_timers(self, method: str) -> list[PendingTimer]:
-        """Return all parked timers, or those that call ``method``, in the order in which they were due."""
+    async def parked_timers(self, method: str) -> AsyncGenerator[list[PendingTimer]]:
+        """Yield pages of all parked timers, or of those that call ``method``, in the order in which they were due."""
         if method:
             await self._reader.check_method(method)
-        return (await self._reader.first_timers(method, PARKED_CURSOR, TIMERS_MAX)).timers
+        after: str | None = PARKED_CURSOR
+        while after is not None:
+            page = await self._reader.timers(method=method, after=after, limit=PAGE_ROWS_MAX)
+            yield page.timers
+            after = page.next
 
     async def submit_for_each(
-        self, kind: type[TimerRepair], timers: list[PendingTimer], reason: str
+        self, kind: type[TimerRepair], timers: Sequence[PendingTimer], reason: str
     ) -> list[PendingTimer]:
-        """Cancel or retry timers in order. Return them without those that have moved or are gone by now."""
-        repaired = []
-        for at in range(0, len(timers), PAGE_ROWS_MAX):
-            some = timers[at : at + PAGE_ROWS_MAX]
-            payloads = [msgspec.msgpack.encode(kind(timer.name, timer.id, checked_reason(reason))) for timer in some]
-            receipts = await self._client.submit_many(payloads, timeout=self._timeout_s)
-            repaired += [timer for timer, receipt in zip(some, receipts, strict=True) if not receipt.reply]
-        return repaired
+        """Cancel or retry a page of timers in order. Return them without those that have moved or are gone by now."""
+        payloads = [msgspec.msgpack.encode(kind(timer.name, timer.id, checked_reason(reason))) for timer in timers]
+        receipts = await self._client.submit_many(payloads, timeout=self._timeout_s)
+        return [timer for timer, receipt in zip(timers, receipts, strict=True) if not receipt.reply]
 
     async def _find(self, which: str, arguments: Mapping[str, str]) -> list[PendingTimer]:
         is_service = await self._reader.is_service()

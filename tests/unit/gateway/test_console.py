@@ -16,6 +16,7 @@ import replog
 from replog.gateway import Caller, Gateway
 from replog.recipes import KV, Job, Queue
 from replog.testing import Sandbox
+from tests.unit.service.test_parked_timers import with_parked
 
 from .console_service import MARKUP, Billing, fill
 
@@ -261,6 +262,19 @@ def test_the_timers_of_a_hidden_part_show_neither_arguments_nor_errors() -> None
     site.sandbox.advance(timedelta(seconds=1))
     page = site.get("timers")
     assert (len(page.rows), "secret" in page.html) == (4, False)  # the failed one is also parked
+
+
+@pytest.mark.slow
+def test_the_pages_of_the_parked_timers_show_each_one_once() -> None:
+    site = Site()
+    site.sandbox = with_parked(*map(str, range(120)))
+    ids = []
+    link = "timers"
+    while link:
+        page = site.get(link.removesuffix("#parked"))
+        ids += [row[-1] for row in page.rows if len(row) == 5]
+        link = "".join(map(html.unescape, re.findall(r'rel="next" href="([^"]*)"', page.html)))
+    assert (len(ids), len(set(ids))) == (120, 120)
 
 
 def test_a_parked_timer_of_a_hidden_method_stays_hidden_once_the_method_is_gone() -> None:

@@ -124,6 +124,8 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this node's wall clock is doubted, or is more than ``clock_offset_max_s`` from the quorum clock."""
     log_time_ahead_ms: int
     """How far log time is ahead of the quorum clock; 0 unless the lead exceeds ``clock_offset_max_s``."""
+    log_time_now_ms: int
+    """The log time that a batch would have got at the last tick."""
 
     # --- queues ---
 

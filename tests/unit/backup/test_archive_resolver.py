@@ -10,6 +10,7 @@ from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from replog.apply import offline_replay
@@ -19,6 +20,7 @@ from replog.backup import segment_file
 from replog.backup.archive_listing import ArchiveListing, list_archive
 from replog.backup.archive_resolver import ArchiveResolver, check_archive
 from replog.backup.archive_retention import plan_expiry
+from replog.backup.idle_mark import IdleMark, write_idle_mark
 from replog.backup.replay_source import stored_source
 from replog.backup.restore import RestoreTarget, restore_backup
 from replog.backup.retention import Verifier, list_backups
@@ -386,6 +388,20 @@ def test_a_time_after_the_archives_end_is_refused_before_the_replay(logs, folder
     monkeypatch.delattr("replog.backup.restore._replay_archive")
     with pytest.raises(Refused):
         restore(time_ms=end_ms + late_ms)
+
+
+def test_only_the_idle_mark_of_the_same_end_extends_the_archive(logs, folder, restore):
+    logs.own.write(folder, 1, 20)
+    end_ms = logs.own.times_ms[20]
+    own = IdleMark(list_archive(folder).segments[0].facts.cluster_id, 20, end_ms, end_ms + 5_000)
+    write_idle_mark(folder, own)
+    assert restore(time_ms=own.until_ms).stood.applied_through == 20
+    with pytest.raises(Refused):
+        restore(time_ms=own.until_ms + 1)
+    for change in ({"slot": 21}, {"slot": 19}, {"time_ms": end_ms + 1}, {"cluster_id": "other"}):
+        write_idle_mark(folder, msgspec.structs.replace(own, **change))
+        with pytest.raises(Refused):
+            restore(time_ms=end_ms + 1)
 
 
 def test_a_compressed_last_segment_is_refused_but_other_files_are_not(logs, folder, restore):

@@ -33,6 +33,7 @@ class Kind(enum.Enum):
     METHOD_NOT_ALLOWED = 405, "The HTTP method is not allowed"
     REQUEST_TIMEOUT = 408, "The request arrived too slowly"
     REJECTED = 409, "The method rejected the call"
+    OMITTED_FIELD = 409, "The call would reset a field that it leaves out"
     TOO_LARGE = 413, "The request is too large"
     UNSUPPORTED_MEDIA_TYPE = 415, "The body must be JSON"
     HOST_NOT_ALLOWED = 421, "The host name is not allowed"
@@ -91,7 +92,7 @@ def problem_of(error: errors.ReplogError) -> Problem:
     match error:
         case errors.CommandFailed() if error.text.startswith(_OMITTED_FIELD):
             detail = f"{error.text.removeprefix(_OMITTED_FIELD)}. Nothing was changed"
-            return Problem(Kind.REJECTED, detail, name=OmittedField.__name__, args=[], fields={})
+            return Problem(Kind.OMITTED_FIELD, detail, name=OmittedField.__name__, args=[], fields={})
         case errors.CommandFailed():
             return Problem(Kind.METHOD_FAILED, f"{error.text or error}; nothing was changed")
         case errors.CommandTooLarge():

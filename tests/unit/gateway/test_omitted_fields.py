@@ -110,6 +110,7 @@ def test_only_a_row_that_the_argument_replaces_is_checked(method: str, arguments
     assert (isinstance(answer, Problem), state_of(cluster.sandbox) == before) == (bool(field), bool(field)), answer
     if field:
         assert (answer.status, field in answer.detail) == (409, True)
+        assert answer.document()["type"] == "urn:replog:problem:omitted-field"
 
 
 def test_a_repeat_with_the_field_may_keep_its_idempotency_key() -> None:

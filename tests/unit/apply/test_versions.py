@@ -127,7 +127,7 @@ def test_the_founding_version_is_the_newest_cluster_version() -> None:
 def test_only_the_first_batch_founds_a_cluster() -> None:
     founded, older = Replica(AccountsV2(), FoundCluster(NEW, 2), FoundCluster(NEW, 1)), Replica(AccountsV2())
     older.slot(FoundCluster(NEW, 2))
-    assert (founded.applier.versions, older.applier.versions) == (Versions(NEW, 2), Versions(OLD, 1))
+    assert (founded.applier.versions, older.applier.versions) == (Versions(NEW, 2, first_machine=2), Versions(OLD, 1))
 
 
 def test_the_state_records_the_active_version_and_not_the_programs() -> None:
@@ -233,7 +233,7 @@ def test_an_activation_has_no_effect_after_a_membership_that_the_leader_did_not_
 def test_a_version_never_decreases() -> None:
     replica = Replica(AccountsV2(), FoundCluster(NEW, 2))
     replica.slot(ActivateMachine(1, 1), ACTIVATE)
-    assert replica.applier.versions == Versions(NEW, 2)
+    assert replica.applier.versions == Versions(NEW, 2, first_machine=2)
 
 
 def test_code_that_is_too_old_stops_before_the_slot_and_newer_code_continues() -> None:

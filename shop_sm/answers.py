@@ -30,7 +30,7 @@ class ProductAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     """A product and its stock levels, where ``on_hand - shortage + reserved + sold == received``.
 
     ``on_hand`` units are available to order. ``reserved`` units belong to unpaid orders. ``shortage`` units are needed
-    by open orders, but a count has not found them.
+    by open orders, but a count has not found them. ``needs_count`` says that an import may have left the stock too low.
     """
 
     sku: str
@@ -45,6 +45,7 @@ class ProductAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     sold: int
     received: int
     shortage: int = 0
+    needs_count: bool = False
 
 
 class StockAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
@@ -385,7 +386,7 @@ class ShelvesAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class StockDoubts(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=21):
-    """The cause and the way out for each doubtful order or product of a ``StockDoubtsQuery``, by its ID."""
+    """The cause and the way out for each refused product of a ``StockDoubtsQuery``, by its ID."""
 
     doubts: dict[str, str]
 

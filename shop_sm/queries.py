@@ -195,7 +195,7 @@ class ShelvesQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2
 
 
 class StockDoubtsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=25):
-    """Find which of up to 256 orders or products an import must refuse, because the stock would be in doubt."""
+    """Find which of up to 256 products have an outdated stock figure. Clients of release 0.13 also send orders."""
 
     records: list[ImportDetailedOrder | ImportDatedProduct]
 

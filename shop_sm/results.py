@@ -9,7 +9,7 @@ from typing import TypeVar
 
 import msgspec
 
-from .commands import Command, needs_finalize, version_needed
+from .commands import Command, cluster_version_needed, version_needed
 from .order_status import CardRefund, Status
 
 
@@ -188,7 +188,8 @@ class NeedsFinalize(Refusal, frozen=True, tag=49):
 
     def __str__(self) -> str:
         return (
-            "this needs cluster version 16; start every replica with this release, then run `replog upgrade finalize`"
+            "this needs a newer cluster version; start every replica with this release, then run "
+            "`replog upgrade finalize`"
         )
 
 
@@ -546,7 +547,7 @@ def explained(command: Command, result: Outcome) -> Outcome | InvalidField | Nee
         return result
     if invalid := _field_of_wrong_type(command):
         return invalid
-    if needs_finalize(command):
+    if cluster_version_needed(command):
         return NeedsFinalize()
     return NeedsUpgrade(version) if (version := version_needed(command)) > 1 else result
 

@@ -34,7 +34,9 @@ from .commands import (
     ImportedLine,
     ImportOrder,
     ImportProduct,
+    ImportUnclearOrder,
     MarkRead,
+    MarkToCount,
     Once,
     OpenFeed,
     OrderTimes,
@@ -283,6 +285,8 @@ def counted_goods(random: random_module.Random, client: int, number: int) -> lis
     figure = ImportDatedProduct(PutProduct(f"jar-{number % 5}", "Jar", 300, "USD"), stock=client, saved_ms=at_ms + 5)
     jars = [ImportedLine(figure.product.sku, 1, 300)]
     steps += [figure, ImportDetailedOrder(f"{order}-jar", "", jars, "USD", at_ms, status=status, times=times)]
+    steps.append(ImportUnclearOrder(f"{order}-odd", "", lines, "USD", at_ms, times=times, unclear_units={"cup": 1}))
+    steps.append(MarkToCount("cup", f"doubt-{client}-{number}", number % 2))
     return [
         ReadClock(),
         CountStock("cup", random.randint(-6, 3), f"count-{client}-{number}", committed=number % 3),

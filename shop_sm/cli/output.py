@@ -93,6 +93,7 @@ def products_table(products: Iterable[ProductAnswer]) -> Table:
         right=("PRICE", "ON HAND", "RESERVED", "SOLD", "REVISION"), whole=("SKU",),
     )  # fmt: skip
     for one in products:
+        remarks = {"withdrawn": one.is_withdrawn, "to count": one.needs_count}
         table.add_row(
             one.sku,
             one.name,
@@ -101,7 +102,7 @@ def products_table(products: Iterable[ProductAnswer]) -> Table:
             f"{one.reserved:,}",
             f"{one.sold:,}",
             str(one.revision),
-            "withdrawn" if one.is_withdrawn else "",
+            ", ".join(remark for remark, applies in remarks.items() if applies),
         )
     return table
 

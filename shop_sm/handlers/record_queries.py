@@ -61,6 +61,7 @@ def product_answer(sku: str, product: Product) -> ProductAnswer:
         product.sold,
         product.received,
         records.shortage_of(product),
+        isinstance(product, records.MarkedProduct),
     )
 
 

@@ -29,6 +29,14 @@ def find_figure(view: StateView, sku: str) -> StockFigure | None:
     return None if entry is None else StockFigure(entry.at_ms, entry.at_ms, order_file=1)
 
 
+def first_adjustment(view: StateView, sku: str) -> StockFigure | None:
+    """Date a stock that was entered by hand like a figure, from its first adjustment."""
+    ledger = keys.adjustments(sku)
+    entries = view.scan(ledger, start=keys.past(ledger + keys.RESTOCKED.encode()))
+    at_ms = min((records.decode_adjustment(value).at_ms for _, value in entries), default=None)
+    return None if at_ms is None else StockFigure(at_ms, at_ms, order_file=0)
+
+
 def last_order_file(view: StateView) -> tuple[int, OrderFile | None]:
     for key, value in view.scan(keys.ORDER_FILE, is_reverse=True):
         return int.from_bytes(key[1:], "big"), records.decode_order_file(value)

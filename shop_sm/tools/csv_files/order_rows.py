@@ -102,6 +102,18 @@ def check_repeats(name: str, rows: OrderRows, quantity_header: str, reader: Read
     reader.line = lines[0]
 
 
+def without_coupon_copies(rows: OrderRows) -> OrderRows:
+    """Drop the copies of an item that WooCommerce's export writes for each further coupon of the order."""
+    coupons: dict[str, str] = {}  # the first of each item
+    kept = []
+    for line, row in rows:
+        item = row.get("item")
+        coupon = row.get("coupon", "")
+        if not item or coupons.setdefault(item, coupon) == coupon:
+            kept.append((line, row))
+    return kept
+
+
 def order_cells(rows: OrderRows, reader: Reader) -> Row:
     """Merge the CSV rows of one order, and return its order-level cells, such as the date and the customer.
 

@@ -47,18 +47,25 @@ ORDER_HEADERS = {
     "status": "Bestellstatus|Statut|Statut de la commande|État de la commande|Estado del pedido|Stato ordine"
     "|Stato dell'ordine|Bestelstatus|Status do pedido",
 }
+PENDING_PAYMENT = (
+    "Pending payment|Zahlung ausstehend|Ausstehende Zahlung|Attente paiement|En attente de paiement|Pendiente de pago"
+    "|In attesa di pagamento|In afwachting van betaling|Wachtend op betaling|Pagamento pendente"
+)
+FAILED_OR_DRAFT = (
+    "Failed|Draft|Checkout draft|Auto draft|Fehlgeschlagen|Entwurf|Échouée|Échoué|Brouillon|Fallido|Borrador|Fallito"
+    "|Bozza|Mislukt|Concept|Malsucedido|Rascunho"
+)
 ORDER_STATUSES = {
-    Status.PLACED: "Zahlung ausstehend|Ausstehende Zahlung|In Wartestellung|Wartend|Attente paiement"
-    "|En attente de paiement|En attente|Pendiente de pago|En espera|In attesa di pagamento|In sospeso"
-    "|In afwachting van betaling|Wachtend op betaling|In de wacht|Pagamento pendente|Aguardando",
-    Status.PAID: "In Bearbeitung|En cours|Procesando|In lavorazione|In behandeling|Processando",
-    Status.DELIVERED: "Abgeschlossen|Fertiggestellt|Terminée|Terminé|Completado|Completato|Afgerond|Voltooid|Concluído",
-    Status.CANCELLED: "Storniert|Abgebrochen|Fehlgeschlagen|Entwurf|Annulée|Annulé|Échouée|Échoué|Brouillon"
-    "|Cancelado|Fallido|Borrador|Annullato|Fallito|Bozza|Geannuleerd|Mislukt|Concept|Malsucedido|Rascunho",
+    Status.PLACED: f"{PENDING_PAYMENT}|On hold|In Wartestellung|Wartend|En attente|En espera|In sospeso|In de wacht"
+    "|Aguardando",
+    Status.PAID: "Processing|In Bearbeitung|En cours|Procesando|In lavorazione|In behandeling|Processando",
+    Status.DELIVERED: "Completed|Abgeschlossen|Fertiggestellt|Terminée|Terminé|Completado|Completato|Afgerond|Voltooid"
+    "|Concluído",
+    Status.CANCELLED: f"{FAILED_OR_DRAFT}|Storniert|Abgebrochen|Annulée|Annulé|Cancelado|Annullato|Geannuleerd",
     Status.REFUNDED: "Rückerstattet|Erstattet|Remboursée|Remboursé|Reembolsado|Rimborsato|Terugbetaald",
 }
 
 
 def translated(columns: Mapping[str, str], translations: Mapping[str, str]) -> dict[str, str]:
-    """Return a format's columns, with the translated headers after the English ones."""
+    """Return a format's columns, with further headers, such as translated ones, after its own."""
     return {field: f"{names}|{translations.get(field, '')}".rstrip("|") for field, names in columns.items()}

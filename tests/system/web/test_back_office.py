@@ -12,9 +12,11 @@ import trio.testing
 from shop_sm.commands import (
     CancelLines,
     CancelOrder,
+    CountStock,
     ImportedLine,
     ImportOrder,
     ImportProduct,
+    MarkToCount,
     OpenFeed,
     PayOrder,
     PlaceOrder,
@@ -333,3 +335,11 @@ async def test_a_price_above_the_limit_is_refused(site: ShopSite) -> None:
         await merchant.post("/desk/terms", tax="0", shipping=amount, currency="EUR"),
     ):
         assert "too high" in page.words
+
+
+async def test_a_product_to_count_is_shown_until_it_is_counted(site: ShopSite) -> None:
+    merchant = await site.merchant()
+    for command, times_shown in [(MarkToCount("sencha", "doubt"), 1), (CountStock("sencha", 0, "count"), 0)]:
+        site.log.shop.do(command)
+        for url in ("/desk/products", "/desk/products/sencha"):
+            assert (await merchant.get(url)).words.count("To count") == times_shown

@@ -11,6 +11,7 @@ import pytest
 
 from replog.cli_kit import ExitCode
 from shop_sm import commands as c
+from shop_sm.limits import MARKED_STOCK
 from shop_sm.order_status import Status
 from shop_sm.queries import OrderQuery
 
@@ -31,7 +32,7 @@ WOO = "ID,Type,SKU,Name,Regular price,Stock,Parent\n"
 COUNT = ("--counted-as", "count")
 
 
-def euro_shop(cluster: int = 16) -> ShopUnderTest:
+def euro_shop(cluster: int = MARKED_STOCK) -> ShopUnderTest:
     shop = ShopUnderTest(version=4, cluster=cluster)
     for sku in ("mug", "cup"):
         shop.do(c.ImportProduct(c.PutProduct(sku, sku.title(), 1_000, "EUR"), stock=9))
@@ -173,13 +174,13 @@ def test_a_column_that_may_withdraw_a_product_is_read_or_left_out_by_choice(
     ("header", "rows", "code"),
     [
         ("sku,name,price,stock,note", ["a,A,5,7,", "b,B,7,", "c,C,5,7,"], 2),
-        ("sku,name,price,stock,Note 2", ["a,A,5,7", "b,B,5,7,"], 2),
+        ("sku,name,price,stock,Note 2", ["a,A,5,7", "b,B,5,7,3"], 2),
         ("Type,SKU,Name,Regular price,Parent,Position", ["simple,a,A,,0", "simple,b,B,5,,0"], 2),
         ("Type,SKU,Name,Regular price,Parent,Meta: x", ["simple,a,A,5,,x", "simple,b,5,7,"], 2),
         ("Type,SKU,Name,Regular price,Parent,Meta: x,Attribute 1 name", ["simple,a,A,5,", "simple,b,B,5,,x,y"], 0),
     ],
 )
-def test_only_the_columns_that_woocommerce_adds_later_may_be_missing(
+def test_a_row_that_may_lack_an_earlier_cell_is_refused(
     run_import: Import, header: str, rows: list[str], code: int
 ) -> None:
     done = run_import("product", "\n".join([header, *rows, ""]))
@@ -390,28 +391,26 @@ def test_an_order_that_another_system_has_charged_keeps_its_total(shop: Shop, ru
         ["paid,unfulfilled,0,20,0,0,MUG,Beaker,2,10,pending"],
     ],
 )
-def test_an_unclear_line_refuses_only_its_products_count_until_it_is_shipped(
-    shop: Shop, run_import: Import, rows: list[str]
+def test_a_count_subtracts_an_unclear_line_and_keeps_the_mark_until_it_has_left(
+    log: MemoryLog, shop: Shop, run_import: Import, rows: list[str]
 ) -> None:
     assert run_import("order", shopify(*rows)).code == 0
-    refused = run_import("product", "sku,counted\ncup,5\nmug,5\n", *COUNT)
-    assert (refused.code, "#1" in refused.err, on_sale(shop)) == (ExitCode.REFUSED, True, "cup 9, mug 9")
-    assert run_import("product", "sku,counted\ncup,5\n", *COUNT).code == 0
+    done = run_import("product", "sku,counted\ncup,5\nmug,5\n", *COUNT, "--json")
+    assert (done.fields["to_count"], on_sale(shop)) == (["mug"], "cup 5, mug 3")
     shop("order", "ship", "#1")
-    assert (run_import("product", "sku,counted\nmug,5\n", *COUNT).code, on_sale(shop)) == (0, "cup 5, mug 5")
+    log.shop.wait(1_000)
+    done = run_import("product", "sku,counted\nmug,4\n", "--counted-as=again", "--json")
+    assert (done.fields["to_count"], on_sale(shop)) == ([], "cup 5, mug 4")
 
 
-@pytest.mark.parametrize("name", ["Mug", "Beaker"])
-def test_a_line_without_a_product_refuses_a_count_until_it_has_a_sku(
-    log: MemoryLog, shop: Shop, run_import: Import, name: str
+@pytest.mark.parametrize(("name", "to_count", "free"), [("Mug", ["mug", "mug-2"], 3), ("Gift wrap", [], 5)])
+def test_a_count_subtracts_a_line_without_a_sku_from_each_product_with_its_name(
+    log: MemoryLog, shop: Shop, run_import: Import, name: str, to_count: list[str], free: int
 ) -> None:
     log.shop.do(c.PutProduct("mug-2", "Mug", 1_000, "EUR"))
-    content = shopify(f"paid,,0,20,0,0,{{}},{name},2,10,")
-    sheet = "sku,counted\nmug,5\nmug-2,5\n"
-    assert run_import("order", content.format("")).code == 0
-    assert run_import("product", sheet, *COUNT).code == ExitCode.REFUSED
-    assert run_import("order", content.format("mug-2"), "--update").code == 0
-    assert (run_import("product", sheet, *COUNT).code, on_sale(shop)) == (0, "cup 9, mug 5, mug-2 3")
+    assert run_import("order", shopify(f"paid,,0,20,0,0,,{name},2,10,")).code == 0
+    done = run_import("product", "sku,counted\nmug,5\nmug-2,5\n", *COUNT, "--json")
+    assert (done.fields["to_count"], on_sale(shop)) == (to_count, f"cup 9, mug {free}, mug-2 {free}")
 
 
 def test_a_shipped_line_keeps_its_sku_when_the_catalogue_changes(log: MemoryLog, run_import: Import) -> None:

@@ -1,11 +1,9 @@
-"""Files leave times open. An import gives the warehouse's stock, or writes nothing and names a way out that works."""
+"""Files leave times open. An import gives the warehouse's stock, or less of a product that it marks as one to count."""
 
 from __future__ import annotations
 
 import datetime
-import os
 import random
-import time
 from pathlib import Path
 
 import attrs
@@ -138,16 +136,22 @@ class Migration:
         sheet = self.count_sheet(with_committed=with_committed)
         self.accept("product", sheet, f"--counted-as=count-{len(self.saved_ms)}")
 
-    def check_stock(self) -> None:
+    def marked(self) -> list[str]:
+        return [sku for sku in SKUS if self.log.shop.product(sku).needs_count]
+
+    def check_stock(self, *, may_be_marked: bool = False) -> None:
         for sku in SKUS:
             product = self.log.shop.product(sku)
-            assert product.on_hand - product.shortage == self.old.free(sku), sku
+            lacking = self.old.free(sku) - (product.on_hand - product.shortage)
+            assert lacking >= 0 if product.needs_count else lacking == 0, sku
+        assert may_be_marked or self.marked() == []
         assert self.log.shop.violations() == []
 
-    def refuses_until_new_figures(self, orders: Path, cause: str) -> None:
-        refused = self.run("order", orders, "--update")
-        assert (refused.code, cause in refused.err) == (ExitCode.REFUSED, True), refused.err
-        self.accept("product", self.export_products(), "--update")
+    def marks_until_a_count(self, orders: Path) -> None:
+        self.accept("order", orders, "--update")
+        assert "mug" in self.marked()
+        self.check_stock(may_be_marked=True)
+        self.count()
         self.accept("order", orders, "--update")
         self.check_stock()
 
@@ -188,7 +192,7 @@ def test_an_order_between_an_export_and_its_copy_is_in_doubt(move: Migration, no
     move.place()
     for noun in nouns:
         move.accept(noun, move.copy(files[noun]))
-    move.refuses_until_new_figures(move.export_orders(), "newer than the orders that came with the products")
+    move.marks_until_a_count(move.export_orders())
 
 
 def test_the_parts_of_one_export_import_in_any_order(move: Migration) -> None:
@@ -209,7 +213,7 @@ def test_a_date_without_a_zone_may_be_on_either_side(move: Migration, chars: int
     if is_placed_later:
         move.place()
     move.wait(2 * HOUR_MS)
-    move.refuses_until_new_figures(move.export_orders(), "no time zone")
+    move.marks_until_a_count(move.export_orders())
 
 
 @pytest.mark.parametrize("is_known", [False, True])
@@ -235,7 +239,7 @@ def test_a_cancellation_without_a_date_is_in_doubt_if_its_file_outlasts_the_figu
     move.cancel(move.place())
     move.accept("product", move.export_products())
     move.place(Line("cup", 1))
-    move.refuses_until_new_figures(move.export_orders(), "cancelled")
+    move.marks_until_a_count(move.export_orders())
 
 
 def test_a_cancellation_after_a_count_frees_its_committed_units(move: Migration) -> None:
@@ -255,11 +259,7 @@ def test_goods_without_a_date_may_leave_after_any_time(move: Migration) -> None:
     move.wait(90 * DAY_MS)
     move.count()
     move.ship(name)
-    orders = move.export_orders()
-    assert "count it again" in move.run("order", orders).err
-    move.count()
-    move.accept("order", orders)
-    move.check_stock()
+    move.marks_until_a_count(move.export_orders())
 
 
 def test_a_count_is_as_old_as_its_sheet(move: Migration) -> None:
@@ -280,7 +280,7 @@ def test_other_goods_in_an_open_order_may_be_an_edit(move: Migration, line: Line
     order.lines = [line]
     move.accept("product", move.export_products() if is_correction else products)
     move.accept("order", orders)
-    move.refuses_until_new_figures(move.export_orders(), "edited")
+    move.marks_until_a_count(move.export_orders())
 
 
 def test_a_product_file_that_is_saved_again_does_not_hide_an_order(move: Migration) -> None:
@@ -288,7 +288,7 @@ def test_a_product_file_that_is_saved_again_does_not_hide_an_order(move: Migrati
     move.accept("product", products)
     move.place()
     move.accept("product", move.copy(products))
-    move.refuses_until_new_figures(move.export_orders(), "same figure")
+    move.marks_until_a_count(move.export_orders())
 
 
 def test_a_figure_that_is_older_than_an_imported_order_is_refused(move: Migration) -> None:
@@ -444,7 +444,7 @@ def test_an_order_from_before_cluster_version_16_left_after_it_was_placed(move: 
     assert not dict(movements_of(order, order.placed_ms))
 
 
-@pytest.mark.parametrize(("sku", "may_be_mug"), [("", True), ("MUG", True), ("saucer", False)])
+@pytest.mark.parametrize(("sku", "may_be_mug"), [("", False), ("MUG", True), ("saucer", False)])
 def test_a_shipment_with_an_unclear_sku_outdates_a_count(move: Migration, sku: str, may_be_mug: bool) -> None:
     placed = move.old.time_text(move.log.shop.now_ms)
     move.accept("product", move.export_products())
@@ -489,8 +489,8 @@ def test_a_slow_clock_does_not_date_a_file_back(move: Migration, monkeypatch: py
     later = move.place()
     move.count()
     move.ship(later)
-    done = move.shop("order", "import", move.export_orders(later), "--currency=EUR")
-    assert "left before or after" in done.err
+    move.accept("order", move.export_orders(later))
+    assert move.marked() == ["mug"]
 
 
 def test_a_fast_clock_does_not_hide_a_shipment(move: Migration, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -523,14 +523,6 @@ def test_a_later_export_may_add_products_to_a_shop_that_began_with_orders(move: 
     move.check_stock()
 
 
-def test_a_file_cannot_be_dated_back(tmp_path: Path) -> None:
-    started_ms = time.time_ns() // 1_000_000
-    path = tmp_path / "unpacked.csv"
-    path.write_text("sku\n")
-    os.utime(path, (0, 0))
-    assert min(time_bounds.saved_ms(path), time_bounds.saved_ms(Path("-"))) > started_ms - HOUR_MS
-
-
 def work(move: Migration, rng: random.Random) -> None:
     """Let the old shop ship, cancel and take orders for minutes or for weeks."""
     for _ in range(rng.randint(0, 3)):
@@ -542,8 +534,8 @@ def work(move: Migration, rng: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(24))
-def test_an_import_gives_the_warehouses_stock_or_is_refused(move: Migration, seed: int) -> None:
-    """With exact times, only an outdated count is refused. Each refusal ends with a new export or a count."""
+def test_an_import_gives_the_warehouses_stock_or_marks_the_product(move: Migration, seed: int) -> None:
+    """With exact times, nothing is marked. Only an outdated count is refused."""
     rng = random.Random(seed)
     move.old.zone = datetime.timezone(datetime.timedelta(hours=rng.choice([-12, -5, 0, 1, 14])))
     is_unambiguous = seed % 4 == 0
@@ -567,16 +559,8 @@ def test_an_import_gives_the_warehouses_stock_or_is_refused(move: Migration, see
         if sheet:
             work(move, rng)
         orders = move.export_orders()
-        done = move.run("order", orders, "--update")
-        assert not (done.code and is_unambiguous), done.err
-        if "export the products again" in done.err:
-            move.run("product", move.export_products(), "--update")  # refused if orders have moved the stock
-            done = move.run("order", orders, "--update")
-        if done.code:
-            assert "--counted-as" in done.err
-            move.count()
-            move.accept("order", orders, "--update")
-        move.check_stock()
+        move.accept("order", orders, "--update")
+        move.check_stock(may_be_marked=not is_unambiguous)
         if sheet:
             done = move.run("product", sheet, f"--counted-as=late-{number}")
             if done.code:

@@ -11,11 +11,10 @@ import pytest
 
 from replog.cli_kit import ExitCode
 from shop_sm import commands as c
-from shop_sm.results import InvalidField
 
 from .conftest import Shop
 from .memory_log import MemoryLog
-from .shop_under_test import HOUR_MS, MONDAY_MS, ShopUnderTest
+from .shop_under_test import HOUR_MS, ShopUnderTest
 from .test_import_commands import Import, run_import
 from .test_import_doubts import COUNT, euro_shop, orders, shopify
 
@@ -37,6 +36,10 @@ def free_mugs(log: MemoryLog) -> int:
     return mug.on_hand - mug.shortage
 
 
+def marked_mugs(log: MemoryLog) -> tuple[int, bool]:
+    return free_mugs(log), log.shop.product("mug").needs_count
+
+
 @pytest.mark.parametrize(("counted", "committed"), [(10, 0), (10, 2), (10, 3), (10, 5), (1, 0)])
 def test_a_count_and_open_orders_give_one_stock_in_any_order(
     log: MemoryLog, run_import: Import, counted: int, committed: int
@@ -45,7 +48,7 @@ def test_a_count_and_open_orders_give_one_stock_in_any_order(
     steps = [
         ("product", f"sku,counted,committed\nmug,{counted},{committed}\n", *COUNT),
         ("order", orders("status,shipped", "paid,")),
-        ("order", orders("status,shipped", "paid,", "pending,", "paid,", *shipped, "cancelled,")),
+        ("order", orders("status,shipped", "paid,", "unpaid,", "paid,", *shipped, "cancelled,")),
     ]
     for sequence in itertools.permutations(steps):
         log.shop = euro_shop()
@@ -61,9 +64,10 @@ def test_an_order_from_after_the_count_is_not_among_its_committed_units(log: Mem
 
 def test_a_corrected_open_order_changes_a_counted_stock(log: MemoryLog, run_import: Import) -> None:
     run_import("product", "sku,counted\nmug,10\n", *COUNT)
-    for goods, free in [("mug,1", 9), ("mug,3", 7), ("cup,3", 10)]:
+    for goods, mugs, cups in [("mug,1", 9, 9), ("mug,3", 7, 9), ("cup,3", 10, 6)]:
         run_import("order", orders("status", "paid").replace("mug,1", goods), "--update")
-        assert (free_mugs(log), log.shop.stock("cup")[0]) == (free, 9)
+        assert (free_mugs(log), log.shop.stock("cup")[0]) == (mugs, cups)
+    assert log.shop.product("cup").needs_count  # its figure may be from before or after the edit
 
 
 @pytest.mark.parametrize("is_counted", [False, True])
@@ -94,25 +98,24 @@ def test_a_refund_restocks_only_goods_that_never_left(
     assert free_mugs(log) == free
 
 
-@pytest.mark.parametrize(("shipped", "free"), [("no", 10), ("yes", 9)])
-def test_a_refund_must_say_whether_the_goods_left(log: MemoryLog, run_import: Import, shipped: str, free: int) -> None:
+@pytest.mark.parametrize(("shipped", "stock"), [("no", (10, False)), ("yes", (9, True)), ("?", (9, True))])
+def test_a_refund_restocks_only_goods_that_are_known_to_be_there(
+    log: MemoryLog, run_import: Import, shipped: str, stock: tuple[int, bool]
+) -> None:
     run_import("order", orders("status", "paid"))
-    refused = run_import("order", orders("status", "refunded"), "--update")
-    assert (refused.code, "shipped" in refused.err, free_mugs(log)) == (ExitCode.REFUSED, True, 9)
+    log.shop.wait(1_000)
     assert run_import("order", orders("status,shipped", f"refunded,{shipped}"), "--update").code == 0
-    assert free_mugs(log) == free
+    assert marked_mugs(log) == stock
 
 
 def test_a_newer_stock_figure_may_include_the_cancelled_goods(log: MemoryLog, run_import: Import) -> None:
     run_import("order", orders("status", "paid"))
     log.shop.wait(1_000)
     run_import("product", "sku,name,price,stock\nmug,Mug,10,10\n", "--update")
-    for options in (["--dry-run"], []):
-        refused = run_import("order", orders("status", "cancelled", "paid"), "--update", *options)
-        assert (refused.code, "--counted-as" in refused.err, free_mugs(log)) == (ExitCode.REFUSED, True, 10)
-        assert log.shop.totals().currencies[0].orders == 1
+    assert run_import("order", orders("status", "cancelled", "paid"), "--update").code == 0
+    assert marked_mugs(log) == (10, True)
     run_import("product", "sku,counted\nmug,10\n", *COUNT)
-    assert (run_import("order", orders("status", "cancelled"), "--update").code, free_mugs(log)) == (0, 10)
+    assert marked_mugs(log) == (9, False)
 
 
 @pytest.mark.parametrize(
@@ -135,52 +138,69 @@ def test_an_order_that_arrives_shipped_takes_what_left_after_the_count(
     log.shop.wait(12 * HOUR_MS)
     run_import("product", "sku,counted\nmug,10\n", *COUNT)
     content = orders("status,shipped", f"paid,{shipped}").replace("2023-03-02", placed) + "2,2023-03-02,cup,1,5,paid,\n"
-    codes = [run_import("order", content, *options).code for options in (["--dry-run"], [])]
-    if free is None:
-        assert (codes, free_mugs(log), log.shop.totals().currencies) == ([ExitCode.REFUSED] * 2, 10, [])
-    else:
-        assert (codes, free_mugs(log)) == ([0, 0], free)
+    assert run_import("order", content).code == 0
+    assert marked_mugs(log) == ((9, True) if free is None else (free, False))
 
 
 @pytest.mark.parametrize(
-    ("placed", "free"),
-    [("01 09:00", 9), ("01 09:00 +0100", 8), ("01 09:00 +0000", 8), ("01T09:00Z", 8), ("02 09:00", 8)],
+    ("placed", "zone", "stock"),
+    [
+        ("2024-01-01 09:00", None, (8, True)),
+        ("2024-01-01 09:00 +0100", None, (8, False)),
+        ("2024-01-01 09:00 +0000", None, (8, False)),
+        ("2024-01-01T09:00Z", None, (8, False)),
+        ("2024-01-02 09:00", None, (8, False)),
+        ("2024-01-01 09:00", "Europe/Berlin", (8, False)),
+        ("2024-01-01 09:00", "Australia/Sydney", (9, False)),
+        ("2024-01-01 09:00 +0100", "Australia/Sydney", (8, False)),
+        ("2024-01-01 01:00", "Europe/Berlin", (8, True)),
+        ("2023-12-31 19:30", "America/New_York", (8, False)),
+        ("2023-12-31", "America/New_York", (8, True)),
+        ("2023-12-31", "Europe/Berlin", (9, False)),
+    ],
 )
-def test_a_local_time_does_not_make_an_order_later_than_the_stock_figure(
-    log: MemoryLog, run_import: Import, placed: str, free: int
+def test_a_time_is_compared_with_the_stock_figure_in_its_zone(
+    log: MemoryLog, run_import: Import, placed: str, zone: str | None, stock: tuple[int, bool]
 ) -> None:
-    run_import("order", orders("status", "paid").replace("2023-03-02", f"2024-01-{placed}"))
-    assert free_mugs(log) == free
+    """The figure is from midnight UTC."""
+    options = [f"--time-zone={zone}"] if zone else []
+    assert run_import("order", orders("status", "paid").replace("2023-03-02", placed), *options).code == 0
+    assert marked_mugs(log) == stock
+
+
+def test_naming_the_zone_later_changes_no_order(run_import: Import) -> None:
+    content = orders("status", "paid").replace("2023-03-02", "2024-01-01 00:30")
+    run_import("order", content)
+    assert run_import("order", content, "--time-zone=Europe/Berlin", "--json").fields["unchanged"] == 1
 
 
 def test_an_export_does_not_turn_a_local_time_into_utc(log: MemoryLog, shop: Shop, run_import: Import) -> None:
     run_import("order", orders("status", "paid").replace("2023-03-02", "2024-01-01 09:00"))
     content = shop("order", "export").out
     log.shop = euro_shop()
-    assert (run_import("order", content).code, free_mugs(log)) == (0, 9)
+    assert (run_import("order", content).code, marked_mugs(log)) == (0, (8, True))
 
 
 def test_a_local_time_may_be_among_the_committed_units(log: MemoryLog, run_import: Import) -> None:
     run_import("product", "sku,counted,committed\nmug,10,1\n", *COUNT)
     run_import("order", orders("status", "paid").replace("2023-03-02", "2024-01-01 09:00"))
-    assert free_mugs(log) == 9
+    assert marked_mugs(log) == (8, True)
 
 
 def test_a_new_count_settles_shipments_on_both_sides_of_the_last(log: MemoryLog, run_import: Import) -> None:
     run_import("product", "sku,counted\nmug,10\n", *COUNT)
     rows = "1,2023-12-20,mug,1,5,2023-12-21\n1,2023-12-20,mug,2,5,2024-01-01T09:00Z\n"
     content = "order,date,sku,quantity,price,shipped\n" + rows
-    refused = run_import("order", content)
-    assert (refused.code, "count it again" in refused.err) == (ExitCode.REFUSED, True)
+    assert (run_import("order", content).code, marked_mugs(log)) == (0, (7, True))
     log.shop.wait(12 * HOUR_MS)
     run_import("product", "sku,counted\nmug,8\n", "--counted-as=again")
-    assert (run_import("order", content).code, free_mugs(log)) == (0, 8)
+    assert (run_import("order", content).code, marked_mugs(log)) == (0, (8, False))
 
 
 def test_one_shipped_row_does_not_ship_a_cancelled_order(log: MemoryLog, run_import: Import) -> None:
     content = "order,date,sku,quantity,price,status,shipped\n1,2023-03-02,cup,1,5,{0},yes\n1,2023-03-02,mug,1,5,{0},\n"
     codes = [run_import("order", content.format(status), "--update").code for status in ("paid", "cancelled")]
-    assert (codes, free_mugs(log)) == ([0, ExitCode.REFUSED], 9)
+    assert (codes, marked_mugs(log)) == ([0, 0], (9, True))
 
 
 def test_a_new_count_outdates_what_left_after_the_last(log: MemoryLog, run_import: Import) -> None:
@@ -214,8 +234,8 @@ def test_a_refund_that_leaves_a_rest_restocks_goods_that_never_left(log: MemoryL
 def test_sales_at_a_till_leave_at_their_own_time(log: MemoryLog, run_import: Import) -> None:
     run_import("product", "sku,counted\nmug,10\n", *COUNT)
     content = "order,date,sku,quantity,price\n1,2023-12-20,mug,1,5\n2,2024-01-02,mug,2,5\n"
-    assert run_import("order", content).code == ExitCode.REFUSED
-    assert (run_import("order", content, "--column=date=date", "--column=shipped=date").code, free_mugs(log)) == (0, 8)
+    assert run_import("order", content, "--column=date=date", "--column=shipped=date").code == 0
+    assert marked_mugs(log) == (8, False)
 
 
 def test_shopifys_time_of_fulfilment_is_read(log: MemoryLog, run_import: Import) -> None:
@@ -224,17 +244,28 @@ def test_shopifys_time_of_fulfilment_is_read(log: MemoryLog, run_import: Import)
     assert (run_import("order", content.replace("status\n", "status,Fulfilled at\n")).code, free_mugs(log)) == (0, 8)
 
 
-def test_an_open_line_without_a_product_is_refused_after_a_count(log: MemoryLog, run_import: Import) -> None:
+@pytest.mark.parametrize(("sku", "stock"), [("", (10, False)), ("MUG", (8, True)), ("mug", (8, False))])
+def test_a_misspelled_line_takes_its_goods_and_a_custom_one_takes_none(
+    log: MemoryLog, run_import: Import, sku: str, stock: tuple[int, bool]
+) -> None:
     run_import("product", "sku,counted\nmug,10\n", *COUNT)
-    content = shopify("paid,,0,20,0,0,{},Beaker,2,10,")
-    assert [run_import("order", content.format(sku)).code for sku in ("", "MUG", "mug")] == [4, 4, 0]
-    assert free_mugs(log) == 8
+    assert run_import("order", shopify(f"paid,,0,20,0,0,{sku},Beaker,2,10,")).code == 0
+    assert marked_mugs(log) == stock
 
 
-def test_the_command_refuses_a_doubt_that_arose_after_the_comparison(log: MemoryLog) -> None:
-    log.shop.do(c.CountStock("mug", 0, "count"))
-    result = log.shop.do(c.ImportOrder("1", "", [c.ImportedLine("mug", 1, 100)], "EUR", MONDAY_MS - HOUR_MS))
-    assert (type(result), log.shop.totals().currencies) == (InvalidField, [])
+def test_a_stock_that_was_entered_by_hand_excludes_only_earlier_orders(log: MemoryLog, run_import: Import) -> None:
+    log.shop = ShopUnderTest(version=4)
+    log.shop.do(c.Batch([c.PutProduct("mug", "Mug", 100, "EUR"), c.AdjustStock("mug", 9, "first")]))
+    log.shop.wait(72 * HOUR_MS)
+    log.shop.do(c.AdjustStock("mug", 10, "delivery"))
+    run_import("order", "order,date,sku,quantity,price\n1,2023-12-20,mug,1,5\n2,2024-01-02,mug,2,5\n")
+    assert marked_mugs(log) == (17, False)
+
+
+def test_cluster_version_16_refuses_only_the_orders_in_doubt(log: MemoryLog, run_import: Import) -> None:
+    log.shop = euro_shop(16)
+    done = run_import("order", "order,date,sku,quantity,price\n1,2024-01-01,mug,1,5\n2,2024-01-05,mug,2,5\n")
+    assert (done.code, "replog upgrade finalize" in done.err, marked_mugs(log)) == (ExitCode.REFUSED, True, (7, False))
 
 
 @attrs.define

@@ -67,3 +67,7 @@ def test_cluster_version_16_gives_the_recorded_replies_and_rows() -> None:
     assert digest_of_history(4, 16) == "b48d34a2afeac653"
     assert digest_of_history(4, 16, "tracked_history.xz") == "e4a13155a23bf8c1"
     assert refusal_history.replay(refusal_history.load(), 4, 16)[1] == "a1df53fd1ead62c9"
+
+
+def test_cluster_version_17_gives_the_recorded_replies_and_rows() -> None:
+    assert digest_of_history(4, 17, "tracked_history.xz") == "248453258073984c"

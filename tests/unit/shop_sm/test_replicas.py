@@ -36,6 +36,7 @@ def test_the_commands_of_version_1_never_change() -> None:
         commands.Departure,
         commands.OrderTimes,
         *get_args(commands.FinalizedCommand),
+        *get_args(commands.MarkingCommand),
     )
     classes = inspect.getmembers(commands, inspect.isclass)
     structs = [(name, kind) for name, kind in classes if issubclass(kind, msgspec.Struct) and kind not in later]

@@ -21,7 +21,7 @@ from shop_sm.shop import NEWEST_VERSION
 
 from .conftest import Shop
 from .memory_log import MemoryLog
-from .shop_under_test import MONDAY_MS, ShopUnderTest, stocked_shop
+from .shop_under_test import HOUR_MS, MONDAY_MS, ShopUnderTest, stocked_shop
 from .test_version_2 import HASH
 from .test_version_4 import rows
 
@@ -98,7 +98,7 @@ def test_only_goods_on_the_shelf_go_on_sale(seed: int) -> None:
 def test_goods_that_have_left_come_back_only_with_a_return() -> None:
     shop = stocked_shop(NEWEST_VERSION)
     for name in ("#1", "#2"):
-        shop.do(replace(OPEN, order=name, shipped_units=[1, c.PARTLY_SHIPPED, 0]))
+        shop.do(replace(OPEN, order=name, placed_ms=MONDAY_MS - 24 * HOUR_MS, shipped_units=[1, c.PARTLY_SHIPPED, 0]))
     assert [(line.sku, units) for line, units in shop.ask(q.OrderQuery("#1")).lines_to_pack][:2] == [
         ("tea", 1),
         ("pot", 2),

@@ -1,0 +1,218 @@
+"""The files of a merchant's routine: their times, WooCommerce's orders, price lists and typed rows."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from replog.cli_kit import ExitCode
+from shop_sm.queries import OrderQuery
+
+from .conftest import Shop
+from .memory_log import MemoryLog
+from .shop_under_test import HOUR_MS, MONDAY_MS, ShopUnderTest
+from .test_import_commands import Import, exported, run_import
+from .test_import_doubts import advised, euro_shop, sales, shopify
+from .test_imported_stock import marked_mugs
+
+__all__ = ["run_import"]
+
+pytestmark = pytest.mark.slow
+
+MUGS = "sku,name,price,stock,currency\nmug,Mug,10,20,EUR\n"
+WOO_MUGS = "ID,Type,SKU,Name,Stock,Sale price,Regular price\n11,simple,mug,Mug,20,,10\n"
+
+
+@pytest.fixture
+def log() -> MemoryLog:
+    return MemoryLog(euro_shop())
+
+
+def woo_order(status: str, date: str = "2023-12-29 10:00") -> str:
+    return f"Order Number,Order Status,Order Date,SKU,Quantity,Unit Price\n501,{status},{date},mug,2,10\n"
+
+
+def empty_shop() -> ShopUnderTest:
+    shop = ShopUnderTest(version=4)
+    shop.wait(48 * HOUR_MS)
+    return shop
+
+
+def test_a_file_that_was_moved_or_copied_keeps_its_time(
+    log: MemoryLog, shop: Shop, run_import: Import, tmp_path: Path
+) -> None:
+    download = tmp_path / "download.csv"
+    download.write_text(MUGS)
+    os.utime(download, ns=(MONDAY_MS * 10**6,) * 2)
+    for path in (shutil.copy2(download, tmp_path / "copy.csv"), download.rename(tmp_path / "moved.csv")):
+        log.shop = empty_shop()
+        assert "2024-01-01 00:00:00+00:00" in shop("product", "import", path, "--time-zone=UTC").err
+        run_import("order", woo_order("Processing", "2024-01-01T12:00Z"))
+        assert marked_mugs(log) == (18, False)
+
+
+@pytest.mark.parametrize(
+    ("options", "free"),
+    [
+        (["--as-of=2024-01-01T11:00Z"], 18),
+        (["--as-of=2024-01-01 14:00+00:00"], 20),
+        (["--as-of=2024-01-01 14:00", "--time-zone=Asia/Tokyo"], 18),
+    ],
+)
+def test_as_of_states_the_time_of_a_figure(log: MemoryLog, run_import: Import, options: list[str], free: int) -> None:
+    log.shop = empty_shop()
+    assert run_import("product", MUGS, *options).code == 0
+    run_import("order", woo_order("Processing", "2024-01-01T12:00Z"))
+    assert marked_mugs(log) == (free, False)
+
+
+@pytest.mark.parametrize(
+    "option", ["--as-of=2024-01-01", "--as-of=noon", "--as-of=2999-01-01 10:00", "--as-of=", "--time-zone=Berlin"]
+)
+@pytest.mark.parametrize(("noun", "content"), [("product", MUGS), ("order", woo_order("Processing"))])
+def test_an_unclear_time_is_refused(log: MemoryLog, run_import: Import, noun: str, content: str, option: str) -> None:
+    done = run_import(noun, content, option)
+    assert (done.code, option.partition("=")[0] in done.err, log.submitted) == (ExitCode.USAGE, True, 0)
+
+
+@pytest.mark.parametrize("status", ["Pending payment", "wc-pending", "pending", "Zahlung ausstehend"])
+@pytest.mark.parametrize("orders_first", [False, True])
+@pytest.mark.parametrize(("outcome", "free"), [("Cancelled", 20), ("Failed", 20), ("Processing", 18)])
+def test_woocommerce_has_not_subtracted_a_pending_order(
+    log: MemoryLog, run_import: Import, status: str, orders_first: bool, outcome: str, free: int
+) -> None:
+    log.shop = empty_shop()
+    steps = [("product", WOO_MUGS, "--as-of=2024-01-02T00:00Z"), ("order", woo_order(status))]
+    for step in reversed(steps) if orders_first else steps:
+        assert run_import(*step, "--currency=EUR").code == 0
+    is_marked = orders_first or status == "pending"
+    assert marked_mugs(log) == (18, is_marked)
+    assert run_import("order", woo_order(outcome), "--update").code == 0
+    assert marked_mugs(log) == (free, is_marked)
+
+
+@pytest.mark.parametrize(
+    ("status", "date", "stock"),
+    [
+        ("Failed", "2023-12-29 10:00", (9, False)),
+        ("Cancelled", "2022-12-29 10:00", (9, False)),
+        ("Cancelled", "2023-12-29 10:00", (9, True)),
+        ("Processing", "2023-12-31T22:30Z", (9, False)),
+        ("Processing", "2023-12-31T23:30Z", (7, True)),
+    ],
+)
+def test_an_earlier_order_marks_only_if_it_may_have_changed_since_the_figure(
+    log: MemoryLog, run_import: Import, status: str, date: str, stock: tuple[int, bool]
+) -> None:
+    done = run_import("order", woo_order(status, date))
+    assert (done.code, marked_mugs(log), "to count" in done.out) == (0, stock, stock[1])
+
+
+WOO_ORDERS = """\
+Order Number,Order Status,Order Date,Email (Billing),First Name (Shipping),Last Name (Shipping),Address 1&2 (Shipping),\
+City (Shipping),Postcode (Shipping),Cart Discount Amount,Order Shipping Amount,Order Refund Amount,Order Total Amount,\
+Order Total Tax Amount,SKU,Item #,Item Name,Quantity (- Refund),Item Cost,Coupon Code,Discount Amount
+501,Processing,2024-01-05 09:10,a@example.test,Ann,Lee,1 Road,Ulm,89073,2,4.9,0,27.25,4.35,mug,1,Mug,2,10,spring,1
+501,Processing,2024-01-05 09:10,a@example.test,Ann,Lee,1 Road,Ulm,89073,2,4.9,0,27.25,4.35,mug,1,Mug,2,10,friend,1
+503,Completed,2024-01-05 18:05,c@example.test,,,,,,0,0,11.9,23.8,3.8,mug,1,Mug,1,10,,
+"""
+
+
+def test_woocommerces_orders_need_no_option(log: MemoryLog, shop: Shop, run_import: Import) -> None:
+    assert run_import("order", WOO_ORDERS).code == 0
+    order = log.shop.ask(OrderQuery("501"))
+    assert (order.customer, order.units, order.ship_to) == ("a@example.test", 2, "Ann Lee\n1 Road\n89073\nUlm")
+    assert (sales(shop), marked_mugs(log)) == (2_725 + 1_190, (5, True))
+
+
+def test_a_table_with_two_discounts_is_advised_to_read_its_total(shop: Shop, run_import: Import) -> None:
+    header = "order,date,sku,quantity,price,Cart Discount,Coupon Amount,Shipping,Order Total"
+    content = f"{header}\n1,2023-03-02,mug,2,10,2,2,5,23\n"
+    [options] = advised(run_import("order", content))
+    assert (run_import("order", content, *options).code, sales(shop)) == (0, 2_300)
+
+
+PRODUCT_FILES = [
+    "SKU,Name,Price,Stock,{}\njug,Jug,5,1,{}\n",
+    "SKU,Name,Regular Price,Stock,{}\njug,Jug,5,1,{}\n",
+    "ID,Type,SKU,Name,Regular price,Stock,Parent,{}\n1,simple,jug,Jug,5,1,,{}\n",
+    "Handle,Title,Variant SKU,Variant Price,Variant Inventory Qty,{}\njug,Jug,jug,5,1,{}\n",
+]
+
+
+@pytest.mark.parametrize("template", PRODUCT_FILES)
+@pytest.mark.parametrize(
+    ("header", "cell"), [("Quantity", "7"), ("Reserved", "1"), ("Special price", "4"), ("Discontinued?", "yes")]
+)
+def test_every_product_file_has_its_unread_columns_checked(
+    run_import: Import, template: str, header: str, cell: str
+) -> None:
+    content = template.format(header, cell)
+    refused = run_import("product", content)
+    assert (refused.code, header in refused.err) == (ExitCode.USAGE, True)
+    assert run_import("product", content, f"--column=ignore={header}").code == 0
+
+
+@pytest.mark.parametrize(("header", "cell"), [("Voucher", "5.00"), ("Test order", "yes")])
+def test_an_export_of_orders_has_its_added_columns_checked(run_import: Import, header: str, cell: str) -> None:
+    for content in (shopify("paid,fulfilled,0,10,0,0,mug,Mug,1,10,"), WOO_ORDERS):
+        first, *rows = content.splitlines()
+        refused = run_import("order", "\n".join([f"{first},{header}", *(f"{row},{cell}" for row in rows), ""]))
+        assert (refused.code, header in refused.err) == (ExitCode.USAGE, True)
+
+
+def test_a_plain_table_may_call_its_price_regular(shop: Shop, run_import: Import) -> None:
+    content = "SKU,Product Name,Regular Price,Quantity,Status\njug,Jug,9.50,12,active\npan,Pan,4.00,30,inactive\n"
+    assert run_import("product", content).code == 0
+    assert exported(shop, "product", "sku", "stock", "status")[1::2] == ["jug 12 on sale", "pan 30 withdrawn"]
+
+
+@pytest.mark.parametrize(
+    ("content", "mug"),
+    [
+        ("sku,price\nmug,11.50\n", "Mug 11.50 9 on sale"),
+        ("SKU;Regular price\nmug;11,50\n", "Mug 11.50 9 on sale"),
+        ("Handle,Variant SKU,Variant Price\nmug,mug,11.50\n", "Mug 11.50 9 on sale"),
+        ("Variant SKU,Variant Price\nmug,11.50\n", "Mug 11.50 9 on sale"),
+        ("sku,name\nmug,Beaker\n", "Beaker 10.00 9 on sale"),
+        ("sku,stock\nmug,3\n", "Mug 10.00 3 on sale"),
+        ("sku,status\nmug,withdrawn\n", "Mug 10.00 9 withdrawn"),
+    ],
+)
+def test_an_update_changes_only_the_columns_of_the_file(shop: Shop, run_import: Import, content: str, mug: str) -> None:
+    assert "--update" in run_import("product", content).err
+    assert run_import("product", content, "--update").code == 0
+    assert exported(shop, "product", "name", "price", "stock", "status") == ["Cup 10.00 9 on sale", mug]
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        ("sku,price\nmug,11\njug,5\n", "no product 'jug'"),
+        ("sku,price\nmug,\n", "price is empty"),
+        ("sku,name,VK\nmug,Mug,11\n", "--column price=VK"),
+        ("sku,price,Sale price\nmug,11,9\n", "Sale price"),
+    ],
+)
+def test_an_unclear_price_list_changes_nothing(log: MemoryLog, run_import: Import, content: str, cause: str) -> None:
+    done = run_import("product", content, "--update")
+    assert (done.code, cause in done.err, log.submitted) == (ExitCode.USAGE, True, 0)
+
+
+@pytest.mark.parametrize("is_first", [False, True])
+@pytest.mark.parametrize(
+    ("row", "is_read"),
+    [("bulb,Bulb,2.00", True), ("bulb,2.00,5", False), ("bulb,Bulb,2", False), ("Bulb,2.00,5", False)],
+)
+def test_a_short_row_is_read_if_it_can_lack_only_its_last_cell(
+    log: MemoryLog, run_import: Import, row: str, is_read: bool, is_first: bool
+) -> None:
+    rows = [row, "lamp,Lamp,19.00,3"] if is_first else ["lamp,Lamp,19.00,3", row]
+    done = run_import("product", "\n".join(["sku,name,price,stock", *rows, ""]))
+    if is_read:
+        assert (log.shop.product("bulb").price_minor, log.shop.stock("bulb")[0]) == (200, 0)
+    else:
+        assert (done.code, "wrong headers" in done.err, log.submitted) == (ExitCode.USAGE, True, 0)

@@ -21,8 +21,8 @@ from replog.determinism.line_budget import BudgetExceeded, run_with_line_budget
 from replog.errors import StorageError, Unavailable
 from replog.service.class_members import Layout
 from replog.service.context import Frame, entered
-from replog.service.schema.description import names_used_by
 from replog.service.schema.index_check import bytecode_of
+from replog.service.schema.index_summary import names_used_by
 from replog.service.tables.stored_form import StoredIndex, StoredTable
 from replog.service.values.value_codecs import pack, unpack
 

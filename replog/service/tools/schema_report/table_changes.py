@@ -7,6 +7,7 @@ from typing import Any
 
 from replog.service.schema.description import INDEX, ROW_VERSION, UNTIL, Schema
 from replog.service.schema.facts import REMOVED, Facts, Type, differences, facts_under, type_at
+from replog.service.schema.index_summary import matches, names_in
 from replog.service.schema.table_check import TableProblem
 
 from .code_writer import is_class, is_same, walk
@@ -174,12 +175,14 @@ def _is_changed_index(problem: TableProblem) -> bool:
 
 def _rewritten_indexes(comparison: Comparison, skipped_tables: Iterable[str] = ()) -> list[TableProblem]:
     """Return the indexes whose functions use other names. Only rows could show that their values are the same."""
+    functions = {INDEX + index.name: index._value_of for index in comparison.layout.at(comparison.active).indexes}
+    text = "has another function: it used ({}) and now uses ({})"
     return [
-        TableProblem(name, path, f"has another function: it used ({fact.code}) and now uses ({now[path].code})")
+        TableProblem(name, path, text.format(names_in(fact.code), names_in(now[path].code)))
         for name, before in comparison.old.tables.items()
         if name not in skipped_tables and (now := comparison.now.tables.get(name)) and not _migrates(comparison, name)
         for path, fact in facts_under(before, INDEX).items()
-        if path in now and now[path].code != fact.code
+        if path in now and not matches(fact.code, functions[path])
     ]
 
 

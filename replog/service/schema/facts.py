@@ -28,6 +28,7 @@ UNION: Final = "a union"
 OPTIONAL: Final = "optional"
 TUPLE: Final = "a tuple of "
 SEQUENCES: Final = ("list", "tuple", "set", "frozenset")
+MAPPINGS: Final = ("dict", "frozendict")
 REMOVED: Final = "was removed"
 _WITH_DEFAULT: Final = " with the default "
 _STEP_STARTS: Final = ".[( "
@@ -140,6 +141,8 @@ def _literal(value: Any) -> str:
     if kind := kind_of(cls):
         arguments = (f"{field.alias}={_literal(getattr(value, field.name))}" for field in kind.fields(cls))
         return f"{cls.__name__}({', '.join(arguments)})"
+    if isinstance(value, frozendict):
+        return f"frozendict({_literal(dict(value))})"
     if isinstance(value, dict):
         return f"{{{', '.join(f'{_literal(key)}: {_literal(item)}' for key, item in value.items())}}}"
     if isinstance(value, (set, frozenset)):

@@ -29,7 +29,7 @@ from replog.service.values.value_codecs import INT, pack
 
 from .checked_state import CheckedState
 from .description import UNTIL, key_for, methods_at
-from .facts import CHOICE, FLAGS, OPTIONAL, RECORD, SEQUENCES, TUPLE, UNION, Facts, Type, accepts, type_at
+from .facts import CHOICE, FLAGS, MAPPINGS, OPTIONAL, RECORD, SEQUENCES, TUPLE, UNION, Facts, Type, accepts, type_at
 
 ACTIVATION_TIMERS_MAX: Final = 5_000
 """An activation reads at most this many timers of a changed command, because it blocks a running node."""
@@ -46,7 +46,7 @@ _STORED_AS: Final[Mapping[str, tuple[type, ...]]] = {
 }
 _CONTAINERS: Final = {
     RECORD: RECORD,
-    "dict": "a dict",
+    **dict.fromkeys(MAPPINGS, "a dict"),
     **dict.fromkeys(("list", "tuple"), "a sequence"),
     **dict.fromkeys(("set", "frozenset"), "a set"),
 }
@@ -202,7 +202,7 @@ def _meanings(root: Type, arguments: Any, is_strict: bool) -> dict[str, _Meaning
             values += [(f"{path}[{at}]", parts["[0]"], item) for at, item in enumerate(plain)]
         elif kind.startswith(TUPLE) and cls is list and len(plain) == len(parts):
             values += [(f"{path}[{at}]", parts[f"[{at}]"], item) for at, item in enumerate(plain)]
-        elif kind == "dict" and cls is list and all(type(pair) is list and len(pair) == 2 for pair in plain):
+        elif kind in MAPPINGS and cls is list and all(type(pair) is list and len(pair) == 2 for pair in plain):
             values += [
                 (f"{path}[{at}][{i}]", parts[f"[{i}]"], pair[i]) for at, pair in enumerate(plain) for i in (0, 1)
             ]
@@ -210,7 +210,7 @@ def _meanings(root: Type, arguments: Any, is_strict: bool) -> dict[str, _Meaning
             found[path] = _Meaning("a number" if cls is int else cls.__name__)
         elif cls in _STORED_AS.get(kind, ()):
             found[path] = _Meaning("a number" if kind in ("int", "float") else kind)
-        elif kind in (RECORD, UNION, CHOICE, "dict", *SEQUENCES, *_STORED_AS) or kind.startswith(TUPLE):
+        elif kind in (RECORD, UNION, CHOICE, *MAPPINGS, *SEQUENCES, *_STORED_AS) or kind.startswith(TUPLE):
             raise ValueError(f"{path} has a value that is not {own.annotation}")
         else:
             found[path] = _Meaning(kind)

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import copy
 import enum
 import inspect
+import sys
 import types
 import typing
 import weakref
+from annotationlib import Format, call_evaluate_function
 from collections import ChainMap, abc
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from datetime import tzinfo
 from typing import Annotated, Any, Final, NamedTuple, ReadOnly, TypeVar
 from zoneinfo import ZoneInfo
@@ -39,7 +43,7 @@ from .value_codecs import ANY, NONE, SCALARS, Constraint, Mismatch, Shape
 _SUPPORTED: Final = (
     "None, bool, int, float, str, bytes, Decimal, UUID, datetime, date, time, timedelta, tzinfo (for a ZoneInfo), an "
     "Enum, a Literal, an attrs class, a dataclass, a msgspec struct, a pydantic model, a NamedTuple, a TypedDict, or "
-    "a list, tuple, set, dict or union of these"
+    "a list, tuple, set, dict, frozendict or union of these"
 )
 _COLLECTIONS: Final[Mapping[Any, tuple[type, type | tuple[type, ...]]]] = {
     list: (list, list),
@@ -61,6 +65,18 @@ known_classes: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValue
 
 class Unresolved(TypeError):
     """A type annotation uses a name that is undefined, or is defined only later in its module."""
+
+
+@contextmanager
+def _evaluating(where: str) -> Iterator[None]:
+    """Raise ``Unresolved`` if an annotation, an alias or a lazy import in the block needs a name that is missing."""
+    try:
+        yield
+    except NameError as error:
+        missing = str(error).partition("\n")[0]
+        raise Unresolved(f"{where}: {missing}; define or import it at run time, not under TYPE_CHECKING") from None
+    except ImportError as error:  # a circular import can succeed once the service's module is complete
+        raise Unresolved(f"{where}: {error}") from error
 
 
 class Replacement(NamedTuple):
@@ -138,26 +154,33 @@ class Resolver:
         """Return the evaluated annotations of a class or function."""
         if isinstance(owner, type):
             unhide_types(owner)
-        own = {name: value for name, value in vars(owner).items() if isinstance(value, type)}
+        own = {name: value for name, value in vars(owner).items() if isinstance(value, type) or _is_alias(value)}
         own |= {parameter.__name__: parameter for parameter in getattr(owner, "__type_params__", ())}
         own |= {owner.__name__: owner} if isinstance(owner, type) else {}
         # The scope must not hide the globals of another module.
         is_foreign = owner.__module__ != self._scope.get("__name__") and "<locals>" not in owner.__qualname__
         with_scope = {**self._scope, **own}
-        attempts = [own, with_scope] if is_foreign else [with_scope]
-        for names in attempts:
-            try:
-                return typing.get_type_hints(owner, localns=names, include_extras=True)
-            except NameError as error:
-                missing = error
-        raise Unresolved(f"{where}: {missing}; define or import it at run time, not under TYPE_CHECKING")
+        with _evaluating(where):
+            if is_foreign:
+                with suppress(NameError):
+                    return typing.get_type_hints(owner, localns=own, include_extras=True)
+            return typing.get_type_hints(owner, localns=with_scope, include_extras=True)
 
     def evaluate(self, hint: Any, where: str) -> Any:
         """Evaluate an annotation that is a string."""
-        try:
+        with _evaluating(where):
             return eval(getattr(hint, "__forward_arg__", hint), dict(self._scope))
-        except NameError as error:
-            raise Unresolved(f"{where}: {error}; define or import it at run time, not under TYPE_CHECKING") from None
+
+    def type_arguments(self, hint: Any, where: str) -> tuple[Any, ...]:
+        """Return the type arguments in the annotation of a table or part, which may be a string or a type alias."""
+        if type(hint) is str:
+            hint = self.evaluate(hint, where)
+        while _is_alias(alias := typing.get_origin(hint) or hint):
+            given = dict(zip(alias.__type_params__, typing.get_args(hint), strict=False))
+            hint = call_evaluate_function(alias.evaluate_value, Format.FORWARDREF)
+            if typing.get_origin(hint) and hint.__parameters__:
+                hint = hint[tuple(given.get(one, _default_of(one)) for one in hint.__parameters__)]
+        return typing.get_args(hint)
 
     def shape(self, hint: Any, where: str) -> Shape:
         """Return the codec for the values of the type annotation ``hint``. ``where`` names its field, for errors.
@@ -165,6 +188,10 @@ class Resolver:
         Raises:
             TypeError: The annotation is not supported.
         """
+        with _evaluating(where):  # Python evaluates an alias, and a type parameter's default, at their first use
+            return self._shape(hint, where)
+
+    def _shape(self, hint: Any, where: str) -> Shape:
         origin = typing.get_origin(hint) or hint
         arguments = typing.get_args(hint)
         if hint is None or hint is typing.NoReturn or hint is typing.Never:
@@ -178,6 +205,16 @@ class Resolver:
         if isinstance(hint, TypeVar) and hint in self._variables:
             value, resolver = self._variables[hint]
             return (resolver.strict() if self._is_strict > resolver._is_strict else resolver).shape(value, where)
+        if isinstance(hint, TypeVar):
+            raise TypeError(
+                f"{where} has the type variable {hint.__name__}, which stands for no type here; name a type, and "
+                "pass every type argument. A record, an alias or a Part can be generic, but no service or method"
+            )
+        if origin is typing.Unpack or getattr(hint, "__unpacked__", False):
+            raise TypeError(
+                f"{where} has the unpacked type {inspect.formatannotation(hint)}, which is not supported; name "
+                "each item or parameter, or nest the rest, as in tuple[int, tuple[str, ...]]"
+            )
         if isinstance(hint, typing.NewType):
             return self.shape(hint.__supertype__, where)
         if _is_alias(origin):
@@ -239,6 +276,9 @@ class Resolver:
             if parameter not in inner._variables:  # a default can refer to the parameters before it
                 earlier, inner = inner._variables, inner.binding({parameter: _default_of(parameter)})
                 inner._variables = {**earlier, **inner._variables}
+        if alias.__module__ != self._scope.get("__name__"):  # its strings name the classes of its own module
+            inner = copy.copy(inner)
+            inner._scope = {**self._scope, **getattr(sys.modules.get(alias.__module__), "__dict__", {})}
         return inner
 
     def _expanded(self, hint: Any, where: str) -> Shape:
@@ -266,12 +306,14 @@ class Resolver:
             made, accepted = _COLLECTIONS.get(cls, (tuple, tuple))
             item = self.shape(arguments[0] if arguments else Any, where)
             return value_codecs.Items(made, _hashable(item, where) if made in (set, frozenset) else item, accepted)
-        if cls in (dict, abc.Mapping, abc.MutableMapping):
+        if cls in (dict, frozendict, abc.Mapping, abc.MutableMapping):
             key, value = (self.shape(argument, where) for argument in arguments or (Any, Any))
-            return value_codecs.Pairs(_hashable(key, where), value)
+            return value_codecs.Pairs(_hashable(key, where), value, frozendict if cls is frozendict else dict)
         return self._record(cls, arguments, where) if is_record(cls) or is_typeddict(cls) else None
 
     def _record(self, cls: type, arguments: tuple[Any, ...], where: str) -> Record:
+        if arguments and any(isinstance(one, typing.TypeVarTuple) for one in _parameters_of(cls)[:-1]):
+            raise TypeError(f"{where} is {cls.__name__}, whose type parameter with * is not supported")
         kind = kind_of(cls)
         unapplied = arguments
         if is_model(cls):  # for pydantic, ``Page[T]`` with the class's own variable is just ``Page``
@@ -356,11 +398,8 @@ class Resolver:
             codec: type[Record] = vars(cls).get("_replog_codec", Record)  # ``Page`` has its own
             return codec(cls, cls, is_frozen=kind.is_frozen(cls))
         pydantic_models.check_class(cls, where)
-        try:
+        with _evaluating(where):
             cls.model_rebuild(_types_namespace=dict(self._scope))  # does nothing unless a name was undefined
-        except NameError as error:
-            missing = str(error).partition("\n")[0]
-            raise Unresolved(f"{where}: {missing}; define or import it at run time, not under TYPE_CHECKING") from None
         return pydantic_models.ModelRecord(cls, is_frozen=kind.is_frozen(cls))
 
 

@@ -94,8 +94,8 @@ def _rank(value: Any) -> tuple[Any, ...]:
         return "str" if isinstance(value, str) else "bytes", value
     if isinstance(value, (tuple, list)):
         return "sequence", [_rank(item) for item in value]
-    if isinstance(value, (set, frozenset, dict)):
-        return "set", sorted(map(_rank, value.items() if isinstance(value, dict) else value))
+    if isinstance(value, (set, frozenset, dict, frozendict)):
+        return "set", sorted(map(_rank, value.items() if isinstance(value, Mapping) else value))
     return "object", type(value).__name__, _rank(_content(value))
 
 

@@ -467,9 +467,10 @@ def _input(shape: Shape, plain: Any, *, needs_instance: bool) -> Any:
             return cls(_part(f"[{at}]", one, plain[at], needs_instance) for at, one in enumerate(parts))
         case Pairs():
             keys, values = shape.parts
-            return {
-                _part("", keys, key, True): _part(f"[{key!r:.60}]", values, item, needs_instance) for key, item in plain
-            }
+            return shape.classes[0](
+                (_part("", keys, key, True), _part(f"[{key!r:.60}]", values, item, needs_instance))
+                for key, item in plain
+            )
         case Record():
             return _record_input(shape, plain, needs_instance=needs_instance)
     return shape.structure(plain)

@@ -21,6 +21,7 @@ from .lazy_annotations import signature_of
 from .value_codecs import SCALARS
 
 ABSENT: Final[Any] = object()
+_DICTS: Final = (dict, frozendict)
 _CONSTRUCTOR_METHODS: Final = ("__new__", "__init__")
 _CONSTRUCTOR_HOOKS: Final = ("__post_init__", "__attrs_post_init__")
 _GENERATED: Final = ("<string>", "<attrs generated")
@@ -186,12 +187,12 @@ def declared_fields(cls: type) -> list[DeclaredField]:
 def mutable_ids(value: Any) -> Iterator[int]:
     """Yield the identity of each list, set, dict and unfrozen record in a value."""
     cls = type(value)
-    items = value.values() if isinstance(value, dict) else value
+    items = value.values() if isinstance(value, _DICTS) else value
     if cls in SCALARS:
         return
     if isinstance(value, (list, set, dict)) or ((kind := kind_of(cls)) and not kind.is_frozen(cls)):
         yield id(value)
-    if not isinstance(value, (list, tuple, dict)):
+    if not isinstance(value, (list, tuple, *_DICTS)):
         items = [getattr(value, field.name) for field in declared_fields(cls)]
     for item in items:
         yield from mutable_ids(item)
@@ -202,8 +203,8 @@ def nested_values(value: Any) -> list[Any]:
     found = [value]
     seen = {id(value)}
     for one in found:
-        if isinstance(one, (list, tuple, set, frozenset, dict)):
-            items = [*one, *(one.values() if isinstance(one, dict) else ())]
+        if isinstance(one, (list, tuple, set, frozenset, *_DICTS)):
+            items = [*one, *(one.values() if isinstance(one, _DICTS) else ())]
         elif type(one) in SCALARS:
             items = []
         else:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
@@ -387,10 +387,8 @@ class Untyped(Form):
     _BARE: Final = {"boolean": "bool", "integer": "int", "number": "float", "string": "str", "array": "list"}
     _OBJECT_SHAPE: Final = value_codecs.Pairs(STR, ANY)
 
-    def __init__(self, shape: Shape) -> None:
-        containers = [value_codecs.Items(cls, shape, cls) for cls in (list, tuple, set, frozenset)]
-        shapes = (*value_codecs.SCALARS.values(), *containers, value_codecs.Pairs(shape, shape))
-        self._shapes: Mapping[str, Shape] = {one.classes[0].__name__: one for one in shapes}
+    def __init__(self, shape: value_codecs.Dynamic) -> None:
+        self._shapes = shape.by_name
         self._tags = [name for name in self._shapes if name not in ("NoneType", "bool", "str", "list")]
 
     def write(self, plain: Any) -> Any:

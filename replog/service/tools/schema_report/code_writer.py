@@ -15,8 +15,20 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from replog.service.schema.facts import CHOICE, FLAGS, OPTIONAL, RECORD, SEQUENCES, TUPLE, UNION, Type, accepts
+from replog.service.schema.facts import (
+    CHOICE,
+    FLAGS,
+    MAPPINGS,
+    OPTIONAL,
+    RECORD,
+    SEQUENCES,
+    TUPLE,
+    UNION,
+    Type,
+    accepts,
+)
 from replog.service.values.annotations import known_classes
+from replog.service.values.lazy_annotations import resolved
 from replog.service.values.record_kinds import is_model, kind_of
 from replog.service.values.source_code import is_plain_name
 
@@ -258,9 +270,10 @@ class _Conversion:
         if source.kind in SEQUENCES and target.kind in SEQUENCES:
             loop = f"{self.of(item, source.parts['[0]'], target.parts['[0]'])} for {item} in {value}"
             return f"[{loop}]" if target.kind == "list" else f"{target.kind}({loop})"
-        if source.kind == target.kind == "dict":
+        if source.kind in MAPPINGS and target.kind in MAPPINGS:
             key, row = (self.of(f"{item}[{at}]", source.parts[f"[{at}]"], target.parts[f"[{at}]"]) for at in (0, 1))
-            return f"{{{key}: {row} for {item} in {value}.items()}}"
+            items = f"{{{key}: {row} for {item} in {value}.items()}}"
+            return items if target.kind == "dict" else f"frozendict({items})"
         if source.kind == target.kind and source.kind.startswith(TUPLE):
             return f"({', '.join(self.of(value + at, one, target.parts[at]) for at, one in source.parts.items())},)"
         return ""
@@ -389,4 +402,5 @@ def imports_for(statements: Iterable[str], names: Mapping[str, Any]) -> list[str
 
 def qualified(code: str, names: Mapping[str, Any]) -> str:
     """Adapt code to a module in which ``datetime`` is the module and not the class."""
-    return re.sub(r"\bdatetime\b", "datetime.datetime", code) if inspect.ismodule(names.get("datetime")) else code
+    is_module = inspect.ismodule(resolved(names.get("datetime")))
+    return re.sub(r"\bdatetime\b", "datetime.datetime", code) if is_module else code

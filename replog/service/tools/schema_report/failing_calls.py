@@ -16,6 +16,7 @@ from replog.service.schema.facts import facts_of, type_at
 from replog.service.tables.down_check import reads_back
 from replog.service.tables.stored_form import StoredTable
 from replog.service.tables.table import RowMigration, Table
+from replog.service.values.lazy_annotations import resolved
 from replog.service.versions.caller_version_check import caller_problem, classes_in
 from replog.service.versions.converted_methods import old_shape
 from replog.service.versions.example_rows import example_rows
@@ -73,6 +74,7 @@ def _guess_down(comparison: Comparison, part: str, table: Table[Any, Any], value
 
 def _name_in(names: dict[str, Any], cls: type) -> str:
     """Return the expression for a class in a module that has these global names."""
+    names = {name: resolved(one) for name, one in names.copy().items()}
     module = next((name for name, one in names.items() if one is inspect.getmodule(cls)), cls.__module__)
     return next((name for name, one in names.items() if one is cls), f"{module}.{cls.__qualname__}")
 

@@ -16,6 +16,7 @@ from replog.service.class_members import has_migrated_values
 from replog.service.schema.description import INTERNAL, UNTIL, form_for, key_for, serves
 from replog.service.schema.facts import REMOVED, Facts, differences, type_at
 from replog.service.schema.rejection_finder import rejection_classes
+from replog.service.values.lazy_annotations import resolved
 
 from .code_writer import TODO, is_same, mark_if_replaced, pair_by_type
 from .comparison import Comparison, Verdict, is_library, summary
@@ -474,5 +475,5 @@ def report_rejections(comparison: Comparison) -> None:
 def _is_defined_beside(cls: type, rejection_name: str) -> bool:
     """Return whether the module of ``cls`` still has a rejection of this name, which was therefore not renamed."""
     values = getattr(sys.modules.get(cls.__module__), "__dict__", {}).values()
-    classes = (one for one in values if isinstance(one, type))
+    classes = (one for one in map(resolved, list(values)) if isinstance(one, type))
     return any(vars(one).get("rejection_name") == rejection_name for one in classes)

@@ -207,7 +207,7 @@ class Resolver:
             return (resolver.strict() if self._is_strict > resolver._is_strict else resolver).shape(value, where)
         if isinstance(hint, TypeVar):
             raise TypeError(
-                f"{where} has the type variable {hint.__name__}, which stands for no type here; name a type, and "
+                f"{where} has the unsupported type {hint.__name__}, a type variable without a value; name a type, and "
                 "pass every type argument. A record, an alias or a Part can be generic, but no service or method"
             )
         if origin is typing.Unpack or getattr(hint, "__unpacked__", False):

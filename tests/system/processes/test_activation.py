@@ -11,6 +11,7 @@ import trio
 
 import replog
 from tests.unit.service import test_index_repair as indexed
+from tests.unit.service import test_process_comparison as compared
 from tests.unit.service.awkward_rows import First, Second
 
 from .test_deploys import PATIENT, SETTINGS, deploy, until, until_code_is
@@ -83,6 +84,18 @@ async def test_status_names_a_changed_index_and_a_reindex_corrects_it(tmp_path: 
         assert "corrected" in await run("upgrade", "reindex")
         await run("compact", "--erase")
         await run("schema", "check", "--state-machine", f"{indexed.__name__}:Signed")
+
+
+async def test_a_single_node_refuses_a_conversion_that_depends_on_the_order_of_a_set() -> None:
+    async with (
+        replog.local_cluster(replicas=1, state_machine=f"{compared.__name__}:First", settings=SETTINGS) as cluster,
+        cluster.client(options=PATIENT) as client,
+    ):
+        await client.call(compared.First.fill)
+        await deploy(cluster, "n1", f"{compared.__name__}:Unordered")
+        with pytest.raises(replog.Refused, match="two processes get different results"):
+            await client.activate_version(2)
+        assert (await client.upgrade_status()).machine_version == 1
 
 
 class Mailing(replog.Service):

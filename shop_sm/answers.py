@@ -121,6 +121,8 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
         capture: Whether the money of a card payment has arrived.
         card_refunds: The state of each refund through the provider, by its part's reference or ``THE_REST``.
         left_by_ms: By SKU, the latest time at which the old shop can have shipped units of an imported order.
+        returned_tax_minor, returned_discount_minor: The shares of an imported order's tax and discount that went with
+            its cancellations and returns. ``tax_minor`` and ``discount_minor`` exclude them.
     """
 
     order: str
@@ -157,6 +159,8 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
     capture: Capture = Capture.UNTRACKED
     card_refunds: dict[str, CardRefund] = {}
     left_by_ms: dict[str, int] = {}
+    returned_tax_minor: int = 0
+    returned_discount_minor: int = 0
 
     @property
     def lines_left(self) -> list[tuple[LineAnswer, int]]:
@@ -174,6 +178,12 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
         pairs = zip(self.lines_left, self.shipped_units or [0] * len(self.lines), strict=True)
         to_pack = [(line, units - max(shipped, 0)) for (line, units), shipped in pairs]
         return [(line, units) for line, units in to_pack if units > 0]
+
+    @property
+    def returns(self) -> list[CancellationAnswer]:
+        """The entries of ``cancellations`` that took shipped goods back. An import gives no time of shipping."""
+        has_left = self.status in (Status.SHIPPED, Status.DELIVERED)
+        return [part for part in self.cancellations if has_left and part.at_ms >= self.shipped_ms and any(part.units)]
 
     @property
     def refunds_due(self) -> dict[str, int]:

@@ -74,6 +74,8 @@ class CardRefund(enum.StrEnum):
 
 
 NOT_SHIPPED = (Status.PLACED, Status.PAID)
+MAY_OWE = (Status.REFUND_DUE, Status.PAID, Status.SHIPPED, Status.DELIVERED, Status.REFUNDED)
+"""Statuses in which an order can have a refund due. Even a ``REFUNDED`` order may still owe a partial refund."""
 
 
 TRANSITIONS: dict[tuple[Status, Action], Status] = {

@@ -142,14 +142,17 @@ class OrdersQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=18
 
     Attributes:
         status: List only the orders with this status.
-        search: List only the orders that contain this text in their ID, their customer's ID or name, their address, or
-            a line's SKU or name. Letter case, accents, commas and line breaks are ignored.
+        search: List only the orders that have each of these words in their ID, their customer's ID or name, their
+            address, or a line's SKU or product name. Letter case, accents and a ``#`` before the ID are ignored.
+        label: List only the orders with this label; see ``handlers.order_search.labels_of``. A node of release 0.13
+            ignores it, so the caller checks the labels too.
     """
 
     status: Status | None = None
     search: str = ""
     cursor: bytes = b""
     limit: int = 100
+    label: str = ""
 
 
 class OrdersByIdQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=19):

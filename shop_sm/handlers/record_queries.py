@@ -22,7 +22,7 @@ from shop_sm.answers import (
 from shop_sm.commands import Wanted
 from shop_sm.limits import LINES_MAX, QUANTITY_MAX
 from shop_sm.model import keys, records
-from shop_sm.model.pricing import price_of, shipping_of, units_left
+from shop_sm.model.pricing import imported_prices, price_of, shipping_of, units_left
 from shop_sm.model.records import (
     Cart,
     ChargedOrder,
@@ -114,10 +114,15 @@ def order_answer(view: StateView, order_id: str, order: Order) -> OrderAnswer:
         )
     if not isinstance(order, ImportedOrder):
         return answer
+    tax_minor, discount_minor = order.tax_minor, order.discount_minor
+    if order.cancellations:
+        tax_minor, discount_minor = imported_prices(order).charges(units_left(order))
     return msgspec.structs.replace(
         answer,
-        tax_minor=order.tax_minor,
-        discount_minor=order.discount_minor,
+        tax_minor=tax_minor,
+        discount_minor=discount_minor,
+        returned_tax_minor=order.tax_minor - tax_minor,
+        returned_discount_minor=order.discount_minor - discount_minor,
         refunded_before_minor=order.refunded_minor,
         utc_offset_min=order.utc_offset_min,
         imported_status=order.imported_status,

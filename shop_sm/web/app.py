@@ -26,7 +26,7 @@ from replog import Client, __version__, connect
 from .api.dispatch import PROBLEM_JSON, Endpoint, Role, Service, encode, headers_of
 from .api.endpoints import OPERATIONS
 from .api.openapi import describe
-from .pages import back_office, back_office_customers, back_office_orders, cart_forms, storefront
+from .pages import back_office, back_office_customers, back_office_orders, cart_forms, catalogue, storefront
 from .pages.images import picture
 from .pages.request_handling import error_page, page_endpoint
 from .preconditions import check_preconditions, etag_for
@@ -42,8 +42,8 @@ Answers = Callable[[Request], Awaitable[Response]]
 CACHED = {"cache-control": "public, max-age=3600", "x-content-type-options": "nosniff"}
 FILES = {"/static/shop.css": "shop.css", "/static/shop.js": "shop.js", "/static/leaf.svg": "leaf.svg"}
 PAGES = (
-    ("GET", "/", storefront.catalogue, Role.PUBLIC),
-    ("GET", "/products/{sku}", storefront.product, Role.PUBLIC),
+    ("GET", "/", catalogue.catalogue, Role.PUBLIC),
+    ("GET", "/products/{sku}", catalogue.product, Role.PUBLIC),
     ("GET", "/cart", storefront.show_cart, Role.PUBLIC),
     ("POST", "/cart", cart_forms.change_cart, Role.PUBLIC),
     ("GET", "/sign-in", storefront.sign_in, Role.PUBLIC),

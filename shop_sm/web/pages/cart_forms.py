@@ -15,8 +15,9 @@ from shop_sm.results import CartChanged, CartDiffers, InvalidField, Refusal, Unk
 from shop_sm.web.forms import parse_hidden, parse_quantity
 from shop_sm.web.problems import Problem
 
+from .catalogue import product_page
 from .request_handling import SignInFirst, View, problem_for
-from .storefront import CART_DIFFERS, cart_page, product_page, unavailable_in
+from .storefront import CART_DIFFERS, cart_page, unavailable_in
 
 ADDITIONS = "additions"
 """The cookie with the idempotency keys of a guest's latest additions."""

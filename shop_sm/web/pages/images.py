@@ -1,4 +1,4 @@
-"""Product images for the demo catalogue: tinted SVG templates, so that pages need no external resources."""
+"""Product images: HTTPS URLs, and tinted SVG templates with which the demo needs no external resources."""
 
 from __future__ import annotations
 
@@ -6,9 +6,23 @@ import re
 from pathlib import Path
 from string import Template
 
+from shop_sm.web.problems import Problem
+
 PICTURE_NAME = re.compile(r"([a-z]+)-([0-9a-f]{6})\.svg")
+HTTPS_URL = re.compile(r"https://[\w-]+(\.[\w-]+)*(:[0-9]{1,5})?[/?].+", re.IGNORECASE)
 _FOLDER = Path(__file__).parents[1] / "drawings"
 DRAWINGS = {path.stem: Template(path.read_text("utf-8")) for path in _FOLDER.glob("*.svg")}
+
+
+def parse_picture_url(text: str) -> str:
+    """Return an image URL, or an empty string for none. Raises ``Problem`` if the pages could not load it."""
+    url = text.strip()
+    is_drawing = url.startswith("/pictures/") and picture(url.removeprefix("/pictures/")) is not None
+    if not url or is_drawing or HTTPS_URL.fullmatch(url):
+        return url
+    drawings = ", ".join(sorted(DRAWINGS))
+    advice = f"Start it with https://, or name a drawing ({drawings}) as in /pictures/tin-2f6b4f.svg."
+    raise Problem(422, "InvalidField", f"The shop cannot show an image from this URL. {advice}")
 
 
 def picture(name: str) -> str | None:

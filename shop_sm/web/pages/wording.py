@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import datetime
+from collections import Counter
+from itertools import takewhile
 
 from markupsafe import Markup
 
 from shop_sm import results
 from shop_sm.answers import NotFound, OrderAnswer, ProductAnswer
+from shop_sm.handlers.order_search import CREDIT_NOTE, RETURNED, STATUS_LABELS, main_label
 from shop_sm.limits import ADJUSTMENT_MAX, QUANTITY_MAX
+from shop_sm.model.bookings import prices_at_import
 from shop_sm.model.money import format_money
 from shop_sm.model.validation import normalize_name
 from shop_sm.order_status import Action, Status
@@ -23,6 +27,9 @@ STATUS_WORDS = {
     Status.REFUND_DUE: "Refund pending",
     Status.REFUNDED: "Refunded",
 }
+FILTERS = {STATUS_LABELS[status]: words for status, words in STATUS_WORDS.items()}
+FILTERS |= {RETURNED: "Returned", CREDIT_NOTE: "Credit note"}
+"""The words for each label of an order; see ``order_search.labels_of``."""
 INVALID_FIELDS = {
     "sku": "A new SKU may have up to 64 letters, digits and . _ ~ : @ + -, and must start with a letter or a digit.",
     "name": "The name is too long.",
@@ -78,10 +85,30 @@ def shortage(name: str, on_hand: int) -> str:
 
 
 def status_of(order: OrderAnswer) -> str:
-    """Return an order's status for display. The shop stores a complete return and a credit note as shipped orders."""
-    if order.total_minor < 0:
-        return "Credit note"
-    return "Returned" if order.cancellations and not order.units else STATUS_WORDS[order.status]
+    return FILTERS[main_label(order)]
+
+
+def obstacle_to_return(order: OrderAnswer) -> str:
+    """Return why the shop cannot record a return for an imported order, or an empty string."""
+    prices = prices_at_import(order)
+    obstacle = prices.obstacle_to_reducing() if prices else ""
+    if not obstacle:
+        return ""
+    return (
+        f"The shop cannot price a return of this order, because {obstacle}. Import a credit note, and adjust the stock."
+    )
+
+
+def variant_names(variants: list[ProductAnswer]) -> tuple[str, dict[str, str]]:
+    """Split the names of variants into their common start and a distinct choice for each SKU.
+
+    "Shirt, red, large" and "Shirt, blue, large" give "Shirt", "red, large" and "blue, large".
+    """
+    names = {one.sku: one.name.split(", ") for one in variants}
+    common = [parts[0] for parts in takewhile(lambda parts: len(set(parts)) == 1, zip(*names.values(), strict=False))]
+    choices = {sku: ", ".join(parts[len(common) :] or parts[-1:]) for sku, parts in names.items()}
+    uses = Counter(choices.values())
+    return ", ".join(common), {sku: text if uses[text] == 1 else f"{text} ({sku})" for sku, text in choices.items()}
 
 
 def explain(refusal: results.Refusal | NotFound) -> str:

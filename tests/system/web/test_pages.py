@@ -23,7 +23,7 @@ from shop_sm.commands import (
 )
 from shop_sm.limits import LINES_MAX, PAYMENTS_TRIED_MAX
 from shop_sm.queries import OrderQuery
-from shop_sm.web.pages.storefront import PRODUCTS_A_PAGE
+from shop_sm.web.pages.catalogue import PRODUCTS_A_PAGE
 from shop_sm.web.services.demo_catalogue import load_demo_catalogue
 from shop_sm.web.services.payments import FIRST_ATTEMPT, TestProvider, reference_of
 from shop_sm.web.services.retrying_client import RetryingShop
@@ -606,7 +606,7 @@ async def test_a_form_with_an_invalid_number_keeps_the_typed_values(site: ShopSi
         assert answer.fields(url) == typed | {name: "12,50"}
     changed = await merchant.post(where, **old)
     assert (changed.status, "Someone else has changed" in changed.words) == (412, True)
-    assert changed.fields(where)["name"] == "Sencha, second flush"
+    assert (changed.fields(where)["name"], "Saved: Sencha, second flush" in changed.words) == (old["name"], True)
 
 
 async def test_withdrawing_a_product_from_an_outdated_page_gets_412(site: ShopSite) -> None:
@@ -663,7 +663,7 @@ async def test_variants_are_grouped_across_page_boundaries(site: ShopSite, plain
         page, found = await visit.get("/"), []
         while more := re.search(r'href="(/\?after=[^"]*)"', page.text):
             found.append(page.words)
-            page = await visit.get(more[1])
+            page = await visit.get(html.unescape(more[1]))
         told = re.findall(r"Morning mug (?:from )?\S+ · ([A-Z].*?) (?:[A-Z]|$)", " ".join([*found, page.words]))
         assert told == ["In stock"], number
 

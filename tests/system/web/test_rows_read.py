@@ -126,6 +126,7 @@ MERCHANT_REQUESTS: dict[str, Any] = {
     "GET /desk/orders": None,
     "GET /desk/orders?status=placed": None,
     "GET /desk/orders?status=delivered": None,
+    "GET /desk/orders?status=refund_due": None,
     f"GET /desk/orders?customer={REGULAR}": None,
     f"GET /desk/orders?q={REGULAR_LOGIN}": None,
     "GET /desk/orders?q=nowhere": None,
@@ -192,6 +193,9 @@ def exemptions(orders: int) -> dict[tuple[str, str], Exemption]:
         ("GET /api/orders?q=nowhere", "OrdersQuery"): search_step,
         ("low stock", "LowStockQuery"): low_stock,
         ("GET /desk", "LowStockQuery"): low_stock,
+        ("GET /desk/orders?status=refund_due", "OrdersQuery"): Exemption(
+            "No index has partial refunds, so the page reads the orders of the days that owe one.", orders // 2
+        ),
         ("GET /desk", "RefundsDueQuery"): Exemption(
             "No index has partial refunds, so the page reads the orders of the days that owe one.",
             2 * shop_history.PENDING_REFUNDS * orders // DAYS,

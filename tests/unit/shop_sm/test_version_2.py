@@ -165,7 +165,7 @@ def test_an_imported_order_keeps_its_status_and_moves_stock_only_when_goods_come
     returned = store.do(c.ReturnLines("#1", "back", [c.Wanted("tea", 1)]))
     assert isinstance(returned, r.LinesCancelled) == (status in (Status.SHIPPED, Status.DELIVERED))
     assert store.do(order) == r.OrderImported("#1")
-    store.do(msgspec.structs.replace(order, order="#2", currency="CHF", tax_minor=1))
+    store.do(msgspec.structs.replace(order, order="#2", currency="CHF", refunded_minor=1))
     assert isinstance(store.do(c.ReturnLines("#2", "back", [c.Wanted("tea", 1)])), r.InvalidField)
     units = 1_000 + {Status.PLACED: 2, Status.PAID: 2, Status.SHIPPED: 1, Status.DELIVERED: 1}.get(status, 0)
     assert store.ask(q.StockQuery("tea")) == a.StockAnswer("tea", units, 0, 0, units)

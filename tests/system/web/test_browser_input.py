@@ -205,9 +205,17 @@ def unsaved_input_in_the_back_office(shop: BrowserShop) -> None:
 
     page.goto(f"{shop.address}/desk/products/sencha")
     log_in()
+    page.get_by_label("Price").fill("1,00")
+    page.get_by_role("button", name="Save").click()
+    page.get_by_role("alert").wait_for()
+    page.get_by_label("Quantity change").fill("12")
+    page.get_by_role("button", name="Adjust stock").click()
+    page.get_by_text("not saved yet").wait_for()
+    assert page.get_by_label("Price").input_value() == "1,00"
     page.get_by_label("Price").fill("1.00")
     page.get_by_label("Quantity change").fill("12")
     page.get_by_role("button", name="Adjust stock").click()
+    page.locator("[data-sent]").wait_for(state="detached")
     assert "not saved yet" in page.get_by_role("alert").inner_text()
     shop.shot(page, "desk-unsaved-price")
     assert page.get_by_label("Price").input_value() == "1.00"

@@ -11,9 +11,9 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from replog.apply.deploys.versions import READ_ONLY_CLASS_DATA
+from replog.apply.deploys.versions import READ_ONLY_CLASS_DATA, READ_ONLY_FROZENDICT_VALUES
 
-from .context import running
+from .context import has_cluster_version, running
 from .values.ordered_sets import BUILT_IN
 
 _ORIGIN: Final = "_replog_origin"
@@ -70,6 +70,8 @@ def _read_only(value: Any, name: str, copies: dict[int, Any]) -> Any:
     cls = type(value)
     if cls is tuple:
         return tuple(_read_only(item, name, copies) for item in value)
+    if cls is frozendict and has_cluster_version(READ_ONLY_FROZENDICT_VALUES):
+        return frozendict({key: _read_only(item, name, copies) for key, item in value.items()})
     if cls not in _READ_ONLY or id(value) in copies:
         return copies.get(id(value), value)
     arguments = value.__reduce__()[1] if cls in (defaultdict, deque) else ()  # the default factory, or ``maxlen``
@@ -93,18 +95,19 @@ class ClassData:
     def __init__(self, name: str, value: Any) -> None:
         self._name = name
         self._replog_value = value
-        self._copy: Any = None
-        """What commands get, or None if the program may have changed the value since the last command."""
+        self._copies: dict[int, Any] = {}
+        """What commands get at each cluster version. It is emptied whenever the program may change the value."""
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         frame = running.get(None)
         if frame is None:
-            self._copy = None
+            self._copies.clear()
         if frame is None or frame.state.is_local or frame.state.versions.cluster < READ_ONLY_CLASS_DATA:
             return self._replog_value
-        copy = self._copy  # another thread may reset it
+        version = frame.state.versions.cluster
+        copy = self._copies.get(version)  # another thread may remove it
         if copy is None:
-            copy = self._copy = _read_only(self._replog_value, self._name, {})
+            copy = self._copies[version] = _read_only(self._replog_value, self._name, {})
         return copy
 
 
@@ -126,7 +129,8 @@ class _PartData:
 
 
 def _needs_protection(name: str, value: object) -> bool:
-    return type(value) in _READ_ONLY and not name.startswith(("__", "_replog")) and "cache" not in name.lower()
+    is_container = type(value) in (*_READ_ONLY, frozendict)
+    return is_container and not name.startswith(("__", "_replog")) and "cache" not in name.lower()
 
 
 def protect_class_data(cls: type) -> None:

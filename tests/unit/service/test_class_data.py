@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import replog
-from replog.apply.deploys.versions import READ_ONLY_CLASS_DATA
+from replog.apply.deploys.versions import READ_ONLY_CLASS_DATA, READ_ONLY_FROZENDICT_VALUES
 from replog.testing import Sandbox
 from tests.unit.service.cluster_versions import finalize, unfinalized
 
@@ -31,6 +31,7 @@ def service() -> Any:
         counts = Counter("aab")
         ordered = OrderedDict(a=1)
         recent = deque([1], maxlen=3)
+        frozen = frozendict(a=[1])
         name_cache = {}
         cycle = []
         cycle.append(cycle)
@@ -155,3 +156,13 @@ def test_a_test_can_still_patch_a_constant(monkeypatch):
         patch.setitem(app.notes, "a", [5])
         assert sandbox.call(app.run, "result = self.notes['a']") == [5]
     assert Sandbox(app()).call(app.run, "result = self.notes['a']") == [1]
+
+
+def test_a_list_in_a_frozendict_is_read_only_once_the_upgrade_is_finalized() -> None:
+    app = service()
+    sandbox = unfinalized(app(), READ_ONLY_FROZENDICT_VALUES - 1)
+    sandbox.call(app.run, "self.frozen['a'].sort()")
+    finalize(sandbox, READ_ONLY_FROZENDICT_VALUES)
+    assert sandbox.call(app.run, "result = self.frozen") == frozendict(a=[1])
+    with pytest.raises(replog.CommandFailed, match=r"App\.frozen"):
+        sandbox.call(app.run, "self.frozen['a'].sort()")

@@ -142,14 +142,17 @@ class OrdersQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=18
 
     Attributes:
         status: List only the orders with this status.
-        search: List only the orders that contain this text in their ID, their customer's ID or name, their address, or
-            a line's SKU or name. Letter case, accents, commas and line breaks are ignored.
+        search: List only the orders that have each of these words in their ID, their customer's ID or name, their
+            address, or a line's SKU or product name. Letter case, accents and a ``#`` before the ID are ignored.
+        label: List only the orders with this label; see ``handlers.order_search.labels_of``. A node of release 0.13
+            ignores it, so the caller checks the labels too.
     """
 
     status: Status | None = None
     search: str = ""
     cursor: bytes = b""
     limit: int = 100
+    label: str = ""
 
 
 class OrdersByIdQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=19):
@@ -195,7 +198,7 @@ class ShelvesQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2
 
 
 class StockDoubtsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=25):
-    """Find which of up to 256 orders or products an import must refuse, because the stock would be in doubt."""
+    """Find which of up to 256 products have an outdated stock figure. Clients of release 0.13 also send orders."""
 
     records: list[ImportDetailedOrder | ImportDatedProduct]
 

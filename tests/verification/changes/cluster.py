@@ -11,16 +11,17 @@ import msgspec
 
 from replog.apply.applier import Applier
 from replog.apply.metadata import begin_new_timeline
-from replog.apply.offline_replay import replay
 from replog.apply.submission_format import decode_submission
 from replog.node.deploys.upgrade_requests import audited_name
 from replog.node.deploys.upgrades import Upgrades
+from replog.paxos.ballot import Ballot
 from replog.paxos.membership import Membership
-from replog.paxos.values import Batch, encode_value
+from replog.paxos.values import Batch, decode_value, encode_value
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.testing import Sandbox
 from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeRequest, UpgradeState
 
+_RUNS = itertools.count()
 _SILENT = SimpleNamespace(info=lambda *_, **__: None, warning=lambda *_, **__: None)
 
 
@@ -53,27 +54,42 @@ class Leader:
         self.upgrades = Upgrades(replica, SimpleNamespace(applier=applier), _SILENT, lambda: None, lambda: False)
 
 
+class SoleVoter(Applier):
+    """Runs each batch ahead, as a leader does, and chooses it at once. ``archive`` receives the slots."""
+
+    archive: list[bytes]
+
+    def begin(self, slot: Any, value: bytes) -> None:
+        if self.has_timeline:
+            self.begin_ahead(slot, Ballot(1, 1), decode_value(value))
+        else:
+            self.archive.append(value)
+            super().begin(slot, value)
+
+    def run(self, is_over: Any) -> Any:
+        outcomes = super().run(is_over)
+        if outcomes is not None and self.is_ahead:
+            self.archive += self.take_proposal().values
+            self.on_chosen()
+        return outcomes
+
+
 class Cluster(Sandbox):
     """A sandbox that keeps its log as an archive, and whose versions change only through its leader."""
 
     def __init__(self, code: type) -> None:
         self.archive: list[bytes] = []
-        self.builds: list[tuple[int, type]] = []
-        """Each class that has run, with the last slot before its start."""
         super().__init__(code())
 
     def _start(self, machine: Any) -> None:
         super()._start(machine)
         self._observed.detector.is_enabled = False  # a node does not watch its commands
         self.code = type(machine)
-        self.builds.append((len(self.archive), self.code))
-        self._applier.code = self.code.build
+        self._applier.__class__ = SoleVoter
+        self._applier.archive = self.archive
+        self._applier.process = f"run {next(_RUNS)}"
         self._applier._reads.clock = itertools.count(step=0.0005).__next__  # a step of a trial has about ten rows
         self.leader = Leader(self._applier)
-
-    def _apply(self, *submissions: msgspec.Struct) -> Any:
-        self.archive.append(encode_value(Batch(self._time_ms, list(map(msgspec.msgpack.encode, submissions)))))
-        return super()._apply(*submissions)
 
     @property
     def versions(self) -> Any:
@@ -111,20 +127,13 @@ class Cluster(Sandbox):
             applier.apply(slot, value)
         return applier.digest
 
-    def replay_with_each_build(self, backup: Backup) -> bytes:
-        """Restore a backup, let each build continue from the stored state of the one before, and return the digest."""
-        store, ends = backup.store(), [slot for slot, _ in self.builds[1:]]
-        for (_, code), end in zip(self.builds, [*ends, len(self.archive)], strict=True):
-            if end >= backup.slot:
-                after = (applier := Applier(code(), store)).applied_through
-                replay(applier, enumerate(self.archive[after:end], after + 1))
-        return applier.digest
-
 
 def version_after_restore(backup: Backup) -> int:
     """Found a new cluster from a backup, let it run without an operator, and return the version in force."""
     begin_new_timeline(store := backup.store(), bytes(16))
-    leader = Leader(applier := Applier(backup.code(), store))
+    leader = Leader(applier := SoleVoter(backup.code(), store))
+    applier.archive = []
+    applier.apply(applier.next_slot, encode_value(Batch(applier.log_time_ms, [])))  # the timeline's first batch
     while leader.upgrades.step(0.0):
         applier.apply(applier.applied_through + 1, encode_value(Batch(applier.log_time_ms, leader.proposed)))
         leader.proposed.clear()

@@ -7,9 +7,7 @@ or erase. The rules are:
 - A correctly declared change whose data is in order is not refused.
 - An acknowledged write reads back.
 - The code that last ran starts.
-- A backup with its archive restores, if each build replays the slots that it ran.
-- The last build alone is enough, unless a logged preparation was given up or a deploy has changed what a call does. The
-  cluster must ask for a new backup after such a preparation, and after each call that a lossy ``down`` refuses.
+- Every backup with its archive restores with the last build alone.
 """
 
 from __future__ import annotations
@@ -116,10 +114,7 @@ class Deployment:
         self._is_deployed = self._is_active = self._is_corrected = False
         self._client = self._classes.old
         self._next_code = 100
-        self._first_backup = self._cluster.back_up()
-        self._backup = self._first_backup
-        """The oldest backup that must restore with the archive and the last build alone."""
-        self._abandoned_at_ms = 0
+        self._backups = [self._cluster.back_up()]
         self._has_had_cause = False
         """Whether the activation has had a reason to fail at some time during the operator's present command."""
 
@@ -203,9 +198,6 @@ class Deployment:
         except replog.CommandFailed as error:
             has_down = self.pair.has_third if self._is_active else self._is_deployed and self.pair.style == "down"
             require(has_down and self._awkward_rate, "a command failed", error)
-            applier = self._cluster._applier
-            said_ms = getattr(applier.safe, "lossy_down_at_ms", applier.log_time_ms)  # release 0.4 lacks the field
-            require(said_ms == applier.log_time_ms, "the cluster does not ask for a new backup", error)
             return False
         return True
 
@@ -302,28 +294,17 @@ class Deployment:
     # --- the operator ---
 
     def _deploy(self, code: Any) -> None:
-        """Restart with other code. If that changes what a call does, it can replay only the later slots."""
         self._cluster.restart(code())
-        if self._is_undeclared or (self.pair.style == "down" and self._awkward_rate):
-            self._backup = self._cluster.back_up()
 
     def _turn(self) -> None:
         """Let the cluster do one step, and follow it with the model."""
-        cluster, model, before = self._cluster, self._model, self._cluster.versions
+        cluster, model = self._cluster, self._model
         cluster.turn()
-        old, new = before.migration, cluster.versions.migration
         if cluster.versions.machine == 2 and not self._is_active:
             require(not self._is_impure(), "an impure conversion took effect")
             require(not (bad := [*model.bad_keys(), *model.bad_settings()]), "a version took effect over bad rows", bad)
             model.activate()
             self._is_active, self._client = True, self._classes.cleaned_up()
-        if before.is_preparing and not old.is_dry_run:
-            has_other_code = new and old.cursor and new.codes != old.codes
-            if cluster.versions.aborts > before.aborts or has_other_code or (new and new.failures > old.failures):
-                # Release 0.4 lacks the field. The same seeds run against it, to show that they find its faults.
-                said_ms = getattr(cluster.versions, "abandoned_at_ms", self._abandoned_at_ms + 1)
-                require(said_ms > self._abandoned_at_ms, "the cluster does not ask for a new backup")
-                self._backup, self._abandoned_at_ms = cluster.back_up(), said_ms
 
     def _command(self, action: UpgradeAction, version: int = 0, *, is_disturbed: bool = False) -> Any:
         """Run a command of the operator. Return its last answer, or None if it was interrupted."""
@@ -367,7 +348,7 @@ class Deployment:
             case "back up":
                 restored = version_after_restore(backup := cluster.back_up())
                 require(restored == cluster.versions.machine, "a restored cluster activated a version by itself")
-                self._backup = self._random.choice((backup, self._backup))
+                self._backups.append(backup)
             case "erase":
                 cluster._apply(Erase())
         return False
@@ -400,7 +381,7 @@ class Deployment:
         return self._is_active
 
     def _correct(self) -> None:
-        """Deploy the corrected build. Unless steps are running, a node with the first build must agree with it."""
+        """Deploy the corrected build. Unless steps are running, a node with the first build must store its deltas."""
         if self._is_corrected:
             return
         cluster, self._is_corrected = self._cluster, True
@@ -408,7 +389,7 @@ class Deployment:
         self._deploy(self._new)
         if not cluster.is_working:
             self._calls(3)
-            require(cluster.replay(other_node, other_node.code) == cluster.digest, "the corrected code differs")
+            require(cluster.replay(other_node, other_node.code) == cluster.digest, "the first build cannot follow")
 
     def _abort(self) -> None:
         answer = self._command(UpgradeAction.ABORT)
@@ -456,9 +437,8 @@ class Deployment:
     def _check_restore(self) -> None:
         cluster, kind = self._cluster, "a backup with its archive does not restore"
         try:
-            if self._backup is not self._first_backup:
-                require(cluster.replay_with_each_build(self._first_backup) == cluster.digest, kind)
-            require(cluster.replay(self._backup, cluster.code) == cluster.digest, kind)
+            for backup in self._backups:
+                require(cluster.replay(backup, cluster.code) == cluster.digest, kind)
         except replog.ReplogError as error:
             raise Violation(kind, error) from error
 

@@ -228,7 +228,6 @@ class Classes:
             return row_of(old_row, pair.down(fields_of(row)))
 
         class Generated(replog.Service, **keywords):
-            build = stage
             rows = replog.Table[int, row_class](row_version=2 if is_cleaned_up and is_migrated else 1)
             settings = KV[setting](row_version=2 if is_cleaned_up and setting is int else 1)
             if "rename_table" in changes:

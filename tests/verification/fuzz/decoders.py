@@ -27,12 +27,14 @@ import attrs
 import msgspec
 
 import replog
+from replog.apply.deltas.delta import Counts, Delta, compress, decode_delta, decompress, encode_delta
+from replog.apply.deltas.parts import split
 from replog.apply.submission_format import Certificate, CodeInForce, Guard, MalformedSubmission, Tick, decode_submission
 from replog.client.watch import decode_cursor, encode_cursor
 from replog.errors import Damaged
 from replog.net.tls.certificate import read_certificate
-from replog.paxos.ballot import Slot
-from replog.paxos.values import Batch, MalformedValue, NoOp, decode_membership, decode_value, encode_value
+from replog.paxos.ballot import BALLOT_ZERO, Slot
+from replog.paxos.values import Batch, BatchName, MalformedValue, NoOp, decode_membership, decode_value, encode_value
 from replog.recipes import Store
 from replog.service.calls.methods import decode_request
 from replog.service.values.value_codecs import pack
@@ -133,6 +135,11 @@ def decoders() -> Iterator[Decoder]:
     submissions = [msgspec.msgpack.encode(submission) for submission in (*SUBMISSIONS, Tick(), *_VERIFICATION_ENTRIES)]
     yield Decoder("submissions", decode_submission, (MalformedSubmission,), submissions)
     values = [encode_value(value) for value in (NoOp(), Batch(1, [b"one", b"two"]), *MEMBERSHIPS.values())]
+    delta = encode_delta(Delta([(b"key", b"value")], [(0, 1)], [], [], {b"timer": None}, [], [], None, 7, Counts()))
+    packed = compress(delta, submissions)
+    values += split(Batch(1, [b"one"]), BALLOT_ZERO, BatchName(Slot(1), BALLOT_ZERO), packed, part_bytes=30)
+    yield Decoder("deltas", decode_delta, (MalformedValue,), [bytes(delta)])
+    yield Decoder("compressed deltas", partial(decompress, submissions=submissions), (MalformedValue,), [packed])
     yield Decoder("values", decode_value, (MalformedValue,), values)
     yield Decoder("memberships", decode_membership, (), values)
     bodies = (Begin(STREAM_VERSION, b"i" * 16, Slot(9)), Rows(0, [(b"key", b"value")]), End((2, 1)))

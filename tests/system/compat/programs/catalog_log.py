@@ -17,7 +17,6 @@ import msgspec
 from catalog import LONG, SHORT, Book, Catalog, CatalogV2, CatalogV3, Chapter, Isbn, Size
 from catalog_samples import BOOKS, EAST, KEYS, NOON, UNSORTED, VALUES
 from client_replies import replies_in
-from replog.service.method_lookup import method_of
 
 from replog.apply.applier import Applier
 from replog.apply.submission_format import ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession, Tick
@@ -28,6 +27,10 @@ try:
     from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 except ModuleNotFoundError:  # release 0.2
     from replog.apply.versions import NEWEST_CLUSTER_VERSION
+try:
+    from replog.service.calls.method_lookup import method_of
+except ModuleNotFoundError:  # before release 0.13
+    from replog.service.method_lookup import method_of
 
 KEY = b"the only session"
 SECOND = timedelta(seconds=1)

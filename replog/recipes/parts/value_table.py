@@ -14,7 +14,7 @@ from typing import Any
 import attrs
 
 from replog.apply.deploys.versions import FEWER_JOB_DECODINGS, UNDECODABLE_JOBS
-from replog.service.context import Frame, current_frame, has_cluster_version, note_lossy_down
+from replog.service.context import Frame, current_frame, has_cluster_version
 from replog.service.tables.down_check import checks_writes, round_trip
 from replog.service.tables.table import K, Table, V
 from replog.service.values.codec_rules import Mode, in_mode, mode
@@ -93,9 +93,7 @@ class ValueTable(Table[K, V]):
         frame = current_frame("a table")
         if not checks_writes(frame, self):
             return False
-        if is_lossy := round_trip(self, frame.state.get(self._stored_key(key), b""), frame.version) == "changed":
-            note_lossy_down(frame)
-        return is_lossy
+        return round_trip(self, frame.state.get(self._stored_key(key), b""), frame.version) == "changed"
 
     def replace(self, key: K, old: Any, new: Any) -> None:
         """Store ``new``, or delete the row if it is None. ``old`` must be the row that is stored now, or None.

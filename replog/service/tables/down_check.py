@@ -16,7 +16,7 @@ from itertools import cycle
 from typing import Any, Literal, NoReturn, Protocol
 
 from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, ROUND_TRIP_CHECKS
-from replog.service.context import Frame, note_lossy_down
+from replog.service.context import Frame
 from replog.service.values.record_codecs import LOCAL_ERRORS, Keyed, Record
 from replog.service.values.value_codecs import Fixed, Items, Nullable, Pairs, Shape, pack
 
@@ -142,7 +142,6 @@ def check_sources(frame: Frame) -> None:
 
 def refuse(frame: Frame, what: str, reason: str) -> NoReturn:
     """Fail the running command or handler, even if it catches this ``TypeError``. A timer is postponed."""
-    note_lossy_down(frame)
     frame.refused_write = (
         f"{frame.state.method} would lose data of {what}: {reason}. Nothing was written. A service that names its old "
         "class with previous= needs no down="

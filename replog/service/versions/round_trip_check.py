@@ -12,7 +12,7 @@ from typing import Any
 
 from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, ROUND_TRIP_CHECKS
 from replog.service.calls.methods import Method, decode_request
-from replog.service.context import Frame, note_lossy_down
+from replog.service.context import Frame
 from replog.service.tables.down_check import check_sources, reads_back, refuse, round_trip, unstorable
 from replog.service.tables.table import Table
 from replog.service.values.codec_rules import NEEDS_VERSION_12
@@ -50,7 +50,6 @@ def check_round_trips(frame: Frame, method: Method, request: bytes) -> None:
         return
     has_stored = any(_written_rows(frame)) or _has_set_converted_timer(frame)
     if has_stored and (what := lost_value(frame, method, request)):
-        note_lossy_down(frame)
         raise _refusal(frame, method, what)
 
 

@@ -55,8 +55,8 @@ async def test_history_reads_the_archive_and_the_retained_log(replog: Replog, qu
             evolve(ahead, versions=evolve(sound.versions, is_refuted=True)),
         ):
             assert _newest({"doubted": doubted, "sound": sound})[0] == "sound"
-        wrong = await history(*endpoints, machine="Rounding")
-        assert (wrong.code, wrong.fields.keys()) == (4, {"schema", "error"})
+        other_code = await history(*endpoints, machine="Rounding")
+        assert (other_code.code, other_code.fields["writes"][-1]["after"]["amount"]) == (0, "10.25")
         for other in (ReplaySource(cluster_id="00" * 16), ReplaySource(genesis="00" * 16)):
             with pytest.raises(Refused, match="another cluster"):
                 await with_cluster_log(other, cluster.endpoints, quick_path)

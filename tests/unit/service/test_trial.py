@@ -474,8 +474,7 @@ def test_a_row_that_is_deleted_after_the_one_that_up_reads_leaves_no_index_entry
     sandbox.restart(Merged())  # compares the index with the rows
 
 
-def test_a_failed_step_of_a_migration_needs_no_new_backup_because_no_replay_runs_it():
+def test_a_failed_step_of_a_migration_leaves_its_version_in_force():
     (sandbox := with_prepared_row()).call(Deleting.delete, ["addresses"])
     assert "KeyError" in run(sandbox)
     assert sandbox._applier.versions.machine == 2
-    assert not sandbox._applier.versions.abandoned_at_ms

@@ -24,7 +24,7 @@ class Link:
 
 
 class Position:
-    """A fake node position that counts the reads of ``applied_through``."""
+    """A fake node position that counts the reads of ``chosen_through``."""
 
     def __init__(self) -> None:
         self.through = Slot(10)
@@ -34,7 +34,7 @@ class Position:
         self.gone = Slot(0)
 
     @property
-    def applied_through(self) -> Slot:
+    def chosen_through(self) -> Slot:
         self.asked += 1
         return self.through
 

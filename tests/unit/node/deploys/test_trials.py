@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import sys
-from datetime import date, timedelta
-from types import SimpleNamespace
+from datetime import date
 from uuid import uuid4
 
 import msgspec
@@ -13,16 +12,12 @@ import pytest
 import replog
 from replog.apply.applier import Applier
 from replog.apply.deploys import trial_runner
-from replog.apply.metadata import Safe
 from replog.apply.offline_replay import replay
 from replog.apply.submission_format import AbortActivation, FoundCluster
-from replog.client.admin.deploy_advice import backup_advice
 from replog.node.deploys.trials import UNASKED_S_MAX
 from replog.paxos.values import Batch, encode_value
 from replog.service.versions import trial
 from replog.storage.state.memory_store import MemoryStateStore
-from replog.wire.client_messages import NoteSafe
-from replog.wire.status import NodeVersions
 from replog.wire.upgrade_messages import UpgradeAction, UpgradeRequest, UpgradeState
 from tests.verification.changes.cluster import Cluster, Request, version_after_restore
 
@@ -350,37 +345,6 @@ def test_a_function_that_exits_fails_the_trial_and_not_the_leader() -> None:
     assert Request(cluster, UpgradeAction.ACTIVATE, 2).ask().state is UpgradeState.REFUSED
 
 
-class Rounded(Events, version=2):
-    events = replog.Table[tuple[str, int], int]()
-    events.migrate(to=2, old=int, up=lambda _: 1, down=int)
-    by_value = events.index(lambda _: 0)
-
-
-@pytest.mark.parametrize("is_refused", [False, True])
-def test_a_value_that_down_does_not_restore_makes_the_node_ask_for_a_backup(is_refused) -> None:
-    (cluster := Cluster(Events)).call(Events.append, "a", 0)
-    cluster.restart(Rounded())
-    assert not cluster._applier.safe.lossy_down_at_ms
-    if is_refused:
-        with pytest.raises(replog.CommandFailed, match="would lose"):
-            cluster.call(Events.append, "a", 0)
-    while not (is_refused or cluster.leader.proposed):
-        cluster.turn()
-        assert Request(cluster, UpgradeAction.ACTIVATE, 2).ask() is None
-    cluster.restart()
-    assert cluster._applier.safe.lossy_down_at_ms == cluster._applier.log_time_ms
-
-
-@pytest.mark.parametrize("cause", ["abandoned_at_ms", "lossy_down_at_ms"])
-def test_a_backup_of_an_earlier_state_does_not_end_the_advice_to_take_one(cause) -> None:
-    applier = (node := (cluster := deployed(1)).wait_for_leader()).driver.applier
-    for age_ms in (1, 0):
-        node.request(NoteSafe(1, applier.log_time_ms + 5, 0, applier.log_time_ms - age_ms))
-        cluster.settle()
-        versions = NodeVersions(backup_log_time_ms=applier.safe.backup_log_time_ms, **{cause: applier.log_time_ms})
-        assert len(backup_advice([SimpleNamespace(node="n1", versions=versions)])) == age_ms
-
-
 @pytest.mark.usefixtures("one_row_a_slice")
 def test_a_trial_reports_progress_while_it_lists_the_keys_beside_a_writer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trial, "KEYS_PER_CLOCK_CHECK", 4)
@@ -394,39 +358,3 @@ def test_a_trial_reports_progress_while_it_lists_the_keys_beside_a_writer(monkey
     for _ in range(10):
         cluster.turn()
     assert running.report.rows == before + 10
-
-
-class Dated(replog.Service, version=2, previous=Numbers):
-    build = "dated"
-    events = replog.Table[tuple[str, int], date]()
-    events.migrate(to=2, old=int, up=lambda _: date.today() + timedelta(days=30))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize("backup_turns", [(), (2,), range(100)])
-@pytest.mark.parametrize("new", [Words, Dated])
-def test_a_conversion_that_reads_the_clock_needs_a_backup_from_after_the_migration(new, backup_turns, restarts) -> None:
-    def is_asking_after_backup(log_time_ms: int) -> bool:
-        cluster._applier.note_safe(Safe(backup_log_time_ms=log_time_ms))
-        cluster.turn()
-        return bool(backup_advice([SimpleNamespace(node="n1", versions=NodeVersions(**times()))]))
-
-    def times() -> dict[str, int]:
-        return {name: getattr(cluster._applier.safe, name) for name in ("backup_log_time_ms", "lossy_down_at_ms")}
-
-    (cluster := with_words_deployed(200)).restart(new())
-    assert not is_asking_after_backup(cluster._applier.log_time_ms)
-    while cluster.versions.migration is None:
-        Request(cluster, UpgradeAction.ACTIVATE, 2).ask()
-        cluster.turn()
-    for turn in range(100):
-        unfinished_ms = cluster._applier.log_time_ms
-        assert is_asking_after_backup(unfinished_ms * (turn in backup_turns)) == (new is Dated)
-        if cluster.versions.migration is None:
-            break
-        if restarts and turn == 4:
-            cluster.restart()
-    cluster.turn()
-    assert is_asking_after_backup(unfinished_ms) == (new is Dated)
-    assert not is_asking_after_backup(cluster._applier.log_time_ms)

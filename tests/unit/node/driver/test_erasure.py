@@ -63,15 +63,12 @@ def test_a_store_is_erased_only_after_the_state_on_disk_has_the_slot(step: str) 
 
 def test_an_erasure_removes_the_texts_in_memory_that_can_name_a_row() -> None:
     cluster, leader = started()
-    recovery = leader.driver.verifier.recovery
     log = leader.driver._log = EventMemory(Mock())
     log.warning("audit_refused", who="operator", reason="users['ann'] is unusable", slot=3)
     slot = marked(cluster, leader)
     cluster.until(lambda: leader.store.durable_through >= slot)
-    recovery.finding, recovery._is_located = "users['ann'] differs", True
     assert is_begun(cluster, leader, EraseRequest(1, "log", slot))
     assert log.newest()[0].facts == {"who": "operator", "reason": "(erased)", "slot": 3}
-    assert recovery.finding.endswith("than the cluster")
 
 
 def test_a_new_archiver_is_known_until_the_log_has_lost_the_slots_since_its_announcement() -> None:

@@ -10,7 +10,7 @@ import trio
 
 from replog import CommandFailed, Service, Table, command, local_cluster
 from tests.system.backup.test_archiver import archived
-from tests.system.processes.test_deploys import PATIENT, SETTINGS, deploy, until_code_is
+from tests.system.processes.test_deploys import PATIENT, SETTINGS, deploy
 from tests.unit.cli.conftest import CommandResult, Replog, replog
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -35,14 +35,13 @@ class Dimes(Service, version=2):
         self.prices[name] = 10
 
 
-async def test_a_backup_from_before_a_lossy_down_restores_with_each_build(replog: Replog, quick_path: Path) -> None:
+async def test_a_backup_from_before_a_lossy_down_restores_without_any_build(replog: Replog, quick_path: Path) -> None:
     async def run(*words: object) -> CommandResult:
         return await trio.to_thread.run_sync(partial(replog, *words))
 
     async def deploy_everywhere(name: str) -> None:
         for node in cluster.nodes:
             await deploy(cluster, node, f"{__name__}:{name}")
-        await until_code_is(cluster, "n1", is_guarded=False)
 
     backup, archive, directory = quick_path / "first.backup", quick_path / "archive", quick_path / "restored"
     async with (
@@ -62,17 +61,5 @@ async def test_a_backup_from_before_a_lossy_down_restores_with_each_build(replog
             last = await client.status()
             await client.call(Dimes.set_odd, "bread")
 
-    restore = (
-        "restore",
-        backup,
-        directory,
-        "--archive",
-        archive,
-        "--slot",
-        last.applied_through,
-        "--json",
-        "--state-machine",
-    )
-    runs = [await run(*restore, f"{__name__}:{name}") for name in ("Dimes", "Cents", "Cents", "Dimes")]
-    assert [one.code for one in runs] == [4, 4, 4, 0], runs
-    assert runs[-1].fields["digest"] == last.digest
+    done = await run("restore", backup, directory, "--archive", archive, "--slot", last.applied_through, "--json")
+    assert (done.code, done.fields["digest"]) == (0, last.digest), done

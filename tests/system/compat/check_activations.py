@@ -80,7 +80,6 @@ def test_a_paused_preparation_is_corrected_and_backed_up_again(cluster: Cluster,
     amounts(cluster, TODAY, ROWS + 3)
     check_replicas_agree(cluster)
     activate(TODAY)
-    cluster.upgrade(TODAY, "finalize")
     deploy(cluster, TODAY, "Corrected")
     assert "amounts[0]" in cluster.upgrade(TODAY, "status")["migration_error"]
     assert cluster.upgrade(TODAY, "activate", "--backup", backup)["backup"] is None

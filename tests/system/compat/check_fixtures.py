@@ -35,10 +35,9 @@ def test_a_stopped_directory_opens(release: Release, machine: str, is_used: bool
 
 @pytest.mark.processes
 def test_a_killed_directory_opens(release: Release, machine: str, tmp_path: Path) -> None:
-    """The fixture is from another boot. So the node cannot always check its last replies, and may halt at first."""
     dataset = unpack(fixture_path(release.commit, machine, "killed"), tmp_path)
     assert TODAY.replog("inspect", dataset / "n1")["log"]["journaled_count"] > 0
-    check_directories(release, dataset, machine, size=1, is_used=True, may_proceed=True)
+    check_directories(release, dataset, machine, size=1, is_used=True)
 
 
 @pytest.mark.processes

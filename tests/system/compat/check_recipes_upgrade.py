@@ -13,8 +13,9 @@ from replog import blocking
 
 from .cluster import WAIT_S_MAX, Cluster
 from .datasets import check_replicas_agree
+from .load import finish_upgrade
 from .programs.crew import Crew
-from .releases import PREVIOUS, PROGRAMS, TODAY, Tree
+from .releases import PROGRAMS, TODAY, Tree
 
 PROGRAM = PROGRAMS / "crew.py"
 
@@ -59,7 +60,7 @@ class Crews:
 
 
 @pytest.mark.timeout(1800)
-def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(previous: Tree, tmp_path: Path) -> None:
+def test_jobs_and_locks_go_on_through_a_rollback_and_an_upgrade(previous: Tree, tmp_path: Path) -> None:
     options = replog.ClientOptions(timeout_s=WAIT_S_MAX)
     with Cluster(tmp_path, "crew", 2) as cluster:
         cluster.init(previous)
@@ -76,15 +77,9 @@ def test_jobs_and_locks_go_on_through_an_upgrade_a_rollback_and_finalizing(previ
 
         with blocking.connect(cluster.endpoints.split(","), options=options) as client:
             crews.wait_for_progress()
-            for node, tree in (
-                ("n1", TODAY),
-                ("n3", previous),
-                ("n1", previous),
-                *((n, TODAY) for n in cluster.addresses),
-            ):
-                restart(node, tree)
-
-            assert cluster.upgrade(TODAY, "finalize")["has_changed"] == PREVIOUS.needs_finalizing
+            restart("n3", previous)
+            restart("n1", TODAY)
+            finish_upgrade(cluster, crews, ["n2", "n3"])
             crews.wait_for_progress()
             assert [job.value == job.state for job in client.call(Crew.parked.scan)] == [True] * 4
             previous.run(PROGRAM, cluster.endpoints, "resume")

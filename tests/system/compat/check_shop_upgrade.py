@@ -81,8 +81,6 @@ def test_the_shop_upgrades_under_load_and_keeps_exact_totals(
         assert "replog upgrade activate 2" in json.dumps(shop(TODAY, "order", "import", sales, code=4))
 
         where = ("--endpoints", cluster.endpoints, "--timeout", WAIT_S_MAX)
-        TODAY.replog("upgrade", "finalize", *where)
-        wait_for_progress()
         TODAY.replog("upgrade", "activate", 2, *where)
         assert shop(TODAY, "order", "import", sales)["written"] == 1
         assert shop(previous, "order", "show", "#1")["total_minor"] == 375
@@ -109,4 +107,4 @@ def test_the_shop_upgrades_under_load_and_keeps_exact_totals(
         shop(TODAY, "audit")
         cluster.stop()
         logs = "".join((tmp_path / f"{node}.log").read_text() for node in cluster.addresses)
-        assert [word for word in ("results_differ", "diverged", "timer_failed") if word in logs] == []
+        assert [word for word in ("state_refuted", "diverged", "timer_failed") if word in logs] == []

@@ -3,22 +3,19 @@
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.wire.version_negotiation import RELEASE
 
-from .catalog_data import start_at_version_1
 from .cluster import WAIT_S_MAX, Cluster
 from .datasets import Expected, check_replicas_agree, check_state, dump_state
+from .load import REPLIES_PER_STEP, finish_upgrade, restart, start, under_load
 from .oldest_python import VERSION, oldest_python
-from .releases import PREVIOUS, RELEASES, TODAY, Release, Tree
+from .releases import PREVIOUS, PROGRAMS, RELEASES, TODAY, Release, Tree
 
-REPLIES_PER_STEP = 10
 SUBMIT = """
 import sys, trio, replog
 
@@ -33,61 +30,6 @@ trio.run(main)
 """
 
 
-class Load:
-    """Client processes that submit commands until they are told to stop. Each exits at its first failed call."""
-
-    def __init__(self, cluster: Cluster, trees: dict[str, Tree]) -> None:
-        self._cluster = cluster
-        self._state = {"count": "0"} | dump_state(TODAY, cluster)
-        self._stop_file = cluster.folder / "stop"
-        self._clients = {
-            cluster.folder / f"{name}.out": cluster.spawn(
-                tree, f"{name}.out", *cluster.workload("until", name, self._stop_file)
-            )
-            for name, tree in trees.items()
-        }
-
-    def _replies(self) -> list[int]:
-        for output, client in self._clients.items():
-            assert client.poll() is None, f"a call failed:\n{output.read_text()[-3000:]}"
-        return [output.read_text().count('"reply"') for output in self._clients]
-
-    def wait_for_progress(self) -> None:
-        """Wait until every client has received more replies."""
-        goals = [count + REPLIES_PER_STEP for count in self._replies()]
-        self._cluster.wait_until(
-            "every client makes progress", lambda: all(map(int.__ge__, self._replies(), goals, strict=False))
-        )
-
-    def finish(self) -> Expected:
-        """Stop the clients, check that no call failed, and return what the cluster must hold."""
-        self._stop_file.touch()
-        for output, client in self._clients.items():
-            assert client.wait(WAIT_S_MAX) == 0, output.read_text()[-3000:]
-        expected = Expected.after(self._state, "".join(output.read_text() for output in self._clients))
-        assert sorted(expected.sent) == sorted(expected.acknowledged)
-        return expected
-
-
-@contextmanager
-def under_load(cluster: Cluster, **clients: Tree) -> Iterator[Load]:
-    """Run clients during the block. Then check that every reply is true, and that the replicas agree."""
-    load = Load(cluster, clients)
-    load.wait_for_progress()
-    yield load
-    expected = load.finish()
-    check_state(cluster.machine, dump_state(TODAY, cluster), expected)
-    check_replicas_agree(cluster)
-    cluster.stop()
-
-
-def restart(cluster: Cluster, load: Load, node: str, tree: Tree, *, is_killed: bool = False) -> None:
-    cluster.stop_node(node, is_killed=is_killed)
-    cluster.start_node(node, tree)
-    cluster.wait_until_healthy(tree)
-    load.wait_for_progress()
-
-
 def failure_of(tree: Tree, *words: object) -> tuple[int, str]:
     """Run ``replog WORDS``, and return its exit code and its standard error."""
     with tree.start("-m", "replog", *words, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
@@ -98,13 +40,8 @@ def failure_of(tree: Tree, *words: object) -> tuple[int, str]:
     return process.returncode, " ".join(errors.split())
 
 
-def assert_not_finalized(cluster: Cluster) -> None:
-    """Ask to finalize while a node runs the previous release, which must change nothing."""
-    code, error = failure_of(TODAY, "upgrade", "finalize", "--endpoints", cluster.endpoints)
-    versions = {one["versions"]["cluster_max"] for one in cluster.upgrade(TODAY, "status")["members"]}
-    is_upgrade_not_begun = code == 0 and versions == {PREVIOUS.cluster_version}
-    assert is_upgrade_not_begun or (code, f"runs replog {PREVIOUS.version}" in error) == (4, True), error
-    assert cluster.upgrade(TODAY, "status")["cluster_version"] == PREVIOUS.cluster_version
+def cluster_version(cluster: Cluster) -> int:
+    return cluster.upgrade(TODAY, "status")["cluster_version"]
 
 
 def use_features(cluster: Cluster, *clients: Tree) -> None:
@@ -114,63 +51,96 @@ def use_features(cluster: Cluster, *clients: Tree) -> None:
             tree.run(*cluster.workload("use_recipes"))
 
 
-def start(cluster: Cluster, tree: Tree) -> None:
-    cluster.init(tree)
-    if cluster.machine == "catalog":
-        start_at_version_1(cluster, tree)
-    else:
-        cluster.start(tree)
-    if cluster.machine == "events":
-        tree.run(*cluster.workload("seed"))
-
-
 @pytest.mark.parametrize("machine", ["catalog", pytest.param("events", marks=pytest.mark.long)])
 @pytest.mark.timeout(1800)
-def test_rolling_upgrade_rollback_and_finalizing(machine: str, previous: Tree, tmp_path: Path) -> None:
+def test_a_rolling_upgrade_after_a_rollback_of_its_first_node(machine: str, previous: Tree, tmp_path: Path) -> None:
     with Cluster(tmp_path, machine, 3) as cluster:
         start(cluster, previous)
         with under_load(cluster, old=previous, new=TODAY) as load:
-            for node in cluster.addresses:
-                assert_not_finalized(cluster)
-                use_features(cluster, previous, TODAY)
-                restart(cluster, load, node, TODAY)
-            status = cluster.upgrade(TODAY, "status")
-            assert status["cluster_version"] == PREVIOUS.cluster_version
-            assert status["cluster_version_available"] == NEWEST_CLUSTER_VERSION
+            restart(cluster, load, "n1", TODAY)
             use_features(cluster, previous, TODAY)
-            for node in cluster.addresses:
-                restart(cluster, load, node, previous, is_killed=node == "n2")
-                if machine == "catalog" and node == "n1":  # both releases run the migration
-                    assert not cluster.upgrade(TODAY, "activate", 2)["is_migrating"]
-            for node in cluster.addresses:
-                restart(cluster, load, node, TODAY, is_killed=node == "n3")
+            if machine == "catalog":  # both releases run the migration
+                assert not cluster.upgrade(TODAY, "activate", 2)["is_migrating"]
+            restart(cluster, load, "n1", previous, is_killed=True)
+            restart(cluster, load, "n1", TODAY)
+            assert cluster_version(cluster) == PREVIOUS.cluster_version
 
-            assert cluster.upgrade(TODAY, "finalize")["has_changed"] == PREVIOUS.needs_finalizing
-            cluster.stop_node("n1", is_killed=True)
-            if PREVIOUS.needs_finalizing:
-                code, error = failure_of(previous, "serve", "--config", tmp_path / "n1.toml")
-                assert (code, "a newer release wrote this state" in error) == (5, True), error
-            cluster.start_node("n1", TODAY if PREVIOUS.needs_finalizing else previous)
-            cluster.wait_until_healthy(previous)
-            load.wait_for_progress()
+            finish_upgrade(cluster, load, ["n2", "n3"])
             use_features(cluster, previous, TODAY)
-            again = cluster.upgrade(TODAY, "finalize")
-            assert (again["has_changed"], again["cluster_version"]) == (False, NEWEST_CLUSTER_VERSION)
+            cluster.stop_node("n1")
+            code, error = failure_of(previous, "serve", "--config", tmp_path / "n1.toml")
+            assert (code, "a newer release wrote this state" in error) == (5, True), error
+            cluster.start_node("n1", TODAY)
+            cluster.wait_until_healthy(previous)
+
+
+def shape(name: str, *, is_killed: bool, is_long: bool = True) -> object:
+    marks = [pytest.mark.long] if is_long else []
+    return pytest.param(name, is_killed, id=f"{name}-{'killed' if is_killed else 'stopped'}", marks=marks)
+
+
+SHAPES = [
+    shape("three voters", is_killed=True, is_long=False),
+    *(shape(name, is_killed=is_killed) for name in ("five voters", "sole node") for is_killed in (False, True)),
+    *(shape(name, is_killed=is_killed) for name in ("witness", "embedded", "shop") for is_killed in (False, True)),
+]
+
+
+@pytest.mark.parametrize(("name", "is_killed"), SHAPES)
+@pytest.mark.timeout(900)
+def test_no_call_fails_during_an_upgrade(name: str, is_killed: bool, previous: Tree, tmp_path: Path) -> None:
+    """The leader goes first, so that old nodes must elect one of their own."""
+    size = {"five voters": 5, "sole node": 1, "witness": 2}.get(name, 3)
+    with Cluster(tmp_path, "shop" if name == "shop" else "ledger", size) as cluster:
+        if name == "embedded":
+            cluster.program = (PROGRAMS / "embedded_node.py",)
+        start(cluster, previous)
+        if name == "witness":
+            cluster.join("n3", previous, is_witness=True)
+            cluster.wait_until_healthy(previous)
+        with under_load(cluster, old=previous, new=TODAY) as load:
+            leader = cluster.status(TODAY)["leader"]
+            nodes = sorted(cluster.addresses, key=lambda node: node != leader)
+            minority = len(nodes) // 2
+            for node in nodes[:minority]:
+                restart(cluster, load, node, TODAY, is_killed=is_killed)
+            assert cluster_version(cluster) == PREVIOUS.cluster_version
+            finish_upgrade(cluster, load, nodes[minority:], is_killed=is_killed)
 
 
 @pytest.mark.timeout(900)
-def test_followers_of_two_releases_replace_a_killed_leader(previous: Tree, tmp_path: Path) -> None:
-    """The releases may rank the candidates differently. The leader is first an old node, then a new one."""
+def test_a_rollout_that_also_changes_results_loses_nothing(previous: Tree, tmp_path: Path) -> None:
     with Cluster(tmp_path, "ledger", 3) as cluster:
         start(cluster, previous)
+        cluster.state_machine = "ledger:Padded"
+        cluster.configure()
         with under_load(cluster, old=previous, new=TODAY) as load:
-            restart(cluster, load, "n3", TODAY)
-            for leader in ("n1", "n3"):
-                TODAY.replog("leader", "transfer", leader, "--endpoints", cluster.endpoints, "--timeout", WAIT_S_MAX)
-                cluster.stop_node(leader, is_killed=True)
+            cluster.may_exit = set(cluster.addresses)
+            for node in cluster.addresses:
+                cluster.stop_node(node)
+                cluster.start_node(node, TODAY)
                 load.wait_for_progress()
-                cluster.start_node(leader, TODAY)
-                cluster.wait_until_healthy(TODAY)
+                log = tmp_path / f"{node}.log"
+                cluster.wait_until("it has followed", lambda: "state_refuted" in log.read_text() or node != "n1")  # noqa: B023
+
+
+@pytest.mark.timeout(900)
+def test_the_upgrade_frees_a_cluster_that_has_halted_on_a_random_result(previous: Tree, tmp_path: Path) -> None:
+    with Cluster(tmp_path, "ledger", 3) as cluster:
+        cluster.state_machine = "ledger:Salted"
+        start(cluster, previous)
+        before = previous.run(*cluster.workload("step", "old", REPLIES_PER_STEP))
+        stuck = cluster.spawn(previous, "stuck.out", *cluster.workload("step", "salted", 1))
+        cluster.wait_until("it halts", lambda: cluster.status(previous)["verdict"] == "halted")
+        stuck.kill()
+        cluster.stop()
+        cluster.start(TODAY)
+        after = TODAY.run(*cluster.workload("step", "salted again", REPLIES_PER_STEP))
+        expected = Expected.after({"count": "0"}, before + (tmp_path / "stuck.out").read_text() + after)
+        assert len(expected.acknowledged) == 2 * REPLIES_PER_STEP
+        check_state("ledger", dump_state(TODAY, cluster), expected)
+        check_replicas_agree(cluster)
+        cluster.stop()
 
 
 @pytest.mark.timeout(1800)
@@ -184,9 +154,8 @@ def test_rolling_change_of_python(previous: Tree, tmp_path: Path) -> None:
             members = cluster.upgrade(TODAY, "status")["members"]
             pythons = [member["versions"]["python"] for member in members]
             assert [python.startswith(VERSION) for python in pythons] == [False, True, True]
-            for node, tree in (("n2", previous), ("n1", TODAY), ("n2", TODAY), ("n3", TODAY)):
-                restart(cluster, load, node, tree)
-            assert cluster.upgrade(TODAY, "finalize")["has_changed"]
+            restart(cluster, load, "n2", previous)
+            finish_upgrade(cluster, load, ["n1", "n2", "n3"])
 
 
 @pytest.mark.timeout(900)
@@ -214,10 +183,10 @@ def test_mixed_releases_found_a_cluster_that_both_can_join(previous: Tree, tmp_p
             tree.replog("init", tmp_path / node, "--node", node, "--cluster", "compat", *cluster.member_flags)
             cluster.start_node(node, tree)
         with under_load(cluster, old=previous, new=TODAY) as load:
-            for node, tree in (("n3", TODAY), ("n4", previous)):
+            for node, tree in (("n3", previous), ("n4", TODAY)):
                 cluster.join(node, tree)
                 load.wait_for_progress()
-            assert_not_finalized(cluster)
+            assert cluster_version(cluster) == PREVIOUS.cluster_version
 
 
 @pytest.mark.timeout(600)

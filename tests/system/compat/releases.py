@@ -13,7 +13,6 @@ from typing import Any
 import attrs
 import pytest
 
-from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from tests.fork_server import ForkedPopen, run_forked
 
 ROOT = Path(__file__).parents[3]
@@ -38,11 +37,6 @@ class Release:
     cluster_version: int
     has_backups: bool = True
     has_journal: bool = True
-
-    @property
-    def needs_finalizing(self) -> bool:
-        """Whether today's code has a newer cluster version."""
-        return self.cluster_version < NEWEST_CLUSTER_VERSION
 
     @property
     def services(self) -> tuple[str, ...]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 from itertools import islice
 
 import replog
@@ -28,6 +29,21 @@ class Ledger(replog.StateMachine):
         """Return the next keys after ``request`` and their values, as a JSON object."""
         page = islice(view.scan(start=request + b"\0"), 200)
         return json.dumps({key.decode(): value.decode() for key, value in page}).encode()
+
+
+class Padded(Ledger):
+    """A build with other replies, which a client reads as the same numbers."""
+
+    def apply(self, state: replog.State, command: replog.Command) -> bytes:
+        return b"0" + super().apply(state, command)
+
+
+class Salted(Ledger):
+    """Pads its reply at random if the command's name starts with ``salted``."""
+
+    def apply(self, state: replog.State, command: replog.Command) -> bytes:
+        spaces = random.SystemRandom().randrange(100_000) if command.payload.startswith(b"salted") else 0
+        return b" " * spaces + super().apply(state, command)
 
 
 def body_of(name: str) -> str:

@@ -17,7 +17,6 @@ _ANSWERING_NO = {
 """These report a file as missing after any error."""
 
 EXEMPT = {
-    "replog/apply/deploys/loaded_code/": "reads source code, as the import system does",
     "replog/cli/node/config_check.py": "estimates the address space for a warning",
     "replog/cli/node/dev_import.py": "watches source code",
     "replog/cli/node/dev_reload.py": "watches source code",

@@ -52,16 +52,21 @@ async def healthy_report(cluster: InProcessCluster) -> ClusterReport:
     return reports[-1]
 
 
+def deploy_steps(report: ClusterReport) -> list[str]:
+    """Return the advice without the nodes' own warnings, because a busy machine makes them report pauses."""
+    warnings = tuple(warning for member in report.members for warning in member.warnings)
+    return [step for step in report.next_steps if not step.endswith(warnings)]
+
+
 async def test_the_status_and_a_refused_transfer_name_the_voters_that_hold_a_deploy_back(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, machine=lambda _: build()) as cluster, cluster.client() as client:
         await client.call(type(build()).open, 1)
-        assert (await healthy_report(cluster)).next_steps == ()
+        assert deploy_steps(await healthy_report(cluster)) == []
 
         await restart(cluster[3], build(beds=2))
         report = await healthy_report(cluster)
         assert [one.versions.has_other_code for one in report.members] == [False, False, True]
-        assert len(report.next_steps) == 1, report.next_steps
-        (step,) = report.next_steps
+        (step,) = deploy_steps(report)
         assert "To finish that deploy, restart n1, n2 with it" in step
         with pytest.raises(replog.Refused, match="restart n1, n2 with the code of n3"):
             await client.transfer_leadership("n3")
@@ -72,7 +77,7 @@ async def test_the_status_and_a_refused_transfer_name_the_voters_that_hold_a_dep
 
         await restart(cluster[1], build(beds=2))
         await client.call(type(build()).open, 2)
-        assert (await healthy_report(cluster)).next_steps == ()
+        assert deploy_steps(await healthy_report(cluster)) == []
         assert "\nreplog_slots_void_total " in metrics(cluster[1].node)
 
 

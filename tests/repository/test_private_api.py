@@ -11,8 +11,8 @@ import pytest
 from .imports import ROOT, files
 
 PACKAGES = ("replog", "shop_sm", "bench", "examples")
-DOCUMENTED = {"_exit", "_replace", "_asdict", "_fields", "_field_defaults", "_make"}
-"""Public despite the underscore: ``os._exit`` and the methods of named tuples."""
+DOCUMENTED = {"_exit", "_replace", "_asdict", "_fields", "_field_defaults", "_make", "_current_frames"}
+"""Public despite the underscore: ``os._exit``, ``sys._current_frames`` and the methods of named tuples."""
 EXPORTED = {name for name in asyncio.__all__ if name.endswith(("_running_loop", "_enter_task", "_leave_task"))}
 """asyncio exports these for programs that run event loops of their own."""
 DOCUMENTED_MODULE = ["_thread"]

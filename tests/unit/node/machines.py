@@ -44,6 +44,8 @@ class OlderLedger(Ledger):
 class AllDivergeLedger(Ledger):
     """A nondeterministic machine: each replica replies with its own name, so no two states agree."""
 
+    _replog_is_deterministic = True  # wrongly, as if the shop had a bug
+
     def __init__(self, number: int) -> None:
         self._name = b" n%d" % number
 
@@ -53,6 +55,8 @@ class AllDivergeLedger(Ledger):
 
 class OneDivergesLedger(Ledger):
     """A nondeterministic machine in which one replica replies differently from the others."""
+
+    _replog_is_deterministic = True  # wrongly, as if the shop had a bug
 
     def __init__(self, *, is_different: bool) -> None:
         self._is_different = is_different

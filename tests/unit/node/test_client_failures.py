@@ -39,7 +39,7 @@ class EmptyNode:
 
     applied_through = committed_through = Slot(0)
     applier = Applier(Ledger(), MemoryStateStore())
-    is_halted = False
+    can_answer = True
 
     def gone_through(self, _slot: Slot) -> Slot:
         return Slot(0)

@@ -11,6 +11,7 @@ import trio
 
 import replog
 from replog.config import NodeOptions
+from replog.paxos.replication.acceptor import Acceptor
 from replog.state_machine import Command, State
 from replog.storage.datadir.create import format_directory
 from tests.polling import eventually
@@ -21,7 +22,7 @@ from .test_embedding import config_of
 
 
 class WatchedLedger(AllDivergeLedger):
-    """A ledger that no other replica agrees with, and that tells the test when it has run a command."""
+    """A ledger that tells the test when it has run a command."""
 
     has_applied = False
 
@@ -31,12 +32,11 @@ class WatchedLedger(AllDivergeLedger):
 
 
 @pytest.mark.slow
-async def test_a_stale_read_does_not_show_a_write_that_has_no_certificate(
-    tmp_path: Path, unused_ports: list[int]
+async def test_a_stale_read_does_not_show_a_write_that_is_not_chosen(
+    tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Two replicas under ``verify_always`` disagree about a command, so its write is applied but never certified."""
     machines = {number: WatchedLedger(number) for number in (1, 2)}
-    options = NodeOptions(verify_always=True, stop_timeout_s=0.1)
+    options = NodeOptions(stop_timeout_s=0.1)
     async with AsyncExitStack() as stack:
         replicas = []
         for number, machine in machines.items():
@@ -46,8 +46,12 @@ async def test_a_stale_read_does_not_show_a_write_that_has_no_certificate(
         for replica in replicas:
             assert await replica.query(b"a", consistency="stale", timeout=DEADLINE_S) == b"0"
         async with trio.open_nursery() as nursery:
+            await replicas[0].submit(b"opens the session")
+            for machine in machines.values():
+                machine.has_applied = False
+            monkeypatch.setattr(Acceptor, "on_accept", lambda *_: None)
             nursery.start_soon(lambda: replicas[0].submit(b"a", timeout=10 * DEADLINE_S))
-            await eventually(lambda: all(machine.has_applied for machine in machines.values()))
+            await eventually(lambda: any(machine.has_applied for machine in machines.values()))
             for replica in 5 * replicas:  # a read that finds the node busy goes through the driver instead
                 assert await replica.query(b"a", consistency="stale", timeout=DEADLINE_S) == b"0"
             nursery.cancel_scope.cancel()

@@ -15,12 +15,10 @@ from structlog.testing import capture_logs
 
 from replog.errors import (
     AddressSpaceFull,
-    OutcomeUnknown,
     ReplogError,
     StateDiverged,
     StorageError,
     StorageFull,
-    Unavailable,
 )
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
@@ -297,17 +295,18 @@ async def test_a_node_whose_state_diverges_from_the_majority_stops(tmp_path: Pat
 
 
 @pytest.mark.slow
-async def test_a_tie_halts_the_cluster_and_every_caller_hears_which_slot_caused_it(tmp_path: Path) -> None:
+async def test_results_that_differ_between_the_nodes_stop_nobody(tmp_path: Path) -> None:
+    class Named(AllDivergeLedger):
+        """A subclass runs only on the leader."""
+
     async with (
-        running_cluster(tmp_path, machine=AllDivergeLedger, node={"stop_timeout_s": 0.1}) as cluster,
+        running_cluster(tmp_path, machine=Named, sessions={"digest_interval_slots": 1}) as cluster,
         cluster.client() as client,
     ):
-        with pytest.raises(OutcomeUnknown, match=r"halted: a command in slot \d+ gave different results"):
-            await client.submit(b"a", timeout=4)
-        with pytest.raises(Unavailable, match=r"halted: a command in slot \d+ gave different results"):
-            await client.query(b"a", timeout=2)
-        assert await client.query(b"a", consistency="stale") == b"0"
-        assert any(member.node.status().versions.tied_slot for member in cluster.running)
+        leader = await cluster.leader()
+        assert (await client.submit(b"a")).reply == b"1 n%d" % leader.number
+        await cluster.wait_until_converged()
+        assert not any(member.node.status().is_contradicted for member in cluster.running)
 
 
 @pytest.mark.slow
@@ -316,7 +315,7 @@ async def test_all_nodes_keep_running_and_report_when_all_digests_differ(tmp_pat
     with capture_logs() as logs:
         async with (
             running_cluster(
-                tmp_path, machine=AllDivergeLedger, node={"verify_always": False}, sessions={"digest_interval_slots": 1}
+                tmp_path, machine=AllDivergeLedger, sessions={"digest_interval_slots": 1}
             ) as cluster,
             cluster.client() as client,
         ):
@@ -412,7 +411,7 @@ async def test_applying_waits_for_a_flush_at_the_limit_of_unflushed_keys(tmp_pat
     gate = threading.Event()
     options = {"flush_interval_s": 60.0, "unflushed_keys_max": keys_max}
     async with (
-        running_cluster(tmp_path, node=options) as cluster,
+        running_cluster(tmp_path, node=options, machine=lambda _: OneDivergesLedger(is_different=False)) as cluster,
         cluster.client() as client,
         trio.open_nursery() as nursery,
     ):

@@ -22,11 +22,15 @@ from tests.unit.node.drivers import Drivers
 KEYS = [b"%s/%02d" % (table, number) for table in (b"a", b"b") for number in range(40)]
 
 
+class Deterministic(Machine):
+    _replog_is_deterministic = True  # so that a long slot is not cut
+
+
 class SlicedNode:
     """A leader whose readers take one step in each time slice. ``states`` is a dict model of each slot's state."""
 
     def __init__(self, **options):
-        self.cluster = Drivers(1, lambda _clock: Machine(self._apply), **options)
+        self.cluster = Drivers(1, lambda _clock: Deterministic(self._apply), **options)
         self.node, self.command_s, self.runs = self.cluster.leader(), 0.0, []
         self.applier = self.node.driver.applier
         self.applier._reads.clock = itertools.count().__next__
@@ -169,7 +173,7 @@ def test_the_list_of_failed_timers_has_none_from_after_its_slot():
     assert count_and_slots(answer) == (3, [0, 1, 2])
 
 
-@pytest.mark.parametrize("event", ["nothing", "a pause", "a disconnect"])
+@pytest.mark.parametrize("event", ["nothing", "a disconnect"])
 def test_the_trial_runs_of_two_tenants_keep_their_order_and_their_quota(monkeypatch, event):
     sliced = SlicedNode()
     node, dispatcher, space = sliced.node, sliced.node.driver.dispatcher, sliced.node.driver.jobs.space
@@ -186,10 +190,8 @@ def test_the_trial_runs_of_two_tenants_keep_their_order_and_their_quota(monkeypa
     node.submit(*third)
     node.turn()
     held_bytes = dispatcher._quota.bytes
-    dispatcher.pause_submissions(event == "a pause")
     node.turn()
     assert dispatcher._quota.bytes == held_bytes == 3 * dispatcher._quota.weight_min
-    dispatcher.pause_submissions(False)
     link.is_closed = event == "a disconnect"
     sliced.turn_until(lambda: not dispatcher.is_awaited())
     sliced.cluster.settle()

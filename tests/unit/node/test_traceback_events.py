@@ -29,7 +29,7 @@ async def test_followers_do_not_log_a_failed_command(tmp_path: Path) -> None:
 
 async def test_a_replay_does_not_log_a_failed_command_again(tmp_path: Path) -> None:
     async with (
-        running_cluster(tmp_path, count=1, node={"flush_interval_s": 3600, "verify_always": False}) as cluster,
+        running_cluster(tmp_path, count=1, node={"flush_interval_s": 3600}) as cluster,
         cluster.client() as client,
     ):
         with pytest.raises(CommandFailed):

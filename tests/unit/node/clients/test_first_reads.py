@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from replog.apply.deploys.schema_query import SCHEMA_QUERY, SchemaAnswer, SchemaRequest
-from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, SERVED_CLUSTER_VERSION, Versions
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, Versions
 from replog.wire.client_messages import Query, QueryAnswers
 from tests.unit.apply.accounts import AccountsV2
 from tests.unit.node.drivers import Drivers
@@ -17,7 +17,7 @@ from tests.unit.node.drivers import Drivers
     ("founding", "versions"),
     [
         (NEWEST_CLUSTER_VERSION, Versions(NEWEST_CLUSTER_VERSION, 2)),
-        (BASE_CLUSTER_VERSION, Versions(SERVED_CLUSTER_VERSION, 1)),
+        (BASE_CLUSTER_VERSION, Versions(NEWEST_CLUSTER_VERSION, 1)),
     ],
 )
 def test_the_first_answer_has_the_versions_of_the_first_command(count: int, founding: int, versions: Versions) -> None:

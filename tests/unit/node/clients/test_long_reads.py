@@ -12,7 +12,7 @@ from replog.errors import Damaged
 from replog.node.clients.long_reads import RUNNING_MAX, RUNNING_PER_CLIENT_MAX
 from replog.node.clients.reads import ANSWERS_BYTES_MAX
 from replog.node.interface.events import ClientClosed, ClientMessages, StopApplying
-from replog.paxos.messages import DigestReport
+from replog.paxos.messages import Accept
 from replog.storage.datadir.create import FOUNDING_VERSION
 from replog.wire.client_messages import Ping, Pong, Query, QueryAnswers, QueryCancel, QueryRefused
 from tests.unit.apply.long_query_kit import ROWS, Accounts, make_every_slice_short, request, result
@@ -182,11 +182,11 @@ def test_a_snapshot_install_sends_a_long_query_elsewhere() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_certified", [True, False])
-def test_a_long_answer_waits_for_the_certificate_of_its_slot(is_certified: bool) -> None:
-    cluster, leader = filled(3, codes=dict.fromkeys((1, 2, 3), "same"), verify_always=True)
+@pytest.mark.parametrize("is_chosen", [True, False])
+def test_a_long_answer_waits_until_its_slot_is_chosen(is_chosen: bool) -> None:
+    cluster, leader = filled(3)
     for node in cluster.nodes:
-        node.drops = lambda message: isinstance(message, DigestReport)
+        node.drops = lambda message: isinstance(message, Accept)
     leader.submit(request(Accounts.fill, 2))
     cluster.until(lambda: leader.driver.applier.commands_applied == 2)
     link = suspended_query(leader)
@@ -195,10 +195,10 @@ def test_a_long_answer_waits_for_the_certificate_of_its_slot(is_certified: bool)
     link = suspended_query(leader, min_slot=leader.driver.applied_through)
     resume(cluster, leader, link)
     assert (running(leader), answers(link)) == (0, [])
-    for node in cluster.nodes if is_certified else ():
+    for node in cluster.nodes if is_chosen else ():
         node.drops = lambda _message: False
     cluster.until(lambda: answers(link) or is_refused(link))
-    assert answers(link) == ([(1, 2 * ROWS)] if is_certified else [])
+    assert answers(link) == ([(1, 2 * ROWS)] if is_chosen else [])
 
 
 def test_a_corrupt_row_in_a_long_query_stops_the_node_with_its_own_error(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -54,6 +54,7 @@ class FakeConnections:
 
 class Position:
     applied_through = committed_through = 1
+    can_answer = True
     applier = SimpleNamespace(refutation=None, is_stateless=False, applied_through=0, committed_through=0)
 
 

@@ -9,6 +9,7 @@ import pytest
 from replog.node.clients.submission_queue import SubmissionQueue
 from replog.paxos.messages import Accept, Prepare
 from replog.paxos.replication.proposer import Role
+from replog.paxos.values import Batch, decode_value
 from replog.wire.client_messages import NotLeader, Replies, Submit
 from tests.unit.node.drivers import Drivers
 
@@ -72,7 +73,8 @@ def test_a_candidate_admits_one_round_and_answers_the_rest_after_the_election(wi
     if wins:
         node.drops = lambda _message: False
         cluster.until(lambda: sum(len(one.replies) for one in node.received(Replies)) == 100)
-        assert max(len(message.value) for _, message in node.sent if isinstance(message, Accept)) < 20_000
+        values = [decode_value(message.value) for _, message in node.sent if isinstance(message, Accept)]
+        assert max(sum(map(len, value.submissions)) for value in values if isinstance(value, Batch)) < 20_000
     else:
         node.is_partitioned = True
         cluster.until(lambda: node.received(NotLeader))

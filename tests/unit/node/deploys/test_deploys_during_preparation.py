@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 import replog
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.submission_format import MigrateStep
 from replog.errors import UnsupportedVersion
+from replog.node.deploys.entry_proposer import EntryProposer
 from replog.service.versions import migration
+from replog.wire.client_messages import TransferRequest
 from replog.wire.upgrade_messages import UpgradeAction
 from tests.unit.node.drivers import Drivers
 
-from .test_command_list import call, deploy, idle
+from .deploying import call, deploy, idle
 from .test_upgrades import ask, exchange_profiles, follower_of, log_a_dry_run
 
 ROWS = 12
@@ -52,17 +56,15 @@ def finish_migration(cluster: Drivers) -> None:
 
 
 def deployed(nodes: int, cluster_version: int = NEWEST_CLUSTER_VERSION) -> Drivers:
-    codes = dict.fromkeys(range(1, nodes + 1), "Texts")
-    cluster = Drivers(nodes, lambda _clock: Texts(), cluster_version, codes, flush_interval_s=0.05)
+    cluster = Drivers(nodes, lambda _clock: Texts(), cluster_version, flush_interval_s=0.05)
     assert call(cluster, "fill")
-    deploy(cluster, numbers(1), *codes)
+    deploy(cluster, numbers(1), *range(1, nodes + 1))
     return cluster
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
-@pytest.mark.parametrize("is_unsure", [False, True])
-def test_a_preparation_starts_again_with_other_code(nodes: int, is_unsure: bool) -> None:
+def test_a_preparation_starts_again_with_other_code(nodes: int) -> None:
     cluster = deployed(nodes)
     leader = cluster.wait_for_leader()
     propose = leader.driver.upgrades._proposer.propose
@@ -76,7 +78,7 @@ def test_a_preparation_starts_again_with_other_code(nodes: int, is_unsure: bool)
     for number in range(1, nodes + 1):
         cluster.stop(number)
     for number in range(1, nodes + 1):
-        cluster.start(number, numbers(100)(), f"unsure-{number}" if is_unsure else "corrected")
+        cluster.start(number, numbers(100)())
     finish_migration(cluster)
     for node in cluster.nodes:
         assert (node.driver.applier.versions.machine, node.driver.applier.violations()) == (2, [])
@@ -85,15 +87,15 @@ def test_a_preparation_starts_again_with_other_code(nodes: int, is_unsure: bool)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("action", [UpgradeAction.ACTIVATE, UpgradeAction.REINDEX])
-def test_the_steps_start_again_when_the_code_in_force_changes_under_the_same_leader(action: UpgradeAction) -> None:
+def test_the_steps_go_on_under_the_same_leader_and_start_again_under_another(action: UpgradeAction) -> None:
     cluster = deployed(3)
     leader = cluster.wait_for_leader()
     if action is UpgradeAction.REINDEX:
         ask(cluster, leader, 2)
         idle(cluster)
-    propose = leader.driver.upgrades._proposer.propose
 
     def cursor_after(steps: int) -> bytes:
+        propose = partial(EntryProposer.propose, leader.driver.upgrades._proposer)
         leader.driver.upgrades._proposer.propose = lambda entry, now_s: (
             not (isinstance(entry, MigrateStep) and entry.step == steps) and propose(entry, now_s)
         )
@@ -106,10 +108,15 @@ def test_the_steps_start_again_when_the_code_in_force_changes_under_the_same_lea
     assert cursor_after(3) > first
     for number in [node.number for node in cluster.nodes if node is not leader]:
         cluster.stop(number)
-        cluster.start(number, numbers(1)(), "refactored")
+        cluster.start(number, numbers(1)())
         idle(cluster)
-    assert leader.driver.applier.code_state.in_force == "refactored"
-    assert cursor_after(4) <= first  # a preparation first deletes its earlier entries
+    assert cursor_after(4) > first
+    leader.request(TransferRequest(1, follower_of(cluster).number))
+    old, leader = leader, follower_of(cluster)
+    leader.driver.upgrades._proposer.propose = lambda _entry, _now_s: False
+    cluster.until(lambda: leader.is_leading and not old.is_leading)
+    idle(cluster)
+    assert cursor_after(5) <= first  # a preparation first deletes its earlier entries
 
 
 @pytest.mark.slow
@@ -124,11 +131,11 @@ def test_a_member_with_the_old_code_skips_an_aborted_preparation_with_a_snapshot
     ask(cluster, leader, action=UpgradeAction.ABORT)
     idle(cluster)
     assert leader.driver.upgrades.profile.durable_aborts == 1
-    late = cluster.start(late.number, Texts(), "Texts")
+    late = cluster.start(late.number, Texts())
     late.is_compacting = True
     cluster.until(lambda: late.snapshots_installed and not late.driver.applier.is_refuted)
     assert call(cluster, "fill")
-    assert (late.driver.applier.versions.aborts, late.driver.verifier.problem) == (1, "")
+    assert (late.driver.applier.versions.aborts, late.driver.position.problem) == (1, "")
 
 
 def test_the_old_code_stops_while_no_member_has_aborted_the_preparation() -> None:
@@ -139,9 +146,9 @@ def test_the_old_code_stops_while_no_member_has_aborted_the_preparation() -> Non
     idle(cluster)
     exchange_profiles(cluster)
     cluster.stop(late.number)
-    late = cluster.start(late.number, Texts(), "Texts")
+    late = cluster.start(late.number, Texts())
     with pytest.raises(UnsupportedVersion, match="upgrade abort"):
         idle(cluster, 2.0)
     late.store.crash()
     late.is_stopped = True
-    assert cluster.start(late.number, Texts(), "Texts").driver.applier.versions.migration is None
+    assert cluster.start(late.number, Texts()).driver.applier.versions.migration is None

@@ -21,7 +21,7 @@ from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.upgrade_messages import UpgradeAction, UpgradeRequest, UpgradeState
 from tests.verification.changes.cluster import Cluster, Request, version_after_restore
 
-from .test_command_list import deploy, idle
+from .deploying import deploy, idle
 from .test_deploys_during_preparation import Texts, deployed, numbers
 from .test_upgrades import ask, exchange_profiles, follower_of, pass_trial
 
@@ -172,7 +172,7 @@ def test_a_leader_without_a_quorum_does_not_say_that_there_is_nothing_to_abort()
 def test_members_that_convert_a_row_differently_refuse_the_activation() -> None:
     leader = (cluster := deployed(3)).wait_for_leader()
     cluster.stop(other := follower_of(cluster).number)
-    cluster.start(other, numbers(2)(), cluster.codes[other])  # as if each process had computed the factor
+    cluster.start(other, numbers(2)())  # as if each process had computed the factor
     pass_trial(cluster, leader)
     answer = ask(cluster, leader, 2, aborts=0)
     assert (answer.state, leader.driver.applier.versions.newest_machine) == (UpgradeState.REFUSED, 1)

@@ -113,7 +113,7 @@ def test_a_rollback_claim_is_compared_with_the_log_at_startup() -> None:
     leader = cluster.leader()
     driver = next(node.driver for node in cluster.nodes if node is not leader)
     following = PeerHandler(
-        driver.replica, {}, driver.peer_handler._peers, driver.peer_sender, driver.verifier.change_members
+        driver.replica, {}, driver.peer_handler._peers, driver.peer_sender, driver.replica.change_members
     )
     leader.submit(b"a")
     cluster.settle()

@@ -21,6 +21,7 @@ GATHER_S = NodeOptions().gather_s
 class TimedLedger(Ledger):
     """A ledger whose commands each advance the clock by ``takes_s``."""
 
+    _replog_is_deterministic = True  # so that every node runs the chosen slots, as for the shop
     takes_s = 0.0
 
     def __init__(self, clock: Clock) -> None:

@@ -71,6 +71,8 @@ BALLOT = Ballot(1, N2)
 class SlowLedger(Ledger):
     """A ledger whose ``slow`` commands and queries take 20 ms, and whose ``N ms`` commands take N milliseconds."""
 
+    _replog_is_deterministic = True  # so that every node runs the chosen slots, as for the shop
+
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.is_slow = False
@@ -258,7 +260,7 @@ def test_a_read_that_is_confirmed_as_its_leader_is_deposed_is_refused() -> None:
 
     The node might apply the read index late or never.
     """
-    cluster = Drivers(unflushed_keys_max=1)
+    cluster = Drivers(machine=SlowLedger, unflushed_keys_max=1)
     leader = cluster.leader()
     leader.held_jobs = []
     for number in range(5):

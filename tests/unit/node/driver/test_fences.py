@@ -34,7 +34,7 @@ def fence_for_program(driver: Driver) -> int:
 
 def next_fence(cluster: Drivers) -> int:
     """Start the stopped node, wait for its term without a client's command, and stop it again."""
-    driver = cluster.start(1, Ledger(), "").driver
+    driver = cluster.start(1, Ledger()).driver
     cluster.until(lambda: fence_for_program(driver))
     fence = fence_for_program(driver)
     cluster.stop(1)
@@ -77,6 +77,3 @@ def test_a_restore_of_a_restored_cluster_has_larger_fences_although_log_time_has
     assert restored_fence(1_000, 5, slots=GAP_SLOTS) < restored_fence(1_001 + GAP_SLOTS, 5, slots=1)
 
 
-async def test_fences_stay_slots_while_a_member_may_run_release_0_12() -> None:
-    original, first, second = fences_after_restore(RESTORED_FENCES - 1, 1.0)
-    assert original < GAP_SLOTS < first < second < 2 * GAP_SLOTS

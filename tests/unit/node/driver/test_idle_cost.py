@@ -5,15 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from pathlib import Path
 
-import attrs
 import pytest
 import trio
 
-from replog.apply.deploys.verified_results import Basis
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
-from replog.node.interface.events import PeerOpened
-from replog.paxos.messages import DigestReport, DigestRequest, Heartbeat, HeartbeatReply
-from tests.call_counts import count_calls
+from replog.paxos.messages import Heartbeat, HeartbeatReply
 from tests.unit.node.drivers import Drivers
 from tests.unit.node.in_process_cluster import running_cluster
 
@@ -23,8 +18,8 @@ def wait(cluster: Drivers, seconds: float) -> None:
     cluster.until(lambda: cluster.clock.now_s >= end_s)
 
 
-def idle_cluster(code: str) -> Drivers:
-    cluster = Drivers(founding_version=CLUSTER_VERSION_11, codes=dict.fromkeys((1, 2, 3), code))
+def idle_cluster() -> Drivers:
+    cluster = Drivers()
     cluster.leader().submit(b"command")
     wait(cluster, 3.0)
     for node in cluster.nodes:
@@ -34,67 +29,10 @@ def idle_cluster(code: str) -> Drivers:
 
 @pytest.mark.slow
 def test_an_idle_cluster_sends_only_heartbeats() -> None:
-    cluster = idle_cluster("code")
+    cluster = idle_cluster()
     wait(cluster, 1.0)
     sent = Counter(type(message) for node in cluster.nodes for _peer, message in node.sent)
     assert sent == pytest.approx({Heartbeat: 60, HeartbeatReply: 60}, abs=6)
-
-
-@pytest.mark.slow
-def test_verifying_replies_adds_no_turns_or_calls_to_an_idle_cluster() -> None:
-    def idle_cost(code: str) -> tuple[int, int]:
-        cluster = idle_cluster(code)
-        turns = sum(node.driver.turns for node in cluster.nodes)
-        calls = count_calls(lambda: wait(cluster, 2.0))
-        return sum(node.driver.turns for node in cluster.nodes) - turns, calls
-
-    assert idle_cost("code") == pytest.approx(idle_cost(""), rel=0.05)
-
-
-def test_a_command_after_a_long_silence_is_certified_by_a_quorum_within_a_heartbeat_interval() -> None:
-    cluster = idle_cluster("code")
-    leader = cluster.wait_for_leader()
-    applier = leader.driver.applier
-    leader.submit(b"command")
-    cluster.settle()
-    slot = applier.applied_through
-    assert cluster.until(lambda: applier.code_state.certified_slot >= slot) < 0.15
-    assert applier.code_state.basis is Basis.QUORUM
-
-
-def test_an_idle_leader_asks_a_member_that_reconnects_until_it_answers() -> None:
-    cluster = idle_cluster("code")
-    leader = cluster.wait_for_leader()
-    member = next(node for node in cluster.nodes if node is not leader)
-    member.drops = lambda message: isinstance(message, DigestReport)
-    leader.driver.put(PeerOpened(member.number, profile=member.driver.upgrades.profile))
-    wait(cluster, 1.0)
-    assert sum(peer == member.number and isinstance(message, DigestRequest) for peer, message in leader.sent) >= 9
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("change", ["code", "verify_always"])
-def test_an_idle_leader_guards_replies_when_a_member_restarts_with_a_change(change: str) -> None:
-    cluster = idle_cluster("code")
-    leader = cluster.wait_for_leader()
-    member = next(node for node in cluster.nodes if node is not leader)
-    if change == "code":
-        member.driver.verifier.code = "other"
-    else:
-        member.driver.verifier._options = attrs.evolve(member.driver.options, verify_always=True)
-    leader.driver.put(PeerOpened(member.number, profile=member.driver.upgrades.profile))
-    cluster.until(lambda: leader.driver.applier.code_state.is_guarded)
-
-
-@pytest.mark.slow
-def test_the_next_leader_of_an_idle_cluster_certifies_commands() -> None:
-    cluster = idle_cluster("code")
-    old = cluster.wait_for_leader()
-    old.is_partitioned = True
-    cluster.until(lambda: not old.is_leading)
-    leader = cluster.leader()
-    slot = leader.driver.applied_through
-    cluster.until(lambda: leader.driver.applier.code_state.certified_slot >= slot)
 
 
 class TimerWakeups(trio.abc.Instrument):

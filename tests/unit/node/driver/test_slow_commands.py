@@ -39,7 +39,7 @@ def test_after_a_pause_cheap_commands_do_not_let_slow_ones_share_a_turn(monkeypa
     assert [most_in_one_turn(count) for count in (30, 30, 80, 200)] == [4, 1, 1, 4]
 
 
-def slow_leader(monkeypatch, command_s):
+def slow_leader(monkeypatch, command_s, is_deterministic=True):
     """Return a cluster, its only node, and a list that receives the heartbeat round of each command."""
     rounds, apply = [], Ledger.apply
 
@@ -49,6 +49,8 @@ def slow_leader(monkeypatch, command_s):
         return apply(self, state, command)
 
     monkeypatch.setattr(Ledger, "apply", apply_slowly)
+    if is_deterministic:
+        monkeypatch.setattr(Ledger, "_replog_is_deterministic", True, raising=False)
     cluster = Drivers(1)
     leader = cluster.leader()
     leader.driver.applier.expect_slow_work()
@@ -57,8 +59,9 @@ def slow_leader(monkeypatch, command_s):
 
 @pytest.mark.parametrize("command_s", [0.15, 0.33, 1.0])
 @pytest.mark.parametrize("per_slot", [1, 2, 6])
-def test_a_heartbeat_round_ends_between_two_slow_commands(monkeypatch, command_s, per_slot):
-    cluster, leader, rounds = slow_leader(monkeypatch, command_s)
+@pytest.mark.parametrize("is_deterministic", [False, True])
+def test_a_heartbeat_round_ends_between_two_slow_commands(monkeypatch, command_s, per_slot, is_deterministic):
+    cluster, leader, rounds = slow_leader(monkeypatch, command_s, is_deterministic)
     for _ in range(6 // per_slot):
         leader.submit(*[b"slow"] * per_slot)
         cluster.settle()

@@ -2,23 +2,12 @@
 
 from __future__ import annotations
 
-import random
-
-import msgspec
 import pytest
 
-from replog.apply.applier import Applier
-from replog.apply.limits import OFFSET_BITS
-from replog.apply.offline_replay import replay
-from replog.apply.submission_format import Commands, OpenSession
 from replog.node.interface.events import StateJobDone
-from replog.node.interface.state_store_jobs import Flush, Job, OpenSnapshot, ReadChunk, Scrub
-from replog.paxos.ballot import Slot
-from replog.paxos.messages import DigestReport
-from replog.paxos.values import Batch, encode_value
+from replog.node.interface.state_store_jobs import Flush, Job, OpenSnapshot, ReadChunk
+from replog.paxos.messages import Accept
 from replog.state_machine import Command, State
-from replog.storage.datadir.create import FOUNDING_VERSION
-from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import FetchState
 from tests.unit.node.drivers import DrivenNode, Drivers
 from tests.unit.node.machines import Ledger
@@ -31,10 +20,14 @@ def small_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replog.storage.state.write_buffer._BUFFER_BYTES_MAX", LIMIT)
 
 
-class Rows(Ledger):
+class RowsOnTheLeader(Ledger):
     def apply(self, state: State, command: Command) -> bytes:
         state.put(command.payload, bytes(ROW_BYTES))
         return b""
+
+
+class Rows(RowsOnTheLeader):
+    _replog_is_deterministic = True  # so that every node runs the chosen slots, as for the shop
 
 
 def fill(cluster: Drivers, leader: DrivenNode) -> None:
@@ -92,41 +85,14 @@ def test_a_backup_and_constant_flushes_do_not_starve_each_other(took_s: float, j
 
 
 @pytest.mark.slow
-def test_commands_wait_while_a_full_buffer_lacks_a_certificate() -> None:
-    cluster = Drivers(3, lambda _clock: Rows(), FOUNDING_VERSION, dict.fromkeys((1, 2, 3), "same"), verify_always=True)
+def test_a_leader_runs_no_further_batch_while_its_full_buffer_is_not_chosen() -> None:
+    cluster = Drivers(3, lambda _clock: RowsOnTheLeader())
     leader = cluster.leader()
-    for node in cluster.nodes:
-        node.drops = lambda message: isinstance(message, DigestReport)
+    leader.drops = lambda message: isinstance(message, Accept)
     fill(cluster, leader)
-    for node in cluster.nodes:
-        assert 0 < node.driver.applier.commands_applied * ROW_BYTES <= 2 * (LIMIT + 2 * ROW_BYTES)
-        node.drops = lambda _message: False
+    assert 0 < leader.driver.applier.commands_applied * ROW_BYTES <= LIMIT + 2 * ROW_BYTES
+    leader.drops = lambda _message: False
     cluster.until(lambda: all(node.driver.applier.commands_applied == ROWS for node in cluster.nodes))
-
-
-@pytest.mark.parametrize("key_count", [1, 8, 12, 1000])
-def test_a_replay_flushes_by_the_size_of_the_distinct_rows(key_count: int) -> None:
-    """Rewritten keys take no more memory, so they must cause no more flushes."""
-    draw, store, session_key = random.Random(key_count), MemoryStateStore(), bytes(16)
-    keys = {slot: b"%d" % draw.randrange(key_count) for slot in range(2, 200)}
-    durable: dict[int, int] = {}
-
-    class Watched(Rows):
-        def apply(self, state: State, command: Command) -> bytes:
-            durable[command.slot] = store.durable_through
-            return super().apply(state, command)
-
-    puts = [Commands(1 << OFFSET_BITS, slot - 1, 1, [key], session_key) for slot, key in keys.items()]
-    values = [encode_value(Batch(1, [msgspec.msgpack.encode(one)])) for one in (OpenSession(session_key), *puts)]
-    replay(Applier(Watched(), store), [(Slot(slot), value) for slot, value in enumerate(values, 1)])
-    for slot in keys:
-        assert len({key for at, key in keys.items() if durable[slot] < at < slot}) * ROW_BYTES < LIMIT
-    assert any(durable.values()) is (key_count * ROW_BYTES > LIMIT)
-
-
-def test_constant_flushes_do_not_starve_the_scrub() -> None:
-    cluster, leader = backlogged()
-    assert [finish_job(cluster, leader, took_s) for took_s in (121.0, 0.0, 0.0)] == [Flush, Scrub, Flush]
 
 
 def during_slow_flush() -> tuple[Drivers, DrivenNode]:

@@ -112,7 +112,7 @@ def test_a_laggard_takes_over_if_the_current_voter_is_unfit(how):
 def test_a_node_lags_from_its_start_until_it_has_caught_up_with_a_leader():
     cluster, _, _, node = started()
     cluster.stop(node.number)
-    node = cluster.start(node.number, Ledger(), "")
+    node = cluster.start(node.number, Ledger())
     node.is_partitioned = True
     cluster.wait(0.3)
     node.is_partitioned = False

@@ -53,7 +53,6 @@ SHOPIFY_PRODUCTS = Format(
         r"|^(tags|type|vendor|charge tax|requires shipping)$"
     ),
 )
-PLAIN_FIELDS = ("sku", "name", "stock", "status", "picture_url")
 LISTED_FIELDS = ("sku", "price", "stock")
 SALE_DATES = {"sale_starts": "Date sale price starts", "sale_ends": "Date sale price ends"}
 WOOCOMMERCE = Format(
@@ -87,22 +86,25 @@ WOOCOMMERCE = Format(
 )
 WOOCOMMERCE_IN_PART = attrs.evolve(
     WOOCOMMERCE,
-    columns=translated(WOOCOMMERCE.columns, {field: PRODUCT_TABLE.columns[field] for field in PLAIN_FIELDS}),
     required=("name", "price"),
     marker=WOOCOMMERCE.columns["price"],
     if_incomplete=PRODUCT_TABLE.if_incomplete,
 )
-"""An export with the columns that the merchant has chosen, or a plain table with WooCommerce's header for the price.
-
-A file that also fits ``PRODUCT_TABLE`` is read as that.
-"""
+"""An export with the columns that the merchant has chosen. A file that also fits a plain table is read as that."""
+REGULAR_PRICE_TABLE = attrs.evolve(
+    PRODUCT_TABLE,
+    columns=translated(PRODUCT_TABLE.columns, {"price": "Regular price"}),
+    marker="stock code|product code|item number|product name|title|on hand|inventory|quantity|qty|status",
+)
+"""A plain table with WooCommerce's header for the price, and with another header that WooCommerce does not write."""
 SHEET_COLUMNS = "^(coo|hs code|bin name|incoming|committed|unavailable|available|option ?[123]|variant)"
 SHOPIFY_AVAILABLE = StockSheet(
     "Shopify stock", SHOPIFY_PRODUCTS.columns, ("handle", "available"), harmless=SHEET_COLUMNS
 )
-FORMATS = (SHOPIFY_PRODUCTS, WOOCOMMERCE, SHOPIFY_AVAILABLE, PRODUCT_TABLE, WOOCOMMERCE_IN_PART)
+FORMATS = (SHOPIFY_PRODUCTS, WOOCOMMERCE, SHOPIFY_AVAILABLE, PRODUCT_TABLE, REGULAR_PRICE_TABLE, WOOCOMMERCE_IN_PART)
 UPDATE_FORMATS = (
     *FORMATS,
+    attrs.evolve(REGULAR_PRICE_TABLE, required=("sku", "price")),
     attrs.evolve(WOOCOMMERCE_IN_PART, required=("sku", "price")),
     attrs.evolve(SHOPIFY_PRODUCTS, required=("handle", "sku", "price|stock")),
     attrs.evolve(
@@ -114,6 +116,7 @@ UPDATE_FORMATS = (
 )
 """With ``--update``, a file of known products needs only the columns that change."""
 COUNT_TABLE = attrs.evolve(PRODUCT_TABLE, columns=with_count_columns(PRODUCT_TABLE), if_incomplete="")
+REGULAR_PRICE_COUNT = attrs.evolve(REGULAR_PRICE_TABLE, columns=with_count_columns(REGULAR_PRICE_TABLE))
 COUNT_SHEET = attrs.evolve(COUNT_TABLE, required=("sku", "stock|counted"))
 SHOPIFY_COUNT = attrs.evolve(SHOPIFY_PRODUCTS, columns=with_count_columns(SHOPIFY_PRODUCTS))
 SHOPIFY_STOCK = StockSheet(
@@ -121,7 +124,15 @@ SHOPIFY_STOCK = StockSheet(
 )
 WOOCOMMERCE_COUNT = attrs.evolve(WOOCOMMERCE, columns={**WOOCOMMERCE.columns, **COUNTED})
 WOOCOMMERCE_COUNT_IN_PART = attrs.evolve(WOOCOMMERCE_IN_PART, columns=WOOCOMMERCE_COUNT.columns)
-COUNT_FORMATS = (SHOPIFY_COUNT, WOOCOMMERCE_COUNT, COUNT_TABLE, WOOCOMMERCE_COUNT_IN_PART, SHOPIFY_STOCK, COUNT_SHEET)
+COUNT_FORMATS = (
+    SHOPIFY_COUNT,
+    WOOCOMMERCE_COUNT,
+    COUNT_TABLE,
+    REGULAR_PRICE_COUNT,
+    WOOCOMMERCE_COUNT_IN_PART,
+    SHOPIFY_STOCK,
+    COUNT_SHEET,
+)
 """The formats with names and prices come first, because only they can create products."""
 COLUMN_FIELDS = (*PRODUCT_TABLE.columns, "sale_price", *SALE_DATES, *NOT_FOR_SALE, "old_stock")
 """The fields that ``--column`` may name."""

@@ -11,6 +11,7 @@ from replog.apply.deploys import versions
 from shop_sm import commands as c
 from shop_sm import results as r
 from shop_sm.limits import ADJUSTMENT_MAX, MARKED_STOCK
+from shop_sm.order_status import Status
 from shop_sm.shop import NEWEST_VERSION
 
 from .conftest import Shop
@@ -71,6 +72,16 @@ def test_unclear_units_are_taken_once() -> None:
     for order in (UNCLEAR, replace(UNCLEAR, shipping_minor=5), corrected):
         assert shop.do(c.ReplaceOrder(order)) == r.OrderImported("#1")
         assert tea(shop) == (8, True)
+
+
+@pytest.mark.parametrize("cancel", [c.CancelOrder("#1"), c.CancelLines("#1", "one", [c.Wanted("tea", 1)])])
+def test_cancelling_a_partly_shipped_line_marks_its_product(cancel: c.Command) -> None:
+    shop = stocked_shop(NEWEST_VERSION)
+    lines = [c.ImportedLine("tea", 2, 250)]
+    shop.do(c.ImportDetailedOrder("#1", "", lines, "USD", 10**12, status=Status.PAID, shipped_units=[c.PARTLY_SHIPPED]))
+    assert tea(shop) == (10, False)
+    assert not isinstance(shop.do(cancel), r.Refusal)
+    assert tea(shop) == (10, True)
 
 
 @pytest.mark.parametrize(

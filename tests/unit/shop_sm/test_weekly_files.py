@@ -168,6 +168,9 @@ def test_a_plain_table_may_call_its_price_regular(shop: Shop, run_import: Import
     content = "SKU,Product Name,Regular Price,Quantity,Status\njug,Jug,9.50,12,active\npan,Pan,4.00,30,inactive\n"
     assert run_import("product", content).code == 0
     assert exported(shop, "product", "sku", "stock", "status")[1::2] == ["jug 12 on sale", "pan 30 withdrawn"]
+    assert "price is empty" in run_import("product", content.replace("9.50", "")).err
+    assert run_import("product", content.replace(",12,", ",11,"), "--counted-as=count").code == 0
+    assert exported(shop, "product", "sku", "stock")[1] == "jug 11"
 
 
 @pytest.mark.parametrize(

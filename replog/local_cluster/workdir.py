@@ -123,7 +123,7 @@ def _settings_before(folder: Path, node: NodeId) -> dict[str, Any]:
     """Return the settings that a node last ran with, or {} if it never ran."""
     try:
         return tomllib.loads(read_text(folder / f"{node_name(node)}.toml"))
-    except OSError, ValueError, TextError:
+    except FileNotFoundError, ValueError, TextError:
         return {}
 
 

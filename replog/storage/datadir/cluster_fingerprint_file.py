@@ -14,6 +14,7 @@ from typing import Final
 
 from replog.errors import Damaged
 from replog.storage.files.atomic import write_durably
+from replog.storage.files.file_errors import file_errors
 from replog.storage.log.records import seal, unseal
 from replog.storage.state.interface import GENESIS_KEY, StateStore
 
@@ -23,11 +24,11 @@ GENESIS_FILE: Final = GENESIS_KEY.decode()
 def read_genesis_file(path: Path) -> bytes:
     """Return the genesis (the fingerprint of the cluster's first log batch) stored in a data directory's file.
 
-    Returns ``b""`` if the file is missing or unreadable.
+    Returns ``b""`` if the file is missing or corrupt. Raises ``OSError`` if it cannot be read.
     """
     try:
         return unseal(GENESIS_KEY, (path / GENESIS_FILE).read_bytes())
-    except Damaged, OSError:
+    except Damaged, FileNotFoundError:
         return b""
 
 
@@ -43,7 +44,8 @@ def note_genesis(path: Path, genesis: bytes) -> None:
 def copy_genesis_to_state(path: Path, state: StateStore) -> None:
     """Copy the fingerprint of the cluster's first log batch from the ``genesis`` file to ``state``.
 
-    Does nothing if ``state`` already has a fingerprint, or if the file is missing or unreadable.
+    Does nothing if ``state`` already has a fingerprint, or if the file is missing or corrupt.
     """
-    if state.get_record(GENESIS_KEY) is None and (genesis := read_genesis_file(path)):
-        state.put_record(GENESIS_KEY, genesis)
+    with file_errors(f"{path / GENESIS_FILE} can't be read"):
+        if state.get_record(GENESIS_KEY) is None and (genesis := read_genesis_file(path)):
+            state.put_record(GENESIS_KEY, genesis)

@@ -180,3 +180,10 @@ def test_a_witness_keeps_its_state_only_if_it_rejoins_as_a_witness(directory: Pa
     assert is_misplaced(found.state_path, log) != is_witness
     log.close()
     found.close()
+
+
+def test_an_unreadable_genesis_file_is_not_taken_for_a_missing_one(tmp_path: Path) -> None:
+    assert read_genesis_file(tmp_path) == b""
+    (tmp_path / "genesis").mkdir()
+    with pytest.raises(IsADirectoryError):
+        read_genesis_file(tmp_path)

@@ -317,7 +317,7 @@ def test_no_backup_gives_up_its_segments_to_a_renamed_one(logs, shelf, folder, p
 
 
 @pytest.mark.parametrize(
-    ("name", "first"), [("x.backup.keep", 5), ("x.backup.age", 30), ("x.backup.sha256", 30), ("key", 30)]
+    ("name", "first"), [("x.backup.keep", 5), ("x.bak", 5), ("x.backup.age", 30), ("x.backup.sha256", 30), ("key", 30)]
 )
 def test_the_name_and_size_of_an_unreadable_file_decide(logs, shelf, folder, prune, monkeypatch, name, first):
     def forbidding(opener):
@@ -330,7 +330,7 @@ def test_the_name_and_size_of_an_unreadable_file_decide(logs, shelf, folder, pru
 
     logs.own.write(folder, 1, 5, 30)
     path = put(shelf, logs.own, 2, name)
-    if path.suffix == ".sha256":
+    if name in ("x.backup.sha256", "key"):
         path.write_text("0" * 64)
     put(shelf, logs.own, 20)
     monkeypatch.setattr(Path, "open", forbidding(Path.open))

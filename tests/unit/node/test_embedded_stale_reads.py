@@ -24,10 +24,12 @@ from .test_embedding import config_of
 class WatchedLedger(AllDivergeLedger):
     """A ledger that tells the test when it has run a command."""
 
-    has_applied = False
+    def __init__(self, number: int, ran: list[bytes]) -> None:
+        super().__init__(number)
+        self._report = ran.append
 
     def apply(self, state: State, command: Command) -> bytes:
-        self.has_applied = True
+        self._report(command.payload)
         return super().apply(state, command)
 
 
@@ -35,7 +37,8 @@ class WatchedLedger(AllDivergeLedger):
 async def test_a_stale_read_does_not_show_a_write_that_is_not_chosen(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    machines = {number: WatchedLedger(number) for number in (1, 2)}
+    ran: list[bytes] = []
+    machines = {number: WatchedLedger(number, ran) for number in (1, 2)}
     options = NodeOptions(stop_timeout_s=0.1)
     async with AsyncExitStack() as stack:
         replicas = []
@@ -47,11 +50,9 @@ async def test_a_stale_read_does_not_show_a_write_that_is_not_chosen(
             assert await replica.query(b"a", consistency="stale", timeout=DEADLINE_S) == b"0"
         async with trio.open_nursery() as nursery:
             await replicas[0].submit(b"opens the session")
-            for machine in machines.values():
-                machine.has_applied = False
             monkeypatch.setattr(Acceptor, "on_accept", lambda *_: None)
             nursery.start_soon(lambda: replicas[0].submit(b"a", timeout=10 * DEADLINE_S))
-            await eventually(lambda: any(machine.has_applied for machine in machines.values()))
+            await eventually(lambda: b"a" in ran)
             for replica in 5 * replicas:  # a read that finds the node busy goes through the driver instead
                 assert await replica.query(b"a", consistency="stale", timeout=DEADLINE_S) == b"0"
             nursery.cancel_scope.cancel()

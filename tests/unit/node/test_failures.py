@@ -314,9 +314,7 @@ async def test_all_nodes_keep_running_and_report_when_all_digests_differ(tmp_pat
     """If all digests differ, no majority is right. Every node keeps running and reports it in its status and log."""
     with capture_logs() as logs:
         async with (
-            running_cluster(
-                tmp_path, machine=AllDivergeLedger, sessions={"digest_interval_slots": 1}
-            ) as cluster,
+            running_cluster(tmp_path, machine=AllDivergeLedger, sessions={"digest_interval_slots": 1}) as cluster,
             cluster.client() as client,
         ):
             await client.submit(b"a")

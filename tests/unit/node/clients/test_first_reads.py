@@ -16,7 +16,7 @@ from tests.unit.node.drivers import Drivers
 @pytest.mark.parametrize(
     ("founding", "versions"),
     [
-        (NEWEST_CLUSTER_VERSION, Versions(NEWEST_CLUSTER_VERSION, 2)),
+        (NEWEST_CLUSTER_VERSION, Versions(NEWEST_CLUSTER_VERSION, 2, first_machine=2)),
         (BASE_CLUSTER_VERSION, Versions(NEWEST_CLUSTER_VERSION, 1)),
     ],
 )

@@ -192,7 +192,7 @@ def test_a_long_answer_waits_until_its_slot_is_chosen(is_chosen: bool) -> None:
     link = suspended_query(leader)
     resume(cluster, leader, link)
     assert (running(leader), answers(link)) == (0, [(1, ROWS)])  # a stale read skips the slot
-    link = suspended_query(leader, min_slot=leader.driver.applied_through)
+    link = suspended_query(leader, min_slot=leader.driver.applier.applied_through)
     resume(cluster, leader, link)
     assert (running(leader), answers(link)) == (0, [])
     for node in cluster.nodes if is_chosen else ():

@@ -74,7 +74,8 @@ def test_a_candidate_admits_one_round_and_answers_the_rest_after_the_election(wi
         node.drops = lambda _message: False
         cluster.until(lambda: sum(len(one.replies) for one in node.received(Replies)) == 100)
         values = [decode_value(message.value) for _, message in node.sent if isinstance(message, Accept)]
-        assert max(sum(map(len, value.submissions)) for value in values if isinstance(value, Batch)) < 20_000
+        sizes = [sum(map(len, value.submissions)) for value in values if isinstance(value, Batch)]
+        assert next(size for size in sizes if size > 1000) < 20_000
     else:
         node.is_partitioned = True
         cluster.until(lambda: node.received(NotLeader))

@@ -75,5 +75,3 @@ def test_a_restore_of_a_much_older_backup_a_minute_later_has_larger_fences() -> 
 
 def test_a_restore_of_a_restored_cluster_has_larger_fences_although_log_time_has_not_moved() -> None:
     assert restored_fence(1_000, 5, slots=GAP_SLOTS) < restored_fence(1_001 + GAP_SLOTS, 5, slots=1)
-
-

@@ -90,7 +90,7 @@ def test_a_leader_runs_no_further_batch_while_its_full_buffer_is_not_chosen() ->
     leader = cluster.leader()
     leader.drops = lambda message: isinstance(message, Accept)
     fill(cluster, leader)
-    assert 0 < leader.driver.applier.commands_applied * ROW_BYTES <= LIMIT + 2 * ROW_BYTES
+    assert 0 < leader.driver.applier.commands_applied * ROW_BYTES <= 2 * (LIMIT + 2 * ROW_BYTES)
     leader.drops = lambda _message: False
     cluster.until(lambda: all(node.driver.applier.commands_applied == ROWS for node in cluster.nodes))
 

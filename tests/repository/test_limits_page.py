@@ -54,6 +54,7 @@ def limit_of(what: str) -> str:
 @pytest.mark.parametrize(
     ("what", "limit"),
     [
+        ("One command, timer or migration step", f"`[node] command_limit_s`, {CONFIG.node.command_limit_s:g} s"),
         ("One event-loop iteration", f"{LONG_S} s"),
         ("A key", f"1 to {KEY_BYTES_MAX} bytes"),
         ("A value", f"{VALUE_BYTES_MAX:,} bytes"),
@@ -111,7 +112,7 @@ def test_documented_limits_match_the_code(what: str, limit: str) -> None:
 def test_documented_time_limits_follow_from_the_defaults() -> None:
     """The page's time limits follow from the defaults.
 
-    The limit for ``apply`` is the election rounds minus one. The limit for ``query`` is how long a client waits.
+    A silence is harmless for the election rounds minus one. The limit for ``query`` is how long a client waits.
     """
     paxos = PaxosOptions()
     assert paxos.heartbeat_interval_s * (paxos.election_rounds - 1) == pytest.approx(0.2)

@@ -130,3 +130,21 @@ def test_a_subclass_of_the_shop_is_compared_with_the_digests(
     log.submit(b"any command")
     log.close_segment()
     assert [rehearse(replog, tmp_path, machine).code for machine in ("shop_sm:Shop", "ChangedShop")] == [0, 1]
+
+
+class Counting(Accounts):
+    count = 0
+
+    def apply(self, state: State, command: Command) -> bytes:
+        self.count += command.payload == b"d"
+        return super().apply(state, command)
+
+
+def test_a_command_that_changes_an_attribute_is_shown_on_an_archive_without_deltas(
+    replog: Replog, tmp_path: Path
+) -> None:
+    history(tmp_path)
+    result = rehearse(replog, tmp_path, "Counting")
+    assert "slot 4 at offset 1" in result.out
+    assert "a command cannot change Counting.count" in result.out
+    assert result.code == rehearse(replog, tmp_path, "Failing").code != 0

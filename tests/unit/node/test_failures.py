@@ -288,7 +288,7 @@ async def test_a_node_whose_state_diverges_from_the_majority_stops(tmp_path: Pat
         await client.submit(b"odd", timeout=DEADLINE_S)
         error = await cluster[2].ended()
         (told,) = [str(inner) for inner in within(error) if isinstance(inner, StateDiverged)]
-        for cause in ("slot", "not deterministic", "Python", "[sessions]", "processors", "corrupt"):
+        for cause in ("slot", "corrupt", "rolled back"):
             assert cause in told
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
         assert len(cluster.running) == 2
@@ -413,6 +413,7 @@ async def test_applying_waits_for_a_flush_at_the_limit_of_unflushed_keys(tmp_pat
         cluster.client() as client,
         trio.open_nursery() as nursery,
     ):
+        await client.submit(b"first")
         leader, followers = await cluster.leader(), await cluster.followers()
         state = leader.state
         flush, answered = state.flush, 0

@@ -23,7 +23,7 @@ class Prioritized(Drivers):
             node = self._nodes[number] = DrivenNode(self, number, Ledger(), {"leader_priority": priority})
             node.driver.put(ClientOpened(node.link.number))
             for other in set(self.membership.members) - {number}:
-                node.driver.put(PeerOpened(other))
+                node.driver.put(PeerOpened(other, profile=node.driver.upgrades.profile))
         self.last = self.nodes[-1]
         self.last.is_partitioned = True
         self.first_leader = self.wait_for_leader()

@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from replog import CommandFailed, Service, Table, command, local_cluster
+from replog import ClientOptions, CommandFailed, Service, Table, command, local_cluster
 from tests.system.backup.test_archiver import archived
-from tests.system.processes.test_deploys import PATIENT, SETTINGS, deploy
 from tests.unit.cli.conftest import CommandResult, Replog, replog
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -41,12 +40,13 @@ async def test_a_backup_from_before_a_lossy_down_restores_without_any_build(repl
 
     async def deploy_everywhere(name: str) -> None:
         for node in cluster.nodes:
-            await deploy(cluster, node, f"{__name__}:{name}")
+            await cluster.stop(node, timeout_s=60)
+            await cluster.start(node, timeout_s=60, state_machine=f"{__name__}:{name}")
 
     backup, archive, directory = quick_path / "first.backup", quick_path / "archive", quick_path / "restored"
     async with (
-        local_cluster(state_machine=f"{__name__}:Cents", data_dir=quick_path / "nodes", settings=SETTINGS) as cluster,
-        cluster.client(options=PATIENT) as client,
+        local_cluster(state_machine=f"{__name__}:Cents", data_dir=quick_path / "nodes") as cluster,
+        cluster.client(options=ClientOptions(timeout_s=120.0)) as client,
     ):
         endpoints = ("--endpoints", ",".join(cluster.endpoints))
         await client.call(Cents.set_odd, "tea")

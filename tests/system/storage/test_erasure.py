@@ -1,4 +1,7 @@
-"""``replog compact --erase`` on real nodes. The oracle is a byte search of their directories and of a new backup."""
+"""``replog compact --erase`` on real nodes. The oracle is a byte search of their directories and of a new backup.
+
+A byte search cannot see into a compressed delta. So the deltas are read and decompressed before and after the erasure.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,7 @@ import random
 import re
 import shutil
 from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -15,13 +19,17 @@ import pytest
 import trio
 
 from replog import local_cluster
+from replog.apply.deltas.delta import decompress
+from replog.apply.deltas.parts import Joiner
 from replog.backup.archiver import ArchiveOptions, Archiver, Segment
 from replog.backup.create import take_backup
 from replog.client import Client
 from replog.client.admin.file_compaction import ask_erasure_report
 from replog.client.admin.requests import ask_status
 from replog.client.data.data_reader import DataReader
+from replog.errors import Compacted
 from replog.local_cluster import LocalCluster
+from replog.paxos.values import Batch, decode_value
 from replog.storage.datadir.inspection import verify
 from tests.unit.cli.conftest import CommandResult, Replog, replog
 from tests.unit.storage.test_erasure import marker, markers_in, markers_under
@@ -86,6 +94,38 @@ def places(folder: Path, wanted: set[int]) -> dict[str, set[int]]:
     return {name: numbers for name, numbers in found.items() if numbers}
 
 
+async def deltas_with(client: Client, wanted: set[int]) -> list[bytes]:
+    """Return the compressed deltas in the cluster's log that hold one of the wanted markers."""
+    last = (await client.status(timeout=240)).applied_through
+    first = 1
+    joiner = Joiner()
+    found = []
+    while first <= last:
+        try:
+            async with aclosing(client.follow(first, with_deltas=True)) as log:
+                while first <= last:
+                    value = decode_value((await anext(log)).value)
+                    joiner.drop_if_broken(value)
+                    joined = joiner.add(first, value) if isinstance(value, Batch) and value.delta else None
+                    if joined and markers_in(decompress(joined.data, joined.submissions)) & wanted:
+                        found.append(joined.data)
+                    first += 1
+        except Compacted as error:
+            first = error.first_slot
+    return found
+
+
+def files_with(folder: Path, deltas: list[bytes]) -> list[Path]:
+    """Return the files under ``folder`` that hold one of the compressed deltas."""
+    found = []
+    for path in folder.rglob("*"):
+        with suppress(FileNotFoundError, IsADirectoryError):
+            data = path.read_bytes()
+            if any(delta in data for delta in deltas):
+                found.append(path)
+    return found
+
+
 async def kill_and_start(cluster: LocalCluster, name: str) -> None:
     cluster.kill(name)
     await cluster.wait_ended(name)
@@ -114,6 +154,7 @@ async def check_erased(cluster: LocalCluster, run: Run, workload: Workload, gone
     backup, _facts = await take_backup(cluster.endpoints, folder / "backups")
     assert markers_in(backup.read_bytes()) >= markers_in(repr(workload.rows).encode())
     assert places(folder, gone) == {}
+    assert await deltas_with(workload.client, gone) == []
     for words in (("log", "tail", "--lines", 10_000), ("timer", "list")):
         shown = await run(*words)
         assert (shown.code, markers_in(shown.out.encode()) & gone) == (0, set()), shown.err
@@ -136,6 +177,8 @@ async def test_an_erasure_leaves_no_marker_although_a_node_is_killed(replog: Rep
         await workload.client.call(People.mail.push, kept[2])
         ending_job = await workload.client.call(People.mail.push, "ends during the erasure")
         shutil.copy(folder / "nodes/n1.toml", cluster.data_dir("n1"))
+        deltas = await deltas_with(client, gone)
+        assert files_with(cluster.data_dir("n1"), deltas)
         assert "log/journal" in places(cluster.data_dir("n1"), gone)
         assert (await DataReader(client, timeout_s=240).failed_timers()).count == 1
 
@@ -164,6 +207,7 @@ async def test_an_erasure_leaves_no_marker_although_a_node_is_killed(replog: Rep
             archiving.cancel_scope.cancel()
 
         await check_erased(cluster, run, workload, gone, folder)
+        assert files_with(folder, deltas) == []
         left = done.fields["left"]
         assert (left["idempotency_keys"], left["sessions"], left["timers"], left["jobs"]) == (1, 1, 1, {"mail": 2})
         assert (left["unchecked_files"], "replog history" in done.err) == ({}, True)

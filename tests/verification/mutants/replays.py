@@ -1,4 +1,4 @@
-"""Mutants of the commands that replay history: ``upgrade rehearse``, ``history`` and ``bisect``."""
+"""Mutants of the tools that read the log, such as the archiver, ``restore``, ``upgrade rehearse`` and ``bisect``."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ from .mutation import Change, Mutant
 
 HISTORY = ("tests/unit/backup/test_history.py",)
 REHEARSAL = ("tests/unit/backup/test_service_rehearsal.py",)
+LOGGED = ("tests/unit/backup/test_logged_results.py",)
+VARYING = ("tests/unit/backup/test_varying_results.py",)
+PRIVATE = ("tests/unit/node/clients/test_private_deltas.py",)
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = HISTORY) -> Mutant:
@@ -50,5 +53,68 @@ MUTANTS = (
         "self._first_run_slot = self._first_run_slot or slot",
         "self._first_run_slot = slot",
         ("tests/unit/backup/test_unfinished_restore.py",),
+    ),
+    _mutant(
+        "L7: every reader of a delta gets it",
+        "node/clients/log_subscriptions.py",
+        "bytes if subscription.with_deltas else without_delta",
+        "bytes",
+        PRIVATE,
+    ),
+    _mutant(
+        "L7: asking for a delta needs no role",
+        "node/interface/authorization.py",
+        "type(message) is Follow and message.with_deltas",
+        "False",
+        PRIVATE,
+    ),
+    _mutant(
+        "L7: an erasure leaves the later parts of its own delta",
+        "apply/erasure_mark.py",
+        "replace(mark, slot=last_slot)",
+        "mark",
+        PRIVATE,
+    ),
+    _mutant(
+        "a segment ends inside a delta",
+        "backup/archiver.py",
+        "part is not None and part.number + 1 < part.part_count",
+        "False",
+        LOGGED,
+    ),
+    _mutant(
+        "a restore stops inside the delta of its target",
+        "apply/offline_replay.py",
+        " and not self._continues_delta(value)",
+        "",
+        LOGGED,
+    ),
+    _mutant(
+        "a restore leaves out its target if the delta is cut off",
+        "apply/offline_replay.py",
+        "self.lacks_parts = self._held_count > 0",
+        "pass",
+        LOGGED,
+    ),
+    _mutant(
+        "a restore keeps the description from before the deltas",
+        "apply/offline_replay.py",
+        "self.applier.adopt_logged_description()",
+        "pass",
+        LOGGED,
+    ),
+    _mutant(
+        "a rehearsal hides a delta's earlier writes from a command",
+        "backup/batch_rerun.py",
+        "overlay.undo.update(dict(writes))",
+        "pass",
+        VARYING,
+    ),
+    _mutant(
+        "a rehearsal passes a whole row of a delta for one random field",
+        "backup/result_comparison.py",
+        "    if logged in runs:",
+        "    if logged in runs or runs[-1] != first:",
+        VARYING,
     ),
 )

@@ -112,7 +112,6 @@ def test_an_interrupted_restore_can_be_repeated(replog: Replog, backup: Path, qu
         (["--node", "n7"], "not among the members"),
         (["--cluster", "abc"], "32 hexadecimal digits"),
         (["--slot", "9"], "--archive"),
-        (["--archive", "."], "--state-machine"),
         (
             ["--time", "soon", "--archive", ".", "--state-machine", "tests.unit.node.machines:Ledger"],
             "is not a valid time",

@@ -65,6 +65,8 @@ class Network:
         self._swallowing: set[tuple[NodeId, NodeId]] = set()
         self._held_until_s: dict[tuple[NodeId, NodeId], float] = {}
         self._last_arrival_s: dict[tuple[NodeId, NodeId], float] = {}
+        self.lost_slots: set[tuple[NodeId, int]] = set()
+        """The leaders and slots for which every ``Accept`` is lost."""
         self.remote_sites: dict[NodeId, RemoteSite] = {}
         self.count: Counter[str] = Counter()
         """The network faults that occurred, by kind."""
@@ -113,6 +115,8 @@ class Network:
         faults = self.faults
         random = self._random.random
         if (self._cut or self._swallowing) and self.is_cut(sender, target):
+            return []
+        if type(message) is Accept and (sender, message.slot) in self.lost_slots:
             return []
         if faults.loss and random() < faults.loss:
             self.count["message_lost"] += 1

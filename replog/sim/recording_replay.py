@@ -136,15 +136,12 @@ class _ReadingTape:
         self._say = say
         self._changed: dict[str, msgspec.Raw] = {}
         """The recorded values that the driver has not read yet, by name."""
-        self._readings = 0
-        self._over_at = 0
-        self.begin(beginning.entries, 0)
+        self.begin(beginning.entries, ())
 
-    def begin(self, entries: Iterable[Entry], over_at: int) -> None:
-        """Start replaying one driver iteration, given the calls that were recorded for it."""
+    def begin(self, entries: Iterable[Entry], readings: Iterable[float]) -> None:
+        """Start replaying one driver iteration, given the calls and clock readings that were recorded for it."""
         self._entries = deque(entries)
-        self._readings = 0
-        self._over_at = over_at
+        self._readings = iter(readings)
 
     def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = unchanged) -> _T:
         call = self._next_call()
@@ -191,8 +188,7 @@ class _ReadingTape:
         return cast(_T, watched.value)
 
     def reading(self, clock: Callable[[], float]) -> float:
-        self._readings += 1
-        return math.inf if 0 < self._over_at <= self._readings else -math.inf
+        return next(self._readings, math.inf)
 
     def concerns(self, outcome: Outcome) -> bool:
         return True
@@ -253,7 +249,7 @@ class _ReplayedNode:
     def _take(self, turn: Turn) -> None:
         tape = self.tape
         driver = self._driver
-        tape.begin(turn.entries, turn.over_at)
+        tape.begin(turn.entries, turn.readings)
         ended = summary = text = ""
         try:
             for event in turn.events:

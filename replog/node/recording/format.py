@@ -94,7 +94,7 @@ class Turn(msgspec.Struct, array_like=True, frozen=True, tag=True):
     Attributes:
         number: The turn's number, starting at 1.
         first_event: The sequence number of the first of ``events``, which were queued since the previous turn.
-        over_at: The index of the first clock reading at or past the turn's deadline; 0 if there was none.
+        readings: The driver's clock readings, in order.
         entries: The calls, reads and events during the turn, in order.
         summary: A summary of the driver's state after the turn.
         error: The class name of the exception that the turn raised, if any.
@@ -105,7 +105,7 @@ class Turn(msgspec.Struct, array_like=True, frozen=True, tag=True):
     events: list[RecordedEvent]
     now_s: float
     time_ms: int
-    over_at: int
+    readings: list[float]
     entries: list[Entry]
     summary: str
     error: str

@@ -100,9 +100,8 @@ class Recorder:
         self._names: dict[int, str] = {}
         """The authenticated name of each connected client."""
         self._events_before = 0
-        self._readings = 0
+        self._readings: list[float] = []
         self._is_calling = False
-        self._over_at = 0
 
     def wrap(self, node: NodeId, dependencies: DriverDependencies) -> DriverDependencies:
         """Return the dependencies wrapped in interceptors that report to this recorder."""
@@ -167,7 +166,7 @@ class Recorder:
         driver = self._driver
         self._is_inside = True
         self._entries = []
-        self._readings = self._over_at = 0
+        self._readings = []
         events, self._events = self._events, []
         first_event = self._events_before + 1
         self._events_before += len(events)
@@ -180,9 +179,9 @@ class Recorder:
         finally:
             summary = "" if failed else summary_line(driver)
             self._is_inside = False
-            over_at = self._over_at
+            readings = self._readings
             entries = self._entries
-            turn = Turn(driver.turns, first_event, events, now_s, time_ms, over_at, entries, summary, failed)
+            turn = Turn(driver.turns, first_event, events, now_s, time_ms, readings, entries, summary, failed)
             self._files.write(encode_frame(turn))
 
     # --- ``Tape`` ---
@@ -222,16 +221,13 @@ class Recorder:
         return cast(_T, watched.value)
 
     def reading(self, clock: Callable[[], float]) -> float:
-        """Read the clock for the driver, and record the first reading that is past the current iteration's deadline.
+        """Read the clock for the driver, and record the reading.
 
-        The driver uses the clock only to check that deadline, so replay needs no other reading.
+        Inside another call it is not recorded, because that call's result captures its effect.
         """
         now_s = clock()
-        if self._is_calling:
-            return now_s  # the enclosing call's recorded result captures the effect
-        self._readings += 1
-        if not self._over_at and now_s >= self._driver.turn_ends_s:
-            self._over_at = self._readings
+        if self.is_driver_asking:
+            self._readings.append(now_s)
         return now_s
 
     def concerns(self, outcome: Outcome) -> bool:

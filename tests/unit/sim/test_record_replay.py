@@ -104,6 +104,7 @@ def record_runs(
 
     for host in simulation.hosts.values():
         host.new_recorder = new_recorder
+        host.options.rollback_rate = 0.0  # only this release replays its traces
         tune(host.options)
     simulation.run()
     for recorder in recorders:
@@ -170,7 +171,7 @@ def test_replay_interrupts_applying_at_the_recorded_point(tmp_path: Path) -> Non
 
     paths = record_runs(tmp_path, 11, tune=tune)
     turns = [turn for path in paths for turn in turns_of(path)]
-    assert any(turn.over_at for turn in turns)
+    assert any(reading >= turn.now_s + 0.01 for turn in turns for reading in turn.readings)
     for path in paths:
         assert replayed(path).difference is None
 
@@ -410,9 +411,8 @@ def test_a_recording_of_another_release_is_refused_by_name(tmp_path: Path, relea
 
 WITHOUT_APPLICATION_DATA = {
     "activation_problem", "slowest_methods", "take_method_counts",
-    "checkpoint", "code", "code_state", "command_hashes", "counts", "digest", "digest_chain", "genesis", "hold_results",
-    "command_method", "local_versions", "membership", "refutation", "restored", "settings_to_propose",
-    "digest_after", "methods_of", "newest_verified", "vouched",
+    "counts", "digest", "genesis", "local_versions", "membership", "process", "refutation", "restored",
+    "settings_to_propose",
 }  # fmt: skip
 """The members whose bytes and strings are digests, ids, names or settings."""
 

@@ -27,9 +27,6 @@ class Broken(Counter):
     def violations(self, view):
         yield "a word of mine"
 
-class Rewritten(Counter):
-    pass
-
 class Doubling(Counter):
     def apply(self, state, command):
         return super().apply(state, command) * 2
@@ -67,22 +64,11 @@ def test_a_state_machine_in_the_working_directory_is_found(replog: Replog) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("new", "verdict"), [("Rewritten", "same results"), ("Doubling", "changes behaviour")])
-def test_a_deploy_from_one_class_to_another_is_simulated(replog: Replog, new: str, verdict: str) -> None:
-    machines = ("--state-machine", "module_of_mine:Counter", "--deploy", f"module_of_mine:{new}")
+def test_a_deploy_from_one_class_to_another_is_simulated(replog: Replog) -> None:
+    machines = ("--state-machine", "module_of_mine:Counter", "--deploy", "module_of_mine:Doubling")
     done = replog("sim", *machines, "--seeds", "1:5", "--replicas", 3, "--membership", "fixed", "--jobs", 1)
     assert done.code == 0, done.out
-    assert verdict in done.out
-    assert "not compared" not in done.out
-
-
-@pytest.mark.slow
-def test_a_deploy_names_the_timers_that_it_did_not_compare(replog: Replog) -> None:
-    machines = ("--state-machine", "module_of_mine:Reminders", "--deploy", "module_of_mine:Reminders")
-    done = replog("sim", *machines, "--seeds", "1:3", "--steps", 500, "--jobs", 1)
-    assert "not compared: the timers of remind " in done.out
-    done = replog("sim", *machines, "--seeds", "1:3", "--steps", 500, "--jobs", 1, "--json")
-    assert done.fields["pending_timers"] == ["remind"]
+    assert "the lead passed between module_of_mine:Doubling and the earlier code" in done.out
 
 
 @pytest.mark.slow

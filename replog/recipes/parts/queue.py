@@ -130,7 +130,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
     ``Queue[T, R]()`` also declares the type of the result that a worker delivers to the ``on_done`` handler.
 
     A command that calls ``push`` adds the job atomically with its other writes (the transactional outbox pattern).
-    Workers use ``jobs``. The arguments must be the same on all replicas.
+    Workers use ``jobs``. The leader's arguments apply, so give all nodes the same.
 
     Args:
         lease: How long a job stays taken after its worker has crashed or lost its connection.

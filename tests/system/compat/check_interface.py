@@ -19,7 +19,7 @@ from .releases import PREVIOUS, TODAY, Release, Tree
 _SETTINGS = "(code_fingerprint|(node\\.)?verify_(always|wait_s|backoff_s_max))"
 _STATUS_FIELDS = (
     "(code|code_in_force|is_guarded|certified_through|needed_code|awaited_members|unreported_members|tied_slot|"
-    "tied_methods|waiting_commands|missing_commands)"
+    "tied_methods|waiting_commands|missing_commands|needs_backup|abandoned_at_ms|lossy_down_at_ms|backup_log_time_ms)"
 )
 ANNOUNCED_REMOVALS = (
     rf"setting {_SETTINGS}: removed",
@@ -32,6 +32,10 @@ ANNOUNCED_REMOVALS = (
     rf"name replog\.(client\.)?(NodeVersions|UpgradeStatus): parameter {_STATUS_FIELDS} was removed or renamed",
     r"metric replog_(replies_guarded|code_outvoted|deploy_halted|slots_unverified_timestamp_seconds): removed",
     r"metric replog_state_refutations_total: removed",
+    r"flag replog upgrade rehearse --old-(path|python|state-machine|timeout): removed",
+    r"variable REPLOG_(CODE_FINGERPRINT|NODE_VERIFY_\w+): removed",
+    r"name replog\.paxos\.effects\.NoChangeCode\.HALTED: removed",
+    r"json `replog (inspect|log tail) .*\.submissions\[\]\.(basis|code|digest|is_guarded|previous_digest|slot): removed",
 )
 """Patterns of the breaking changes that the changelog's upgrade steps name. Each must match a change."""
 

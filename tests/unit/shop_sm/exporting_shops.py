@@ -109,9 +109,9 @@ class OldShop:
         for order in self.orders:
             if now_ms - order.placed_ms < 30 * DAY_MS and self.rng.random() < 0.3:
                 self._advance(order, now_ms)
-        self._place(now_ms)
+        self.place(now_ms)
 
-    def _place(self, now_ms: int) -> None:
+    def place(self, now_ms: int, *, is_odd: bool = False) -> None:
         rng = self.rng
         lines = []
         for sku in rng.sample(sorted(PRICES_MINOR), rng.randint(1, 2)):
@@ -120,7 +120,7 @@ class OldShop:
         if self.is_odd():
             lines.append(Line(CUSTOM, "", 1, 300))
         coupons = ["spring", "friend"][: rng.choice([0, 0, 0, 1, 2])]
-        state = rng.choice(["pending", "on hold", "failed"]) if self.is_odd() or self.is_odd() else "paid"
+        state = rng.choice(["pending", "on hold", "failed"]) if is_odd or self.is_odd() or self.is_odd() else "paid"
         order = Order(1_001 + len(self.orders), now_ms, lines, coupons, state)
         order.paid_ms = now_ms if state == "paid" else 0
         order.closed_ms = now_ms if state == "failed" else 0

@@ -43,12 +43,13 @@ class Merchant:
         self._web_revenue_minor = 0
         self._has_products = False
 
-    def _run(self, noun: str, content: str, *options: str) -> dict[str, Any]:
+    def _run(self, noun: str, content: str, *options: str, days_later: int = 0) -> dict[str, Any]:
         """Save a file now, and move it to another folder before it is imported."""
         self._new.wait(MINUTE_MS)
         download = self._folder / "download.csv"
         download.write_text(content, newline="")
         os.utime(download, ns=(self._new.now_ms * 10**6,) * 2)
+        self.work(days_later)
         self._new.wait(MINUTE_MS)
         done = self._shop(noun, "import", download.rename(self._folder / "moved.csv"), "--json", *options)
         assert done.code == 0, done.err + done.out
@@ -80,7 +81,7 @@ class Merchant:
         self._web_revenue_minor += total_minor
 
     def import_products(self) -> None:
-        self._run("product", self.old.export_products(), "--currency=EUR")
+        self._run("product", self.old.export_products(), "--currency=EUR", days_later=self._rng.randint(0, 1))
         self._do(c.RegisterCustomer("ann", "Ann"))
         self._has_products = True
 
@@ -124,6 +125,8 @@ class Merchant:
         """Return the products that any of the month's imports has marked."""
         rng = self._rng
         self.work(rng.choice([3, 10]))
+        if self.old.oddness:
+            self.old.place(self._new.now_ms, is_odd=True)  # so that the products' export meets an unpaid order
         marked = []
         for noun in first_day:
             if noun == "product":

@@ -41,6 +41,7 @@ _MACHINES = (
     "catalog",
     "tests.system.processes.account_machines",
     "tests.system.processes.ledger_machine",
+    "tests.system.processes.ticket_service",
     "tests.unit.node.machines",
 )
 """The server imports these modules when a node first needs them."""

@@ -40,7 +40,7 @@ pytestmark = [pytest.mark.injected, pytest.mark.processes]
 
 MACHINE = "--state-machine=replog.recipes:Store"
 ROWS = {f"key {number}": f"value {number}" for number in range(30)}
-QUICK_START = {"REPLOG_PAXOS_HEARTBEAT_INTERVAL_S": "0.005", "REPLOG_CODE_FINGERPRINT": "test"}
+QUICK_START = {"REPLOG_PAXOS_HEARTBEAT_INTERVAL_S": "0.005"}
 SAMPLE_SIZE = 3
 CALLS = (
     "%file,%fstat,%fstatfs,getdents64,read,pread64,preadv,preadv2,write,writev,pwrite64,pwritev,pwritev2,"

@@ -88,7 +88,7 @@ async def settled(cluster: LocalCluster, *names: str) -> list[NodeStatus]:
             digests: dict[int, set[str]] = {}
             for status in found:
                 digests.setdefault(status.applied_through, set()).add(status.digest)
-            # A node withholds its digest until it has learnt that a quorum agrees.
+            # A node withholds the digest of a slot that is not committed.
             assert all(len(equal - {""}) <= 1 for equal in digests.values()), found
             if len({(status.applied_through, status.digest) for status in found}) == 1:
                 return found
@@ -102,7 +102,6 @@ async def check(cluster: LocalCluster, *loads: Load) -> None:
     slot = (await settled(cluster))[0].applied_through
     for name in cluster.pids:
         async with connect([cluster.endpoint(name)], tls=cluster.tls) as client:
-            # A stale read skips the applied slots until the node has learnt that a quorum agrees on them.
             doubled = await client.query(b"doubled", consistency="stale", min_slot=slot, timeout=DEADLINE_S)
             assert doubled == b"0", name
             total = int(await client.query(b"total", consistency="stale"))

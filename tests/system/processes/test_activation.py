@@ -14,7 +14,7 @@ from tests.unit.service import test_index_repair as indexed
 from tests.unit.service import test_process_comparison as compared
 from tests.unit.service.awkward_rows import First, Second
 
-from .test_deploys import PATIENT, SETTINGS, deploy, until, until_code_is
+from .test_deploys import PATIENT, SETTINGS, deploy, until, until_deployed
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -29,7 +29,7 @@ async def test_a_bad_row_is_named_and_the_old_code_returns_without_an_abort(tmp_
     async def deploy_everywhere(cls: type) -> None:
         for node in cluster.nodes:
             await deploy(cluster, node, f"{cls.__module__}:{cls.__name__}")
-        await until_code_is(cluster, "n1", is_guarded=False)
+        await until_deployed(cluster)
 
     async with (
         replog.local_cluster(

@@ -15,7 +15,7 @@ import replog
 from replog.client import ask_status
 from tests.unit.service import shop_v1, shop_v2
 
-from .test_deploys import PATIENT, SETTINGS, deploy, until, until_code_is
+from .test_deploys import PATIENT, SETTINGS, deploy, until, until_deployed
 
 pytestmark = pytest.mark.processes
 
@@ -74,7 +74,7 @@ async def test_renames_and_changed_types_ship_with_no_failed_call(tmp_path: Path
             for node in cluster.nodes:
                 await old.until_it_has_called()
                 await deploy(cluster, node, f"{V2.__module__}:Shop")
-            await until_code_is(cluster, "n1", is_guarded=False)
+            await until_deployed(cluster)
             await client.activate_version(2, timeout=120)
             await old.until_it_has_called()
             assert await client.call(V2.create, "dee") == shop_v2.Account("dee", 0)
@@ -88,7 +88,6 @@ async def test_renames_and_changed_types_ship_with_no_failed_call(tmp_path: Path
         await until(have_all_timers_run)
         for node in cluster.nodes:
             assert (await ask_status(cluster.endpoint(node), timeout=30)).counters["commands_failed"] == 0
-            assert "results_differ" not in cluster.log_path(node).read_text()
         ages_s = json.loads(await upgrade_status(cluster.endpoints, "--json"))["client_versions"]
         assert list(ages_s) == ["1", "2"]
         assert "clients of version 1: last call" in await upgrade_status(cluster.endpoints)

@@ -27,18 +27,13 @@ async def test_an_upgrade_from_the_command_line(tmp_path: Path) -> None:
         return CommandResult(done.returncode, done.stdout.decode(), done.stderr.decode())
 
     async with running_cluster(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
+        finalized = await run("upgrade", "finalize", "--json")  # the leader raises the version by itself
+        assert (finalized.code, finalized.fields["cluster_version"]) == (0, NEWEST_CLUSTER_VERSION)
         shown = (await run("upgrade", "status")).out
-        assert "in force: cluster version 15, state machine version 1" in shown
-        assert "run `replog upgrade finalize --endpoints 127." in " ".join(shown.split())
-        assert "run `replog upgrade finalize --endpoints 127." in " ".join((await run("status")).out.split())
-        assert "replog upgrade finalize" in (await run("status", "--json")).fields["next_steps"][-1]
-        assert (await run("upgrade", "finalize")).out == f"cluster version {NEWEST_CLUSTER_VERSION} is now in force\n"
+        assert f"in force: cluster version {NEWEST_CLUSTER_VERSION}, state machine version 1" in shown
+        assert "finalize" not in shown
         again = await run("upgrade", "finalize", "--json")
-        assert (again.code, again.fields["has_changed"], again.fields["cluster_version"]) == (
-            0,
-            False,
-            NEWEST_CLUSTER_VERSION,
-        )
+        assert (again.code, again.fields["has_changed"]) == (0, False)
         assert [(await run("upgrade", "activate", version)).code for version in (0, 3, 2)] == [2, 4, 0]
 
         fields = (await run("upgrade", "status", "--json")).fields

@@ -9,8 +9,6 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import attrs
-import msgspec
-import xxhash
 
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.execution.state_access import StagedState
@@ -58,15 +56,16 @@ class Run:
     """
 
     node: NodeId
-    rows_before: bytes
+    rows_before: int
     behaviour: Callable[[], StateMachine]
     steps: dict[int, Step] = attrs.Factory(dict)
     outcomes: list[Outcome] = attrs.Factory(list)
     is_cut: bool = False
 
 
-def hash_of_rows(store: MemoryStateStore) -> bytes:
-    return xxhash.xxh3_128_digest(msgspec.msgpack.encode(store.window(b"", None, 2**31, False)[0]))
+def hash_of_rows(store: MemoryStateStore) -> int:
+    """Return a hash that holds within this process. Python caches the hash of each value, so large rows are cheap."""
+    return hash(tuple(store.window(b"", None, 2**31, False)[0]))
 
 
 class RecordingMachine(MachineWrapper):

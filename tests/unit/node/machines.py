@@ -41,6 +41,12 @@ class OlderLedger(Ledger):
         return super().apply(state, command)
 
 
+class DeterministicLedger(Ledger):
+    """A ledger that every node runs, as it does the shop."""
+
+    _replog_is_deterministic = True
+
+
 class AllDivergeLedger(Ledger):
     """A nondeterministic machine: each replica replies with its own name, so no two states agree."""
 

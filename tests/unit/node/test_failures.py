@@ -27,7 +27,7 @@ from replog.wire.client_messages import Ping
 from tests.polling import eventually
 
 from .in_process_cluster import DEADLINE_S, InProcessCluster, Member, running_cluster
-from .machines import AllDivergeLedger, OneDivergesLedger
+from .machines import AllDivergeLedger, DeterministicLedger, OneDivergesLedger
 
 
 class Broken(Exception):
@@ -409,7 +409,7 @@ async def test_applying_waits_for_a_flush_at_the_limit_of_unflushed_keys(tmp_pat
     gate = threading.Event()
     options = {"flush_interval_s": 60.0, "unflushed_keys_max": keys_max}
     async with (
-        running_cluster(tmp_path, node=options, machine=lambda _: OneDivergesLedger(is_different=False)) as cluster,
+        running_cluster(tmp_path, node=options, machine=lambda _: DeterministicLedger()) as cluster,
         cluster.client() as client,
         trio.open_nursery() as nursery,
     ):

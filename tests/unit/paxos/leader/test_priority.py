@@ -9,7 +9,7 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.messages import TransferLeadership
 from replog.paxos.options import PaxosOptions
 from tests.unit.node.drivers import DrivenNode, Drivers
-from tests.unit.node.machines import Ledger
+from tests.unit.node.machines import DeterministicLedger
 
 WAIT_S = PaxosOptions().priority_wait_rounds * PaxosOptions().heartbeat_interval_s
 
@@ -20,7 +20,7 @@ class Prioritized(Drivers):
     def __init__(self, *priorities: int) -> None:
         super().__init__(len(priorities))
         for number, priority in zip(self.membership.members, priorities, strict=True):
-            node = self._nodes[number] = DrivenNode(self, number, Ledger(), {"leader_priority": priority})
+            node = self._nodes[number] = DrivenNode(self, number, DeterministicLedger(), {"leader_priority": priority})
             node.driver.put(ClientOpened(node.link.number))
             for other in set(self.membership.members) - {number}:
                 node.driver.put(PeerOpened(other, profile=node.driver.upgrades.profile))

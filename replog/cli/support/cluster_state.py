@@ -30,6 +30,7 @@ class ClusterState:
     """
 
     is_local = False
+    mismatched_indexes = ()
 
     def __init__(self, client: Client, timeout_s: float) -> None:
         self._client = client

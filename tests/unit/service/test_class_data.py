@@ -4,6 +4,7 @@
 
 import copy
 import json
+import warnings
 from collections import Counter, OrderedDict, defaultdict, deque
 from typing import Any
 
@@ -132,7 +133,8 @@ for method in set(dir(value)) - {{"__init__", "__setattr__"}}:
 )
 def test_reading_and_copying_work_as_before_the_upgrade(code):
     before, after = service(), service()
-    expected = unfinalized(before(), READ_ONLY_CLASS_DATA - 1).call(before.run, code)
+    with warnings.catch_warnings(action="ignore", category=replog.NondeterminismWarning):  # a defaultdict grows
+        expected = unfinalized(before(), READ_ONLY_CLASS_DATA - 1).call(before.run, code)
     sandbox = Sandbox(after())
     assert sandbox.call(after.run, code) == expected
     assert sandbox.call(after.either) == ([2, 1], {1})
@@ -141,7 +143,8 @@ def test_reading_and_copying_work_as_before_the_upgrade(code):
 def test_a_change_fails_only_once_the_upgrade_is_finalized():
     app = service()
     sandbox = unfinalized(app(), READ_ONLY_CLASS_DATA - 1)
-    sandbox.call(app.run, "self.inherited.append(3)")
+    with pytest.warns(replog.NondeterminismWarning, match="inherited"):
+        sandbox.call(app.run, "self.inherited.append(3)")
     finalize(sandbox, READ_ONLY_CLASS_DATA)
     assert sandbox.call(app.run, "result = self.inherited") == [2, 1, 3]
     with pytest.raises(replog.CommandFailed):

@@ -35,7 +35,7 @@ ANNOUNCED_REMOVALS = (
     r"flag replog upgrade rehearse --old-(path|python|state-machine|timeout): removed",
     r"variable REPLOG_(CODE_FINGERPRINT|NODE_VERIFY_\w+): removed",
     r"name replog\.paxos\.effects\.NoChangeCode\.HALTED: removed",
-    r"json `replog (inspect|log tail) .*\.submissions\[\]\.(basis|code|digest|is_guarded|previous_digest|slot): removed",
+    r"json `replog (inspect|log) .*\.submissions\[\]\.(basis|code|digest|is_guarded|previous_digest|slot): removed",
 )
 """Patterns of the breaking changes that the changelog's upgrade steps name. Each must match a change."""
 

@@ -19,7 +19,7 @@ from __future__ import annotations
 import hashlib
 import os
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -45,6 +45,7 @@ from .layout import (
     make_folder,
     remove_files,
 )
+from .members_file import MEMBERS_FILE, write_members_file
 
 _HALF: Final = 8
 """The length of each half of a cluster id: 8 random bytes, then a keyed hash of the initial state and voters."""
@@ -58,6 +59,7 @@ def found_cluster(
     cluster: bytes,
     bring_in: Callable[[Path], bytes],
     progress_file: str = "",
+    addresses: Mapping[NodeId, str] = {},
 ) -> Identity:
     """Format ``path`` for an initial member of a new cluster that starts from an existing state.
 
@@ -68,6 +70,7 @@ def found_cluster(
         bring_in: Durably writes the state into the given directory. Returns a fingerprint of the state, which must be
             equal for all members.
         progress_file: The name of a file that ``bring_in`` keeps in the directory between calls. Success deletes it.
+        addresses: The members' addresses, if the node should start without a ``members`` setting.
 
     Returns:
         The identity of the new node.
@@ -86,6 +89,8 @@ def found_cluster(
                 "need the same backup, the same point in time and the same members. Compare with the command run for "
                 "the first node."
             )
+        if addresses:
+            write_members_file(path, addresses)
         return create_log_and_identity(path, node=node, cluster=own, membership=membership)
 
 
@@ -136,7 +141,7 @@ def _clear(path: Path) -> None:
         return
     for folder in (LOG_FOLDER, STATE_FOLDER):
         remove_directory(path / folder)
-    remove_files(path, ORIGIN_FILE, IDENTITY_FILE)
+    remove_files(path, ORIGIN_FILE, IDENTITY_FILE, MEMBERS_FILE, f"{MEMBERS_FILE}.partial")
     fsync_directory(path)
     (path / FOUNDING_FILE).unlink()
     fsync_directory(path)

@@ -60,6 +60,8 @@ def test_a_rolling_upgrade_after_a_rollback_of_its_first_node(machine: str, prev
             restart(cluster, load, "n1", TODAY)
             use_features(cluster, previous, TODAY)
             if machine == "catalog":  # both releases run the migration
+                restart(cluster, load, "n2", previous)
+                restart(cluster, load, "n3", previous)
                 assert not cluster.upgrade(TODAY, "activate", 2)["is_migrating"]
             restart(cluster, load, "n1", previous, is_killed=True)
             restart(cluster, load, "n1", TODAY)

@@ -130,7 +130,13 @@ def test_a_rollout_that_also_changes_results_loses_nothing(previous: Tree, tmp_p
 def test_the_upgrade_frees_a_cluster_that_has_halted_on_a_random_result(previous: Tree, tmp_path: Path) -> None:
     with Cluster(tmp_path, "ledger", 3) as cluster:
         cluster.state_machine = "ledger:Salted"
-        start(cluster, previous)
+        cluster.init(previous)
+        cluster.configure()
+        for node in cluster.addresses:  # nodes that doubt their own fingerprints would follow the leader's result
+            config = tmp_path / f"{node}.toml"
+            config.write_text(f'code_fingerprint = "same"\n{config.read_text()}')
+            cluster.start_node(node, previous)
+        cluster.wait_until_healthy(previous)
         before = previous.run(*cluster.workload("step", "old", REPLIES_PER_STEP))
         stuck = cluster.spawn(previous, "stuck.out", *cluster.workload("step", "salted", 1))
         cluster.wait_until("it halts", lambda: cluster.status(previous)["verdict"] == "halted")

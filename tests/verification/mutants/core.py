@@ -1632,7 +1632,7 @@ MUTANTS = (
     Mutant(
         "a stopping node rests after slow work",
         0,
-        (Change("node/driver/apply_queue.py", "is_resting and not self._is_stopped", "is_resting"),),
+        (Change("node/driver/apply_queue.py", "is_resting and not self.is_stopped", "is_resting"),),
         tests=("tests/unit/node/driver/test_slow_commands.py",),
     ),
     Mutant(

@@ -154,7 +154,8 @@ async def check_erased(cluster: LocalCluster, run: Run, workload: Workload, gone
     backup, _facts = await take_backup(cluster.endpoints, folder / "backups")
     assert markers_in(backup.read_bytes()) >= markers_in(repr(workload.rows).encode())
     assert places(folder, gone) == {}
-    assert await deltas_with(workload.client, gone) == []
+    async with cluster.client() as client:
+        assert await deltas_with(client, gone) == []
     for words in (("log", "tail", "--lines", 10_000), ("timer", "list")):
         shown = await run(*words)
         assert (shown.code, markers_in(shown.out.encode()) & gone) == (0, set()), shown.err

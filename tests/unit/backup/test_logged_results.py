@@ -9,18 +9,25 @@ from pathlib import Path
 
 import pytest
 import trio
+from crc32c import crc32c
+from msgspec.structs import replace
 
 import replog as library
 from replog.apply.applier import Applier
+from replog.apply.deltas.parts import split
 from replog.apply.deploys.versions import LOGGED_RESULTS
 from replog.apply.metadata import read_meta
 from replog.apply.offline_replay import Diverged
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import ActivateCluster, Erase, Switch
 from replog.backup.archive_listing import list_archive
 from replog.backup.archiver import ArchiveOptions, Archiver
+from replog.backup.disaster_recovery import make_plan, recover
 from replog.backup.restore import Restored, RestoreTarget, restore_backup
 from replog.errors import ConfigError, Refused, SchemaChanged
-from replog.paxos.values import NO_OP, stamp_of
+from replog.paxos.effects import LogWrite
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.values import NO_OP, Batch, encode_value, stamp_of
 from replog.storage.datadir.layout import STATE_FOLDER
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.wire.client_messages import LogEntry
@@ -28,6 +35,8 @@ from shop_sm import Shop
 from tests.unit.apply.accounts import Accounts
 
 from .billing import Billing, BillingV2, InCents, Log, Rounding, call
+from .test_install import BALLOT, formatted, log_of
+from .test_salvage import FIVE
 
 type NewLog = Callable[..., Log]
 
@@ -216,3 +225,41 @@ def test_the_slots_of_the_shop_run_as_the_logged_class(new_log: NewLog, machine:
     log.close_segment()
     restored, rows, _ = restore(log, make_machine=machine)
     assert (restored.stood.digest, rows) == (log.life.applier.digest, rows_of(log))
+
+
+@pytest.mark.parametrize("kind", ["other base", "lost part", "no delta"])
+def test_a_backup_from_right_after_a_void_batch_fits_its_archive(log: Log, kind: str) -> None:
+    """The archive's log time at the backup's slot counts every timestamp, so the state's must too."""
+    life = log.life
+    late = Batch(life.applier.log_time_ms + 500, [])
+    ballot, base = life.applier.last_batch.ballot, life.applier.last_batch
+    values = {
+        "other base": split(late, ballot, base._replace(slot=base.slot + 1), b"delta"),
+        "lost part": [split(late, ballot, base, b"delta", part_bytes=3)[0], NO_OP],
+        "no delta": [encode_value(late)],
+    }
+    for slot, value in enumerate(values[kind], log.last + 1):
+        life.log[slot] = value
+        life.applier.apply(slot, value)
+    log.save()
+    log.submit(b"a")
+    log.close_segment()
+    assert restore(log)[1] == rows_of(log)
+
+
+@pytest.mark.parametrize("is_whole", [True, False])
+def test_a_recovery_stores_each_whole_delta_and_reports_a_broken_one(log: Log, is_whole: bool) -> None:
+    digests = [log.life.applier.digest]
+    first = log.last + 1
+    log.submit(b"a")
+    digests.append(log.life.applier.digest)
+    records = [AcceptedSlot(slot, BALLOT, crc32c(value), value) for slot, value in log.life.log.items()]
+    survived = tuple(records if is_whole else records[:-1])
+    directory = formatted(log.archive / "n3", membership=FIVE)
+    with log_of(directory) as store:
+        store.write([LogWrite(BALLOT, survived, survived[-1].slot)])
+    plan = replace(make_plan([directory]), through=first)
+    warnings: list[str] = []
+    options = {"make_machine": Accounts, "sessions": SessionOptions(), "warn": warnings.append}
+    _, stood, _ = recover(plan, log.archive / "new", **options)
+    assert (stood.digest, len(warnings)) == (digests[is_whole], not is_whole)

@@ -42,8 +42,8 @@ class TracebackReader:
                     case {"event": "command_took_long", "method": str(method), "seconds": seconds}:
                         yield from self._once(
                             method,
-                            f"slow command: {method} took {seconds} s. A node sends no heartbeats meanwhile, so this "
-                            "can cause an election; split the work into several commands",
+                            f"slow command: {method} took {seconds} s. The leader answers no other call meanwhile; "
+                            "split the work into several commands",
                         )
 
     def _once(self, subject: str, text: str) -> Iterator[str]:

@@ -54,7 +54,7 @@ def answers(ended: subprocess.CompletedProcess[str]) -> list[str]:
 
 @pytest.mark.slow
 def test_a_signal_handler_that_exits_does_not_fail_the_running_command(tmp_path: Path, unused_ports: list[int]) -> None:
-    """A signal handler that exits during a command does not fail it. The command is applied after the restart."""
+    """A signal handler that exits during a command does not fail it. Its result is there after the restart."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     words = [sys.executable, "-c", PROGRAM, str(config.data_dir), *config.members.values()]
     struck = subprocess.run([*words, "struck"], capture_output=True, text=True, timeout=4 * DEADLINE_S)

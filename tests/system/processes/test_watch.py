@@ -172,7 +172,7 @@ async def test_timers_and_cursors_through_the_command_line_tools_and_a_restore(t
         timers = ("soon", 0, script(("k/b", "2"))), ("late", 10**9, script())
         receipt = await client.submit(script(("k/a", "1"), *timers))
         async with aclosing(client.follow()) as log:
-            async for entry in log:  # the next slot, a tick or a certificate, fires the timer and has no commands
+            async for entry in log:  # the next slot, a tick, fires the timer and has no commands
                 if entry.slot > receipt.slot:
                     assert replog.decode_entry(entry).commands == ()
                     break

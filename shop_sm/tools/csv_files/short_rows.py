@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 
 from .number_and_date_parsing import is_date, is_number
 
-SAMPLED_ROWS = 1_000
+FULL_ROWS_SAMPLED = 1_000
 
 
 class Kind(enum.Enum):
@@ -24,7 +24,7 @@ class Kind(enum.Enum):
     TEXT = enum.auto()
 
 
-NUMBERS = frozenset({Kind.WHOLE, Kind.AMOUNT})
+NUMBER_KINDS = frozenset({Kind.WHOLE, Kind.AMOUNT})
 
 
 class ShortRows:
@@ -38,7 +38,7 @@ class ShortRows:
     def observe(self, line: int, cells: Sequence[str]) -> None:
         if len(cells) < self._width:
             self._first_lines.setdefault(tuple(map(kind_of, cells)), line)
-        elif len(self._full_rows) < SAMPLED_ROWS:
+        elif len(self._full_rows) < FULL_ROWS_SAMPLED:
             self._full_rows.append(cells)
 
     def ambiguous(self) -> Iterator[tuple[int, int]]:
@@ -68,7 +68,7 @@ def fits(kind: Kind, column: set[Kind]) -> bool:
 def fits_in_place(kinds: Sequence[Kind], columns: Sequence[set[Kind]]) -> bool:
     """Return whether no cell contradicts the column that it is in. Any number fits a column of numbers."""
     for kind, column in zip(kinds, columns, strict=False):
-        is_among_numbers = kind in NUMBERS and not NUMBERS.isdisjoint(column)
+        is_among_numbers = kind in NUMBER_KINDS and not NUMBER_KINDS.isdisjoint(column)
         if column and not (fits(kind, column) or is_among_numbers):
             return False
     return True

@@ -1444,7 +1444,7 @@ MUTANTS = (
     Mutant(
         "a leader counts followers only by their replies, not by their heartbeats",
         0,
-        (Change(PEERS, "return self.follows == ballot and self.follows_round == round_heard", "return False"),),
+        (Change(PEERS, "(self.follows_round == round_heard or is_busy)", "False"),),
     ),
     Mutant(
         "a peer connection is reset although it delivers bytes",

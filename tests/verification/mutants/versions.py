@@ -25,7 +25,7 @@ MUTANTS = (
         "a flush stores the release's newest cluster version instead of the prepared one",
         "apply/applier.py",
         "version = self._gate.local.prepared\n",
-        "version = CONTROL_ENTRIES\n",
+        "version = LOGGED_RESULTS\n",
         APPLIER_TESTS,
     ),
     _mutant(

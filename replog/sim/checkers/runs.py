@@ -31,6 +31,7 @@ class Step:
     Attributes:
         reply: None if the call failed. It then has no writes.
         is_rejected: Whether the call raised ``Rejected``, or returned a rejection.
+        awaits_retry: Whether it was a first attempt that lacked memory or stack. A cut moves the retry to a later slot.
         violation: The invariant that the call has broken, or "".
     """
 
@@ -39,6 +40,7 @@ class Step:
     is_migration: bool = False
     reply: bytes | None = None
     is_rejected: bool = False
+    awaits_retry: bool = False
     writes: dict[bytes, bytes | None] = attrs.Factory(dict)
     timer_writes: TimerWrites = attrs.Factory(dict)
     violation: str = ""
@@ -92,9 +94,13 @@ class RecordingMachine(MachineWrapper):
         step.timer_writes = dict(state.timer_writes)
 
     def apply(self, state: StagedState, command: Command) -> bytes:
+        is_retry = command.offset in (self.steps or ())
         step = self._begin(state, command)
         try:
             reply = self.machine.apply(state, command)
+        except MemoryError, RecursionError:
+            step.awaits_retry = not is_retry
+            raise
         except Rejected:
             step.is_rejected = True
             raise

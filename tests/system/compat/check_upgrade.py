@@ -185,13 +185,13 @@ def test_a_new_cluster_refuses_the_previous_release(previous: Tree, tmp_path: Pa
 
 @pytest.mark.timeout(900)
 def test_mixed_releases_found_a_cluster_that_both_can_join(previous: Tree, tmp_path: Path) -> None:
-    with Cluster(tmp_path, "ledger", 2) as cluster:
+    with Cluster(tmp_path, "ledger", 3) as cluster:
         cluster.configure()
-        for node, tree in (("n1", TODAY), ("n2", previous)):
+        for node, tree in (("n1", TODAY), ("n2", previous), ("n3", previous)):
             tree.replog("init", tmp_path / node, "--node", node, "--cluster", "compat", *cluster.member_flags)
             cluster.start_node(node, tree)
         with under_load(cluster, old=previous, new=TODAY) as load:
-            for node, tree in (("n3", previous), ("n4", TODAY)):
+            for node, tree in (("n4", previous), ("n5", TODAY)):
                 cluster.join(node, tree)
                 load.wait_for_progress()
             assert cluster_version(cluster) == PREVIOUS.cluster_version

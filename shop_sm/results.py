@@ -10,6 +10,7 @@ from typing import TypeVar
 import msgspec
 
 from .commands import Command, cluster_version_needed, version_needed
+from .limits import MARKED_STOCK
 from .order_status import CardRefund, Status
 
 
@@ -178,8 +179,8 @@ class NeedsUpgrade(Refusal, frozen=True, tag=47):
 
     def __str__(self) -> str:
         return (
-            f"this needs version {self.version} of the shop; start every replica with this release, then run "
-            f"`replog upgrade finalize` and `replog upgrade activate {self.version}`"
+            f"this needs version {self.version} of the shop; finish the upgrade of all nodes, then run "
+            f"`replog upgrade activate {self.version}`"
         )
 
 
@@ -187,10 +188,7 @@ class NeedsFinalize(Refusal, frozen=True, tag=49):
     """A refusal: the command needs a newer cluster version. The client converts the reply ``Malformed`` to this."""
 
     def __str__(self) -> str:
-        return (
-            "this needs a newer cluster version; start every replica with this release, then run "
-            "`replog upgrade finalize`"
-        )
+        return "this needs a newer cluster version; finish the upgrade of all nodes"
 
 
 class InvalidField(Refusal, frozen=True, tag=21):
@@ -547,7 +545,7 @@ def explained(command: Command, result: Outcome) -> Outcome | InvalidField | Nee
         return result
     if invalid := _field_of_wrong_type(command):
         return invalid
-    if cluster_version_needed(command):
+    if cluster_version_needed(command) >= MARKED_STOCK:  # no running cluster lacks the older commands
         return NeedsFinalize()
     return NeedsUpgrade(version) if (version := version_needed(command)) > 1 else result
 

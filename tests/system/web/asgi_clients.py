@@ -18,6 +18,8 @@ import anyio
 from argon2 import PasswordHasher
 from starlette.types import ASGIApp
 
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
+from replog.apply.submission_format import ActivateCluster
 from shop_sm.commands import SignUp, encode_command
 from shop_sm.web.api.dispatch import Service
 from shop_sm.web.app import web_app
@@ -198,6 +200,8 @@ async def open_site(
     folder: Path, trouble: float = 0.0, provider: PaymentProvider | None = None, version: int = 2
 ) -> ShopSite:
     log = MemoryLog(ShopUnderTest(version=version))
+    if version == 1:  # as its leader does
+        log.shop.apply(ActivateCluster(NEWEST_CLUSTER_VERSION))
     shop = RetryingShop(log)
     await load_demo_catalogue(shop)
     log.trouble = trouble

@@ -93,5 +93,5 @@ async def test_a_return_that_cannot_be_recorded_names_the_cause(tmp_path: Path) 
     merchant = await site.merchant()
     shop.do(c.ImportOrder("#1", "", LINES, "EUR", MARCH_MS, tax_minor=1))
     shop.do(c.ImportOrder("#2", "", LINES, "EUR", MARCH_MS, refunded_minor=1))
-    assert "finalize" in (await merchant.post(f"{ORDER}/return", **{"units": "3", "units-old": "1"})).words
+    assert "all nodes" in (await merchant.post(f"{ORDER}/return", **{"units": "3", "units-old": "1"})).words
     assert "partly refunded before the import" in (await merchant.get("/desk/orders/%232")).words

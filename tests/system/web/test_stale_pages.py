@@ -9,7 +9,7 @@ import pytest
 
 from replog.errors import Overloaded
 from shop_sm import commands as c
-from shop_sm.limits import TRACKED_ORDERS
+from shop_sm.limits import MARKED_STOCK, TRACKED_ORDERS
 from shop_sm.order_status import Status
 from shop_sm.queries import OrderQuery
 from shop_sm.shop import NEWEST_VERSION
@@ -23,7 +23,7 @@ PAY = c.PayOrder("o", 10, "EUR", "cash")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("cluster", [TRACKED_ORDERS - 1, TRACKED_ORDERS])
+@pytest.mark.parametrize("cluster", [TRACKED_ORDERS, MARKED_STOCK])
 @pytest.mark.parametrize("prefix", ["", "/desk"])
 @pytest.mark.parametrize(
     ("page", "action", "change"),

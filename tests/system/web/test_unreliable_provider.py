@@ -201,9 +201,9 @@ async def test_the_pages_show_a_pending_capture_and_a_failed_refund(tmp_path: Pa
     assert shop.ask(OrderQuery("o")).status is Status.REFUNDED
 
 
-async def test_payments_settle_before_finalizing(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
+async def test_payments_settle_during_an_upgrade(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     shop, bank = (
-        ShopUnderTest(version=NEWEST_VERSION, cluster=TRACKED_ORDERS - 1),
+        ShopUnderTest(version=NEWEST_VERSION, cluster=TRACKED_ORDERS),
         TestProvider(ledger := tmp_path / "ledger"),
     )
     shop.do(c.Batch([c.OpenFeed(), c.PutProduct("tea", "Tea", 5, "USD"), c.AdjustStock("tea", 2, "d")]))

@@ -123,7 +123,7 @@ def test_a_record_that_outlives_its_customer_is_a_violation(key: bytes) -> None:
 @pytest.mark.slow
 def test_the_command_says_what_remains(shop: Shop, log: MemoryLog) -> None:
     assert shop("customer", "forget", "bea", "--json").fields["result"] == "NeedsUpgrade"
-    assert shop("customer", "forget", "bea", "--endpoints", "127.0.0.1:9").err.count("--endpoints 127.0.0.1:9`") == 2
+    assert shop("customer", "forget", "bea", "--endpoints", "127.0.0.1:9").err.count("--endpoints 127.0.0.1:9`") == 1
     log.shop = shop_with_bea()
     log.shop.do(replace(OLD, order="#2"))
     for unknown in (NAME, "", "x" * 600):

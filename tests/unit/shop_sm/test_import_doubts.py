@@ -320,7 +320,7 @@ def test_the_address_of_an_order_that_has_left_unpaid_stays_erased(
         assert (run_import("order", again, *options).code, log.shop.ask(OrderQuery("1")).ship_to) == (0, "")
 
 
-@pytest.mark.parametrize("cluster", [15, 16])
+@pytest.mark.parametrize("cluster", [16, 17])
 def test_an_import_does_not_ask_for_a_forgotten_customers_address(
     log: MemoryLog, shop: Shop, run_import: Import, cluster: int
 ) -> None:
@@ -461,15 +461,11 @@ def test_an_oversold_product_keeps_its_shortage_in_an_export(log: MemoryLog, sho
         ("product", "sku,counted,committed\ncup,5,0\nmug,1,2\n", COUNT),
     ],
 )
-def test_an_import_that_needs_new_fields_waits_for_finalizing(
-    log: MemoryLog, shop: Shop, run_import: Import, noun: str, content: str, options: tuple[str, ...]
+def test_an_import_works_during_an_upgrade(
+    log: MemoryLog, run_import: Import, noun: str, content: str, options: tuple[str, ...]
 ) -> None:
-    log.shop = euro_shop(15)
-    done = run_import(noun, content, *options)
-    assert (done.code, "replog upgrade finalize" in done.err) == (ExitCode.REFUSED, True)
-    assert (on_sale(shop), exported(shop, "order", "order")) == ("cup 9, mug 9", [])
-    assert run_import("order", shopify("paid,unfulfilled,2,12,0,0,mug,Mug,1,10,pending")).code == 0
-    assert (run_import("product", "sku,counted\ncup,9\nmug,5\n", *COUNT).code, on_sale(shop)) == (0, "cup 9, mug 4")
+    log.shop = euro_shop(16)
+    assert (run_import(noun, content, *options).code, log.shop.violations()) == (0, [])
 
 
 def test_update_adds_what_an_earlier_import_could_not_store(log: MemoryLog, shop: Shop, run_import: Import) -> None:

@@ -85,7 +85,6 @@ def test_an_update_restocks_a_cancelled_order_once(log: MemoryLog, run_import: I
         (16, "unfulfilled", "pending", 11),
         (16, "restocked", "restocked", 11),
         (16, "fulfilled", "fulfilled", 9),
-        (15, "unfulfilled", "pending", 9),
     ],
 )
 def test_a_refund_restocks_only_goods_that_never_left(
@@ -219,12 +218,6 @@ def test_an_order_from_after_the_last_stock_figure_can_be_cancelled(log: MemoryL
         assert (run_import("order", content, "--update").code, free_mugs(log)) == (0, free)
 
 
-def test_the_stock_is_never_in_doubt_before_finalizing(log: MemoryLog, run_import: Import) -> None:
-    log.shop = euro_shop(15)
-    codes = [run_import("order", orders("status", status), "--update").code for status in ("paid", "refunded")]
-    assert (codes, free_mugs(log)) == ([0, 0], 9)
-
-
 def test_a_refund_that_leaves_a_rest_restocks_goods_that_never_left(log: MemoryLog, run_import: Import) -> None:
     run_import("order", shopify("paid,unfulfilled,0,20,0,0,mug,Mug,2,10,pending"))
     refunded = shopify("refunded,unfulfilled,0,20,15,0,mug,Mug,2,10,pending")
@@ -265,7 +258,7 @@ def test_a_stock_that_was_entered_by_hand_excludes_only_earlier_orders(log: Memo
 def test_cluster_version_16_refuses_only_the_orders_in_doubt(log: MemoryLog, run_import: Import) -> None:
     log.shop = euro_shop(16)
     done = run_import("order", "order,date,sku,quantity,price\n1,2024-01-01,mug,1,5\n2,2024-01-05,mug,2,5\n")
-    assert (done.code, "replog upgrade finalize" in done.err, marked_mugs(log)) == (ExitCode.REFUSED, True, (7, False))
+    assert (done.code, "all nodes" in done.err, marked_mugs(log)) == (ExitCode.REFUSED, True, (7, False))
 
 
 @attrs.define

@@ -57,7 +57,7 @@ def test_the_largest_cart_has_a_price_but_cannot_be_ordered() -> None:
 
 @pytest.mark.slow
 def test_an_import_of_a_high_price_needs_its_currency(shop: Shop, log: MemoryLog, tmp_path: Path) -> None:
-    log.shop = ShopUnderTest(version=4, cluster=15)
+    log.shop = ShopUnderTest(version=4)
     file = tmp_path / "products.csv"
     file.write_text("sku,name,price,stock\nmouse,Mouse,149000,0\nvilla,Villa,10000000000,1000000000\n")
     refused = shop("product", "import", file)

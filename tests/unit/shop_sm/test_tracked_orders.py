@@ -52,13 +52,21 @@ def shop_rows(shop: ShopUnderTest) -> dict[bytes, bytes]:
     return {key: value for key, value in rows(shop).items() if key[:1].islower()}
 
 
+def plain(order: c.ImportDetailedOrder) -> c.ImportOrder:
+    return c.ImportOrder(*(getattr(order, name) for name in c.ImportOrder.__struct_fields__))
+
+
+def test_version_1_names_its_activation_for_a_conditional_change_of_address() -> None:
+    command = c.IfUnchanged(c.SetAddress("o", "1 Quay"))
+    assert r.explained(command, r.Malformed()) == r.NeedsUpgrade(2)
+
+
 def test_the_new_commands_are_malformed_before_finalizing() -> None:
     assert set(map(type, NEW_COMMANDS)) == set(get_args(c.FinalizedCommand))
     shop = ShopUnderTest(version=NEWEST_VERSION, cluster=TRACKED_ORDERS - 1)
     for command in [*NEW_COMMANDS, c.ReplaceOrder(OPEN)]:
         for sent in (command, c.Batch([c.OpenFeed(), command]), c.Once("ann", "key", bytes(16), command)):
             assert shop.do(sent) == r.Malformed()
-            assert r.explained(sent, r.Malformed()) == r.NeedsFinalize()
     assert shop_rows(shop) == {}
 
 
@@ -125,7 +133,7 @@ def test_shipped_units_must_fit_the_lines(shipped: list[int]) -> None:
 @pytest.mark.parametrize(("cluster", "status"), [(TRACKED_ORDERS - 1, Status.PAID), (TRACKED_ORDERS, Status.SHIPPED)])
 def test_paying_an_order_that_has_left_ships_it(cluster: int, status: Status) -> None:
     shop = ShopUnderTest(version=NEWEST_VERSION, cluster=cluster)
-    shop.do(replace(OPEN, status=Status.PLACED, is_delivery_assumed=True).simplified())
+    shop.do(plain(replace(OPEN, status=Status.PLACED, is_delivery_assumed=True)))
     payment = c.PayOrder("#1", 714, "USD", "cash")
     assert shop.do(payment) == shop.do(payment) == r.OrderAdvanced("#1", Status.PAID, MONDAY_MS)
     assert (shop.ask(q.OrderQuery("#1")).status, shop.violations()) == (status, [])
@@ -133,7 +141,7 @@ def test_paying_an_order_that_has_left_ships_it(cluster: int, status: Status) ->
 
 def test_an_update_adds_the_included_tax_and_a_return_takes_its_share_back() -> None:
     shop, order = stocked_shop(NEWEST_VERSION), replace(OPEN, status=Status.DELIVERED)
-    shop.do(order.simplified())
+    shop.do(plain(order))
     shop.do(c.ReplaceOrder(replace(order, included_tax_minor=114)))
     shop.do(c.ReturnLines("#1", "back", TEA))
     assert [one[1:] for one in bookings_of(shop.ask(q.OrderQuery("#1")))] == [(0, 119, -19), (714, 0, 114)]
@@ -301,7 +309,7 @@ def test_a_guests_address_is_erased_once_the_parcel_has_left_and_stays_erased() 
 @pytest.mark.parametrize(("cluster", "ship_to"), [(TRACKED_ORDERS - 1, OPEN.ship_to), (TRACKED_ORDERS, "")])
 def test_forgetting_erases_the_address_of_an_order_that_has_left_unpaid(cluster: int, ship_to: str) -> None:
     shop = ShopUnderTest(version=NEWEST_VERSION, cluster=cluster)
-    shop.do(replace(OPEN, customer="bea", status=Status.PLACED, is_delivery_assumed=True).simplified())
+    shop.do(plain(replace(OPEN, customer="bea", status=Status.PLACED, is_delivery_assumed=True)))
     shop.do(c.ForgetCustomer("bea"))
     assert shop.ask(q.OrderQuery("#1")).ship_to == ship_to
 

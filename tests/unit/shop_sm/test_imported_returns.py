@@ -13,6 +13,7 @@ from shop_sm.queries import OrderQuery
 from shop_sm.shop import NEWEST_VERSION
 from shop_sm.tools.csv_files.orders import as_imported
 
+from .conftest import Shop
 from .memory_log import MemoryLog
 from .shop_under_test import MONDAY_MS, ShopUnderTest
 from .test_import_commands import Import, run_import
@@ -83,3 +84,17 @@ def test_the_same_file_imports_again_after_a_return(log: MemoryLog, run_import: 
     assert log.shop.do(c.ReturnLines("#1001", "back", [c.Wanted("tea", 1)])).value_minor == 1_190
     assert run_import("order", file).code == 0
     assert run_import("order", export("paid,fulfilled,EUR,2,10,1.90,21.90,0")).code == 4
+
+
+def test_an_export_after_a_return_has_only_the_included_tax_that_is_left(
+    log: MemoryLog, shop: Shop, run_import: Import
+) -> None:
+    file = export("paid,fulfilled,EUR,2,11.90,3.80,23.80,0")
+    assert run_import("order", file).code == 0
+    log.shop.do(c.ReturnLines("#1001", "back", [c.Wanted("tea", 1)]))
+    exported = shop("order", "export").out
+    assert [run_import("order", one).code for one in (file, exported)] == [0, 0]
+    log.shop = ShopUnderTest(version=NEWEST_VERSION)
+    assert run_import("order", exported).code == 0
+    [day] = shop("sales", "--json").fields["days"]
+    assert (day["net_minor"], day["tax_minor"]) == (1_190, 190)

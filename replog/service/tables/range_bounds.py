@@ -7,7 +7,7 @@ therefore select all or none of another kind, and a value or prefix would select
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import date, datetime
 from typing import Any, Final
 
@@ -21,6 +21,7 @@ HasKeys = Callable[[bytes, bytes], bool]
 """Returns whether any encoded key, or indexed value, is at least the first argument and below the second."""
 
 _NONE: Final = keys.encode(None)
+_STAND_INS: Final = (keys.encode(""), keys.encode(False))
 _THREE_TIMES: Final = "A date, a datetime with a time zone and a datetime without one count as three types"
 _OPEN_ENDS: Final = {
     **dict.fromkeys((date.min, datetime.min, -math.inf), keys.ALL_TAGS.start),
@@ -61,11 +62,11 @@ def encode_bound(bound: Any, name: str, has_keys: HasKeys, comparable: set[bytes
     return encoded
 
 
-def without_none(source: bytes, key_range: KeyRange, bound: Any) -> list[KeyRange]:
-    """Split a range around the keys that are below its upper ``bound`` only because None sorts first.
+def without_empty(source: bytes, key_range: KeyRange, start: Any, stop: Any, *, is_index: bool) -> list[KeyRange]:
+    """Split a range around the keys that are within its bounds only because of where "no value" sorts.
 
-    With the bound ``("bob", 5)``, these are None, ``(None, 1)`` and ``("bob", None)``. The key ``("ann", None)`` stays,
-    because its first item decides. A lower bound excludes such keys by itself.
+    With the ``stop`` ``("bob", 5)``, these are None, ``(None, 1)`` and ``("bob", None)``. The key ``("ann", None)``
+    stays, because its first item decides. In an index, False, 0 and "" are no value for a bound of another type.
 
     Args:
         source: The prefix of the table or index.
@@ -73,20 +74,41 @@ def without_none(source: bytes, key_range: KeyRange, bound: Any) -> list[KeyRang
     Returns:
         At least one range, in ascending order. The last one ends where ``key_range`` does.
     """
-    prefix, start, stop = key_range
-    if stop is None or not follows_rule(RANGES_WITHOUT_NONE):
+    prefix, first, last = key_range
+    if (first is None and last is None) or not follows_rule(RANGES_WITHOUT_NONE):
         return [key_range]
-    encoded = keys.encode(bound)
-    start = start or source + _NONE
+    stand_ins = _STAND_INS if is_index else ()
+    gaps = {*_empty_values(source, start, first, stand_ins), *_empty_values(source, stop, last, stand_ins)}
+    first = first or source + _NONE
     ranges: list[KeyRange] = []
-    for offset, _ in _items_in(bound, 0):
+    for gap in sorted(gaps):
+        after_gap = gap + keys.ALL_TAGS.stop
+        has_prefix = gap.startswith(prefix) or prefix.startswith(gap)
+        if has_prefix and first < after_gap and (last is None or gap < last):
+            if first < gap:
+                ranges.append((prefix, first, gap))
+            first = after_gap
+    return [*ranges, (prefix, first, last)]
+
+
+def _empty_values(source: bytes, bound: Any, edge: bytes | None, stand_ins: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the starts of the keys that equal a bound up to an item, and have no value there.
+
+    Args:
+        edge: The bound as the range has it. An open end has replaced its item there, and fits every stand-in.
+    """
+    if edge is None:
+        return
+    encoded = keys.encode(bound)
+    for offset, item in _items_in(bound, 0):
+        if item is None:
+            continue
         head = source + encoded[:offset]
-        after_none = head + keys.ALL_TAGS.start
-        if start < after_none <= stop:
-            if start < head + _NONE:
-                ranges.append((prefix, start, head + _NONE))
-            start = after_none
-    return [*ranges, (prefix, start, stop)]
+        tag = encoded[offset : offset + 1]
+        yield head + _NONE
+        if edge.startswith(head + tag):
+            own = keys.tags_like(tag)
+            yield from (head + value for value in stand_ins if not own.start <= value < own.stop)
 
 
 def check_type(value: Any, shared: bytes, name: str, has_keys: HasKeys) -> None:

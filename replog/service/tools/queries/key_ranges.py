@@ -17,7 +17,7 @@ from replog.service.calls.rejections import shape_of
 from replog.service.context import Frame
 from replog.service.tables import pages
 from replog.service.tables.index import Index
-from replog.service.tables.range_bounds import without_none
+from replog.service.tables.range_bounds import without_empty
 from replog.service.tables.table import Table
 from replog.service.tools.json import json_form
 from replog.service.values import keys
@@ -101,8 +101,9 @@ def select_keys(
         selected, is_whole = pages.with_prefix(base, shared + value, start, stop), False
     else:
         selected, is_whole = index._entry_range(shared, value, start, stop)
-    bound = None if wanted.stop is None else _leading(shape, wanted.stop, "stop")
-    return without_none(base, selected, bound), is_whole
+    lower = None if wanted.start is None else _leading(shape, wanted.start, "start")
+    upper = None if wanted.stop is None else _leading(shape, wanted.stop, "stop")
+    return without_empty(base, selected, lower, upper, is_index=index is not None), is_whole
 
 
 def _is_tuple(shape: Shape) -> bool:

@@ -101,7 +101,7 @@ def routes_to(service: Any, folder: Path, random: Random) -> Iterator[dict[str, 
     replog.format_directory(folder / "data", node="n1", members=["n1"], cluster="agreement")
     (folder / "node.toml").write_text(f'data_dir = "data"\nmembers = {{ n1 = "{address}" }}\n')
     with (
-        replog.blocking.open_replica(folder / "node.toml", service(), code_fingerprint="generated"),
+        replog.blocking.open_replica(folder / "node.toml", service()),
         replog.blocking.connect([address]) as client,
         from_http(address) as http,
     ):

@@ -130,6 +130,10 @@ def test_only_the_first_batch_founds_a_cluster() -> None:
     assert (founded.applier.versions, older.applier.versions) == (Versions(NEW, 2, first_machine=2), Versions(OLD, 1))
 
 
+def test_a_cluster_that_release_0_13_founded_records_no_first_version() -> None:
+    assert Replica(AccountsV2(), FoundCluster(16, 2)).applier.versions == Versions(16, 2)
+
+
 def test_the_state_records_the_active_version_and_not_the_programs() -> None:
     replica = Replica(Accounts())
     replica.flush()

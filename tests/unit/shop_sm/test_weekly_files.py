@@ -9,7 +9,9 @@ from pathlib import Path
 import pytest
 
 from replog.cli_kit import ExitCode
+from replog.errors import Unavailable
 from shop_sm.queries import OrderQuery
+from shop_sm.tools.concurrent_requests import Sender
 
 from .conftest import Shop
 from .memory_log import MemoryLog
@@ -92,6 +94,33 @@ def test_woocommerce_has_not_subtracted_a_pending_order(
     assert marked_mugs(log) == (18, is_marked)
     assert run_import("order", woo_order(outcome), "--update").code == 0
     assert marked_mugs(log) == (free, is_marked)
+
+
+def test_an_interrupted_product_import_leaves_no_pending_goods_on_sale(
+    log: MemoryLog, run_import: Import, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run_and_fail(*arguments, run=Sender.run):
+        await run(*arguments)
+        raise Unavailable("no leader")
+
+    log.shop = empty_shop()
+    assert run_import("order", woo_order("Pending payment"), "--currency=EUR").code == 0
+    products = ("product", WOO_MUGS, "--as-of=2024-01-02T00:00Z", "--currency=EUR")
+    with monkeypatch.context() as patch:
+        patch.setattr(Sender, "run", run_and_fail)
+        assert run_import(*products).code != 0
+    assert (run_import(*products).code, marked_mugs(log)) == (0, (18, True))
+
+
+@pytest.mark.parametrize(("as_of", "stock"), [("00:00", (18, False)), ("01:00", (18, True)), ("02:00", (20, False))])
+def test_a_time_in_the_repeated_hour_of_autumn_may_be_either(
+    log: MemoryLog, run_import: Import, as_of: str, stock: tuple[int, bool]
+) -> None:
+    """On that day, 02:30 in Berlin was both 00:30 and 01:30 UTC."""
+    log.shop = empty_shop()
+    run_import("product", MUGS, f"--as-of=2023-10-29T{as_of}Z")
+    assert run_import("order", woo_order("delivered", "2023-10-29 02:30"), "--time-zone=Europe/Berlin").code == 0
+    assert marked_mugs(log) == stock
 
 
 @pytest.mark.parametrize(

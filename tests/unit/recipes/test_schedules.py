@@ -94,7 +94,11 @@ def test_a_schedule_can_be_replaced_and_removed() -> None:
     sandbox.call(App.reports.schedule, "name", "@daily", Report("new"))
     sandbox.advance(DAY)
     assert [sandbox.call(App.reports.unschedule, "name") for _ in range(2)] == [True, False]
-    assert (sandbox._applier.summary().timers_pending, sandbox.call(App.reports.schedules), drain(sandbox)) == (0, [], ["new"])
+    assert (sandbox._applier.summary().timers_pending, sandbox.call(App.reports.schedules), drain(sandbox)) == (
+        0,
+        [],
+        ["new"],
+    )
 
 
 def test_a_command_can_set_a_schedule() -> None:

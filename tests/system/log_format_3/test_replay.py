@@ -66,7 +66,7 @@ def test_old_slots_give_the_old_rows_and_one_digest(old: Path, name: str, machin
         apply(applier, switch)
         assert applier.settings_to_propose() == b""
         assert applier.violations() == []
-    assert appliers[0].checkpoint() == appliers[1].checkpoint() == (601, appliers[0].digest)
+    assert appliers[0].summary().checkpoint == appliers[1].summary().checkpoint == (601, appliers[0].digest)
     assert len(appliers[0].digest) == 16
 
 
@@ -96,7 +96,7 @@ def test_a_log_without_old_commands_switches_too() -> None:
     values = batch(msgspec.msgpack.encode(OpenSession(bytes(16)))), batch(migrated.settings_to_propose())
     apply(migrated, *values)
     apply(joined, *values)
-    assert migrated.checkpoint() == joined.checkpoint() != (0, b"")
+    assert migrated.summary().checkpoint == joined.summary().checkpoint != (0, b"")
 
 
 def test_after_the_switch_old_commands_and_more_switch_entries_change_nothing() -> None:

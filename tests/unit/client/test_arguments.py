@@ -55,7 +55,7 @@ WRONG: Mapping[str, Sequence[object]] = {
     "tls": (7, True, b"certificates", ["certificates"]),
 }
 """Invalid values for each argument, by argument name."""
-SWITCHES = {"is_stale", "is_dry_run"}
+SWITCHES = {"is_stale", "is_dry_run", "with_deltas"}
 """Boolean arguments. They have no invalid value, because every value is truthy or falsy."""
 GOOD: Mapping[str, object] = {
     "payload": b"a",

@@ -139,7 +139,9 @@ def test_the_version_header_decides_what_a_price_means(load_module: LoadModule) 
     assert len(rows) == 3
     for active, header, stored in rows:
         cluster = Cluster(prices.Prices())
-        cluster.sandbox = Sandbox(prices.Prices(), version=int(active))
+        cluster.sandbox = Sandbox(prices.Prices(), version=1)
+        if active == "2":
+            cluster.sandbox.upgrade()
         version = 0 if header == "None" else int(header)
         problem = cluster.call("set", None, "ann", version, item="tea", price=250)
         cents = cluster.sandbox.rows(prices.Prices.cents)

@@ -24,6 +24,8 @@ signal.signal(signal.SIGTERM, lambda *_: (handled.set(), sys.exit(7)))
 folder, address, is_struck = sys.argv[1], sys.argv[2], len(sys.argv) > 3
 
 class Counter(StateMachine):
+    _replog_is_deterministic = True  # so that the command is in the log before it runs
+
     def apply(self, state, command):
         total = int(state.get(b"total", b"0")) + 1
         if is_struck and command.payload == b"strike":

@@ -21,7 +21,7 @@ import sys
 
 def test_the_plugin_has_imported_nothing():
     loaded = {name for name in sys.modules if name.startswith("replog.")}
-    assert loaded == {"replog.process", "replog.process.first_import", "replog.pytest_plugin"}
+    assert loaded == {"replog.pytest_plugin"}
 
 def test_the_cluster(replog_cluster):
     from bank import Bank

@@ -31,6 +31,7 @@ ANNOUNCED_REMOVALS = (
     rf"name replog\.(client\.)?(NodeVersions|UpgradeStatus)\.{_STATUS_FIELDS}: removed",
     rf"name replog\.(client\.)?(NodeVersions|UpgradeStatus): parameter {_STATUS_FIELDS} was removed or renamed",
     r"metric replog_(replies_guarded|code_outvoted|deploy_halted|slots_unverified_timestamp_seconds): removed",
+    r"json `replog sim .*\.pending_timers: removed",
     r"metric replog_state_refutations_total: removed",
     r"flag replog upgrade rehearse --old-(path|python|state-machine|timeout): removed",
     r"variable REPLOG_(CODE_FINGERPRINT|NODE_VERIFY_\w+): removed",

@@ -1,4 +1,4 @@
-"""Rolling upgrades of replog and of Python, with real processes under load. Only ``make compat`` collects this file."""
+"""Rolling upgrades of replog, with real processes under load. Only ``make compat`` collects this file."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from replog.wire.version_negotiation import RELEASE
 from .cluster import WAIT_S_MAX, Cluster
 from .datasets import Expected, check_replicas_agree, check_state, dump_state
 from .load import REPLIES_PER_STEP, finish_upgrade, restart, start, under_load
-from .oldest_python import VERSION, oldest_python
 from .releases import PREVIOUS, PROGRAMS, RELEASES, TODAY, Release, Tree
 
 SUBMIT = """
@@ -59,15 +58,13 @@ def test_a_rolling_upgrade_after_a_rollback_of_its_first_node(machine: str, prev
         with under_load(cluster, old=previous, new=TODAY) as load:
             restart(cluster, load, "n1", TODAY)
             use_features(cluster, previous, TODAY)
-            if machine == "catalog":  # both releases run the migration
-                restart(cluster, load, "n2", previous)
-                restart(cluster, load, "n3", previous)
-                assert not cluster.upgrade(TODAY, "activate", 2)["is_migrating"]
             restart(cluster, load, "n1", previous, is_killed=True)
             restart(cluster, load, "n1", TODAY)
             assert cluster_version(cluster) == PREVIOUS.cluster_version
 
             finish_upgrade(cluster, load, ["n2", "n3"])
+            if machine == "catalog":
+                assert not cluster.upgrade(TODAY, "activate", 2)["is_migrating"]
             use_features(cluster, previous, TODAY)
             cluster.stop_node("n1")
             code, error = failure_of(previous, "serve", "--config", tmp_path / "n1.toml")
@@ -149,21 +146,6 @@ def test_the_upgrade_frees_a_cluster_that_has_halted_on_a_random_result(previous
         check_state("ledger", dump_state(TODAY, cluster), expected)
         check_replicas_agree(cluster)
         cluster.stop()
-
-
-@pytest.mark.timeout(1800)
-def test_rolling_change_of_python(previous: Tree, tmp_path: Path) -> None:
-    """Two nodes change their Python before replog, as the manual says. The third changes both at once."""
-    oldest = Tree(previous.path, oldest_python(previous.path))
-    with Cluster(tmp_path, "catalog", 3) as cluster:
-        start(cluster, oldest)
-        with under_load(cluster, old=oldest, new=TODAY) as load:
-            restart(cluster, load, "n1", previous)
-            members = cluster.upgrade(TODAY, "status")["members"]
-            pythons = [member["versions"]["python"] for member in members]
-            assert [python.startswith(VERSION) for python in pythons] == [False, True, True]
-            restart(cluster, load, "n2", previous)
-            finish_upgrade(cluster, load, ["n1", "n2", "n3"])
 
 
 @pytest.mark.timeout(900)

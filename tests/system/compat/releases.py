@@ -91,16 +91,15 @@ class MissingRelease(Exception):
 
 @attrs.frozen
 class Tree:
-    """A source tree. Its code runs with this environment's interpreter and dependencies, unless ``python`` is set."""
+    """A source tree. Its code runs with this environment's interpreter and dependencies."""
 
     path: Path
-    python: Path = Path(sys.executable)
 
     def start(self, *arguments: object, **options: Any) -> subprocess.Popen[str]:
         """Start ``python ARGUMENTS`` with this tree ahead of the installed package. Options go to ``Popen``."""
         # That program replaces the clock before replog's modules are imported.
         popen = subprocess.Popen if arguments[0] == PROGRAMS / "delayed_node.py" else ForkedPopen
-        command = [str(self.python), "-P", *map(str, arguments)]
+        command = [sys.executable, "-P", *map(str, arguments)]
         return popen(command, env=self._environment(), stdin=subprocess.DEVNULL, text=True, **options)
 
     def run(
@@ -113,10 +112,10 @@ class Tree:
         """
         options = {"cwd": cwd, "env": self._environment()}
         if is_fresh or arguments[0] == "-c":
-            command = [str(self.python), "-P", *map(str, arguments)]
+            command = [sys.executable, "-P", *map(str, arguments)]
             done = subprocess.run(command, input=b"", capture_output=True, timeout=COMMAND_TIMEOUT_S, **options)
         else:
-            done = run_forked(arguments, python=self.python, timeout_s=COMMAND_TIMEOUT_S, **options)
+            done = run_forked(arguments, timeout_s=COMMAND_TIMEOUT_S, **options)
         output, errors = done.stdout.decode(), done.stderr.decode()
         assert done.returncode in exit_codes, f"{self.path}: {arguments}: {done.returncode}\n{output}\n{errors}"
         return output

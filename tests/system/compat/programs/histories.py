@@ -1,6 +1,6 @@
 """Run generated histories, and print each one's slots with their code and digests: ``histories.py ROOT SEEDS``.
 
-The generator comes from today's tree at ``ROOT``, and replog from the release. A fault of the release ends a history.
+The generator comes from release 0.13 at ``ROOT``, and replog from an older one. Its faults end a history.
 """
 
 import json

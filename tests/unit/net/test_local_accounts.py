@@ -35,7 +35,7 @@ async def test_a_caller_that_has_left_is_not_taken_for_root(end: str) -> None:
     """What it has sent can still be read."""
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as successor:
         own = listener.getsockname()
-        with socket.create_connection(own) as leaving:
+        with socket.create_connection(own, source_address=("127.0.0.1", 0)) as leaving:  # no other socket shares it
             other = leaving.getsockname()
             assert not await account_refusal(own, other)
             if end != "closes":

@@ -18,7 +18,9 @@ class Load:
 
     def __init__(self, cluster: Cluster, trees: dict[str, Tree]) -> None:
         self._cluster = cluster
-        self._state = {"count": "0"} | dump_state(TODAY, cluster)
+        self._state = dump_state(TODAY, cluster)
+        if cluster.machine != "shop":
+            self._state.setdefault("count", "0")
         self._stop_file = cluster.folder / "stop"
         self._clients = {
             cluster.folder / f"{name}.out": cluster.spawn(
@@ -74,7 +76,7 @@ def start(cluster: Cluster, tree: Tree) -> None:
         start_at_version_1(cluster, tree)
     else:
         cluster.start(tree)
-    if cluster.machine == "events":
+    if cluster.machine in ("events", "shop"):
         tree.run(*cluster.workload("seed"))
 
 

@@ -38,11 +38,14 @@ def fail_over_beside_slow_follower(scheduler: Scheduler, voters: Sequence[Host],
     slow.options.slot_s = SLOW_SLOT_S
     slow.start()
     write()
-    scheduler.run(scheduler.now_s + 1.0)
     others = [host for host in voters if host is not slow]
+    written_through = max((host.applied_through for host in others if host.is_up), default=0)
+    scheduler.run(scheduler.now_s + 1.0)
+    has_backlog = slow.applied_through < written_through  # a snapshot can skip it, and newer slots are no lag yet
     before = leaders()
     is_voting = slow.is_up and slow.driver.replica.local_state.is_voting  # the others may need it for their quorum
-    if before and slow not in before and is_voting and all(_is_far_ahead(host, slow) for host in others):
+    is_lagging = has_backlog and all(_is_far_ahead(host, slow) for host in others)
+    if before and slow not in before and is_voting and is_lagging:
         old = before[0]
         old.count["failover_beside_slow_follower"] += 1
         random.choice((lambda: old.crash("killed"), lambda: old.shut_down(old.start), old.pause))()

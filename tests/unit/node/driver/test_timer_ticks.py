@@ -27,7 +27,12 @@ def wait(cluster: Drivers, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_the_leader_wakes_for_the_timer_and_writes_exactly_one_slot(count: int) -> None:
+@pytest.mark.parametrize("is_deterministic", [False, True])
+def test_the_leader_wakes_for_the_timer_and_writes_exactly_one_slot(
+    count: int, is_deterministic: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_deterministic:  # the timer then stays due until the tick is chosen
+        monkeypatch.setattr(Scripted, "_replog_is_deterministic", True, raising=False)
     cluster = cluster_with_timer(count)
     leader = cluster.wait_for_leader()
     before = leader.driver.applied_through

@@ -4,8 +4,6 @@ An index has the text of README.md and none of the files beside it: a picture wo
 a dead end. A link's words stay; what is behind it is told by its path.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

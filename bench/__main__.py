@@ -1,7 +1,5 @@
 """Entry point of ``python -m bench``. Each benchmark is a subcommand."""
 
-from __future__ import annotations
-
 from replog.command_start import run_command
 
 if __name__ == "__main__":

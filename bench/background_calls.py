@@ -1,7 +1,5 @@
 """Calls that run in the benchmark's own process, beside a long operation such as a migration or an export."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Read how many Python calls, task steps and system calls other processes have made."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

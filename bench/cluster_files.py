@@ -1,7 +1,5 @@
 """Copy a cluster's files, and put them into the page cache as a server that has run for a long time has them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import threading

@@ -5,8 +5,6 @@ one. A cluster is therefore suspended with SIGSTOP and resumed for its measureme
 preserves a Java server's JIT-compiled code.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path

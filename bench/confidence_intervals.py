@@ -6,8 +6,6 @@ The benchmark instead recreates the clusters several times, and each such instan
 one ratio. The interval is Student's t interval over the logarithms of those ratios.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Callable, Iterable, Sequence

@@ -4,8 +4,6 @@ A slot is written, replicated and acknowledged once, however many commands it ho
 The cost of a workload therefore depends on the batch sizes of slots and frames, which depend on the concurrency.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """Errors that prevent a benchmark from producing a result."""
 
-from __future__ import annotations
-
 from replog.errors import ReplogError
 
 

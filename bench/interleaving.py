@@ -5,8 +5,6 @@ A round gives each of them one slice, so the slices of a round see nearly the sa
 clusters are recreated, because two clusters of the same code can differ in speed for as long as they live.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import tempfile

@@ -4,8 +4,6 @@ A partition differs from a killed or suspended process: the server keeps running
 but no packet gets through. This module needs root and iproute2, and removes everything that it creates.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Fails a benchmark if a node has ended that it did not stop. The figures would be those of a smaller cluster."""
 
-from __future__ import annotations
-
 import signal as signals
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress

@@ -5,8 +5,6 @@ sides get the same load although each checkout has its own. The modules of ``ben
 import must therefore use only public names of replog.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import AsyncIterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Keep the completed measurements when Ctrl-C or an error ends a benchmark early."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator, Sequence, Sized
 from contextlib import contextmanager

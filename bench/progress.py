@@ -1,7 +1,5 @@
 """Report a benchmark's progress on stderr."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

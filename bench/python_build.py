@@ -4,8 +4,6 @@ An interpreter built with profile-guided optimization (PGO) uses about a sixth l
 changes save. Every result therefore records the kind of build.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import shutil

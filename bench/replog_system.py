@@ -1,7 +1,5 @@
 """Run replog as a system under test, with real replica processes and the default settings."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager

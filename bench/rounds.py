@@ -1,7 +1,5 @@
 """Measure every workload once per round, so that drift in the machine's speed affects all workloads equally."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from pathlib import Path

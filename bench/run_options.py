@@ -1,7 +1,5 @@
 """Command-line options and argument types shared by all benchmarks."""
 
-from __future__ import annotations
-
 import inspect
 import math
 import os

@@ -1,7 +1,5 @@
 """The interface of a system under test: start a cluster, find its leader and put load on it."""
 
-from __future__ import annotations
-
 import abc
 import os
 import signal

@@ -6,8 +6,6 @@ For brevity, one program holds all three replicas. Three programs on three machi
 call, would use the same code. The example closes one replica and later reopens it from its data directory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import tempfile

@@ -1,7 +1,5 @@
 """Run the ``replog`` command as ``python -m replog``."""
 
-from __future__ import annotations
-
 from .command_start import run_command
 
 run_command("replog.cli.app")

@@ -1,7 +1,5 @@
 """Find and reserve free TCP ports on 127.0.0.1, for local clusters and tests."""
 
-from __future__ import annotations
-
 import random
 import socket
 from contextlib import ExitStack

@@ -4,8 +4,6 @@ pytest loads this module in every project that has replog installed. It therefor
 fixtures, and imports the rest of replog only when a test uses a fixture. ``-p no:replog`` disables it.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """``python -m shop_sm``: the same as the ``shop`` command."""
 
-from __future__ import annotations
-
 from replog.command_start import run_command
 
 if __name__ == "__main__":

@@ -1,7 +1,5 @@
 """The responses to the shop's queries, as a closed union. Each paged response carries the next page's cursor."""
 
-from __future__ import annotations
-
 import msgspec
 
 from .commands import THE_REST

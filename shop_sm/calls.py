@@ -1,7 +1,5 @@
 """The shop's commands and queries by name, for ``replog bench --codec shop_sm.calls``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any, get_args

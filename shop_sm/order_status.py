@@ -14,8 +14,6 @@ stock. Once an order is SHIPPED, only an explicit return restocks its lines (``h
 does not change the order's status.
 """
 
-from __future__ import annotations
-
 import enum
 
 

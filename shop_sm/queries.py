@@ -1,7 +1,5 @@
 """The shop's read-only queries. A paged query continues from the cursor that the previous page returned."""
 
-from __future__ import annotations
-
 import re
 from typing import Literal
 

@@ -3,8 +3,6 @@
 A rejected command changes nothing and returns a subclass of ``Refusal``, whose ``str`` is a readable message.
 """
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 import msgspec

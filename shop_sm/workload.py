@@ -6,8 +6,6 @@ distinct, because each includes its client and sequence number in an ID. Many or
 timer fires about once a second.
 """
 
-from __future__ import annotations
-
 import random as random_module
 
 from .commands import (

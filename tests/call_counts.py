@@ -1,7 +1,5 @@
 """Count Python calls, for tests of a cost that must not depend on the machine's speed."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A pytest plugin that shortens the collection, which every xdist worker repeats."""
 
-from __future__ import annotations
-
 import gc
 import random
 import re

@@ -1,7 +1,5 @@
 """Options of the whole test run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import hypothesis

@@ -9,8 +9,6 @@ Start a fresh interpreter for a test of imports, early signals, inherited limits
 interpreter's teardown.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import gc

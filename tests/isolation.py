@@ -1,7 +1,5 @@
 """Remove what tests inherit: signal handling, variables and the umask from the caller, and state from earlier files."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

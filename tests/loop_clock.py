@@ -5,8 +5,6 @@ the client's failure detector, handshakes. On the system clock, a busy machine o
 expire although the awaited message is ready. ``tests/conftest.py`` runs every async test on this clock instead.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar

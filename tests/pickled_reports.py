@@ -3,8 +3,6 @@
 xdist encodes and decodes three reports for each test in pure Python, which costs as much as a small test.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Generator
 from typing import Any

@@ -1,7 +1,5 @@
 """Wait for a condition that another task, thread or process makes true, when there is no event to wait for."""
 
-from __future__ import annotations
-
 import inspect
 import time
 from collections.abc import Callable

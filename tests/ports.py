@@ -1,7 +1,5 @@
 """Give a test ports that no parallel test can take, also before its server starts and while the server is down."""
 
-from __future__ import annotations
-
 import random
 from contextlib import ExitStack, suppress
 

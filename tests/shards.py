@@ -5,8 +5,6 @@ A checksum of a file's path decides its shard, so the load is even only if there
 Name directories on the command line, because every worker collects a file that is named there.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 from pathlib import Path

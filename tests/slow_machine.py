@@ -3,8 +3,6 @@
 A test that compares a program's whole output must remove them first. Otherwise it asserts a time.
 """
 
-from __future__ import annotations
-
 import re
 
 _STALL_EVENTS = ("turn_took_long", "process_paused", "disk_stalled", "election_timeout_grew")

@@ -1,7 +1,5 @@
 """The operations that a system provides to the workloads. One backend object is one connection."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, Protocol

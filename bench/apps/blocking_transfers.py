@@ -1,7 +1,5 @@
 """Transfers from worker processes that each make one blocking call at a time, as under a WSGI server."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import multiprocessing

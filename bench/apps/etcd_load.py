@@ -4,8 +4,6 @@ aetcd's own ``Lock`` wakes every waiter at each release, and aetcd has no messag
 three of its other messages, whose fields have the same numbers and wire types.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """The service of ``bench apps`` in which every count is the first one of its range."""
 
-from __future__ import annotations
-
 import replog
 from replog.service.context import current_frame
 from replog.storage.state.lmdb_store import LmdbStateStore

@@ -1,7 +1,5 @@
 """Count the commands that one job costs while many workers are idle."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import AsyncExitStack

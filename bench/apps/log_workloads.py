@@ -1,7 +1,5 @@
 """The workloads of ``bench log``, which run the same code on replog and on NATS JetStream."""
 
-from __future__ import annotations
-
 import abc
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """The load generator of ``bench log`` for NATS JetStream. With ``--prepare ADDRESS...`` it only creates the stream."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import uuid

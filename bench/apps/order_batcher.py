@@ -1,7 +1,5 @@
 """Lets the orders of waiting callers share one statement, as replog's commands share a log slot."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 

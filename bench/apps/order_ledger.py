@@ -1,7 +1,5 @@
 """Random shop orders, and the totals that a system must have after it has placed them."""
 
-from __future__ import annotations
-
 import random
 import time
 import uuid

@@ -1,7 +1,5 @@
 """The load generator of ``bench log`` for a remote client of replog."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """The typed service that ``bench apps`` measures: indexed rows, accounts, a job queue and locks."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import attrs

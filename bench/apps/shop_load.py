@@ -1,7 +1,5 @@
 """The load generator of ``bench apps`` for replicas of the shop. ``bench quick`` uses its backend too."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 ``--endpoints`` is the node's configuration file.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 No operation may fail. An error ends the load generator, because the expected result would be unknown after it.
 """
 
-from __future__ import annotations
-
 import abc
 import asyncio
 import itertools

@@ -1,7 +1,5 @@
 """``bench latency``: measure command latency under open-loop load at fixed arrival rates."""
 
-from __future__ import annotations
-
 from bench.cluster_pool import Setup
 from bench.load.plan import LoadPlan
 from bench.load_runner import measure_and_show

@@ -1,7 +1,5 @@
 """``bench lived-in``: measure what a merchant does in a shop that has sold for three years, while it keeps selling."""
 
-from __future__ import annotations
-
 import json
 import math
 import shutil

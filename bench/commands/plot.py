@@ -1,7 +1,5 @@
 """``bench plot``: draw charts from benchmark result files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from bench.errors import BenchError

@@ -1,7 +1,5 @@
 """``bench all``: run the standard benchmarks in sequence, then draw the charts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated

@@ -1,7 +1,5 @@
 """``bench scale``: measure how the cost of a put changes as the log, sessions, state and cluster grow."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """``bench throughput``: measure commands per second under closed-loop load."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import attrs

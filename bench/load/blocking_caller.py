@@ -5,8 +5,6 @@
 For each line ``WORK THREADS SECONDS`` on stdin, it prints the number of calls and the CPU seconds of this process.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

@@ -11,8 +11,6 @@ result of all slices so far, and otherwise exits with an error. A third number a
 generator for an open loop with that many arrivals a second.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress

@@ -6,8 +6,6 @@ It prints one JSON line that describes the cluster, and then one with the nodes'
 The line ``stop NODE`` first stops that node.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -5,8 +5,6 @@
 After each SIGUSR1, a thread computes for ``SECONDS``, and writes its rate to a file beside ``CONFIG``.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 import time

@@ -1,7 +1,5 @@
 """The soak test's state machine: one counter per caller, which reveals lost and duplicated commands."""
 
-from __future__ import annotations
-
 import struct
 
 from replog.state_machine import Command, State, StateMachine, StateView

@@ -1,7 +1,5 @@
 """Check the counter values in a caller's replies for lost and duplicated commands."""
 
-from __future__ import annotations
-
 import attrs
 
 

@@ -6,8 +6,6 @@ It prints one JSON line at the start, one per reporting interval, and a ``result
 Unlike the other generators, it discards latency samples after each interval, because an hour of them takes gigabytes.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import math

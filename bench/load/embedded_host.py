@@ -3,8 +3,6 @@
 python -m bench.load.embedded_host trio|asyncio CONFIG
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 import tomllib

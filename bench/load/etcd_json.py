@@ -1,7 +1,5 @@
 """Requests to etcd's JSON gateway on a bare socket, so that no HTTP library adds to a measured latency."""
 
-from __future__ import annotations
-
 import base64
 import json
 

@@ -5,8 +5,6 @@ Each of COUNT watchers has its own connection. The process prints ``ready`` once
 runs until it is killed.
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 import time

@@ -5,8 +5,6 @@
 It speaks the wire protocol directly, because ``replog.Client`` would wait for replies and back off when refused.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import os

@@ -6,8 +6,6 @@ It measures once and prints the JSON lines of ``generator_events``. With ``--sli
 runs a short burst of load for each request on stdin, as described in ``bench.load.burst_runner``.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import time

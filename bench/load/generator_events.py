@@ -4,8 +4,6 @@ All load generators print JSON lines on stdout: ``{"event": "began"}`` when the 
 ``{"event": "ended"}`` when it closes, then one ``{"event": "result", ...}``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """A closed-loop HTTP load generator on bare sockets, which costs little CPU and treats every server alike."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

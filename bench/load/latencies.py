@@ -4,8 +4,6 @@ A generator reports (microseconds, count) pairs. The microseconds are rounded do
 about one part in a thousand, so reports from several rounds or generators merge without further loss of precision.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The services of ``bench migration``: version 2 converts the rows, and keeps, changes or adds an index."""
 
-from __future__ import annotations
-
 import attrs
 
 import replog

@@ -4,8 +4,6 @@ trio's sleeps end up to a millisecond late because epoll timeouts are in millise
 operation being measured. This module waits on a timerfd instead.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import time

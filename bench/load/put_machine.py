@@ -1,7 +1,5 @@
 """A key-value state machine that does the same work as the systems that replog is compared with."""
 
-from __future__ import annotations
-
 from replog.state_machine import Command, State, StateMachine, StateView
 
 

@@ -4,8 +4,6 @@ The benchmark installs this file as ``sitecustomize``, so it runs in every Pytho
 listens on the Unix socket ``PID.sock`` beside the file, and sends its counts as JSON on each connection.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import os

@@ -3,8 +3,6 @@
 Each reply costs two array appends. Histograms, gaps and timelines are computed after the measurement window has ended.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

@@ -1,7 +1,5 @@
 """The service of ``bench scans``: one large table with an index, and a query for each way to read all of it."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import attrs

@@ -4,8 +4,6 @@ Most orders are delivered, some are cancelled or refunded, and a tenth are unpai
 The catalogue, the customers and the best seller's stock ledger grow with the number of orders.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from random import Random

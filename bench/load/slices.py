@@ -3,8 +3,6 @@
 They run under trio and asyncio. ``burst_runner`` describes the protocol.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import random

@@ -1,7 +1,5 @@
 """The typed service behind ``bench gateway``."""
 
-from __future__ import annotations
-
 import replog
 
 

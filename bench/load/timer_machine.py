@@ -1,7 +1,5 @@
 """A state machine for the timer benchmarks. A timer that fires records the time for which it was scheduled."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """A typed service that does the work of ``PutMachine``, and has an indexed table to measure growth."""
 
-from __future__ import annotations
-
 import attrs
 
 import replog

@@ -1,7 +1,5 @@
 """A state machine whose commands wait instead of computing, so that each node behaves as if it had its own CPU."""
 
-from __future__ import annotations
-
 import time
 
 from replog.state_machine import Command, State

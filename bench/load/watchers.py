@@ -5,8 +5,6 @@ COUNT of 0, one watcher of all keys reads its snapshot and then stalls. The proc
 has started, and runs until it is killed.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import AsyncExitStack
 

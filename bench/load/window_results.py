@@ -1,7 +1,5 @@
 """The result of one measurement window, and aggregates over repeated windows."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from functools import cached_property

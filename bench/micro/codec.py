@@ -3,8 +3,6 @@
 This module calls replog's internal packages directly instead of running a replica.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from typing import Any

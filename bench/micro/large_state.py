@@ -3,8 +3,6 @@
 This module opens the state store directly instead of running a replica.
 """
 
-from __future__ import annotations
-
 import hashlib
 import multiprocessing
 import random

@@ -3,8 +3,6 @@
 This module opens replog's internal stores directly instead of running a replica.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import math

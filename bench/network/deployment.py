@@ -1,7 +1,5 @@
 """The interface through which a trial uses replog or etcd: a key-value cluster with mutual TLS, placed in regions."""
 
-from __future__ import annotations
-
 import abc
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence

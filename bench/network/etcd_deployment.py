@@ -1,7 +1,5 @@
 """etcd in emulated regions, through the gRPC stubs of aetcd."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress

@@ -3,8 +3,6 @@
 The namespaces have no name and no route out. The kernel removes them when their last process has ended.
 """
 
-from __future__ import annotations
-
 import ctypes
 import enum
 import fcntl

@@ -1,7 +1,5 @@
 """replog in emulated regions, with its default settings."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Sequence

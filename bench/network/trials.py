@@ -5,8 +5,6 @@
 It prints one JSON line, with the times or an ``error``. The parent of ``FOLDER`` has the relay and the certificates.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

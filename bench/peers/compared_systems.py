@@ -1,7 +1,5 @@
 """The registry of systems that ``--peers`` can select."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """A load generator for etcd in Python, with the asyncio client aetcd."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Install other servers and their Python clients into ``build/``, without root and without starting a service."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

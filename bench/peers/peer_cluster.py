@@ -1,7 +1,5 @@
 """A running cluster of etcd or NATS, whose servers can each be asked whether they lead."""
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path

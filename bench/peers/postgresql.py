@@ -1,7 +1,5 @@
 """Run PostgreSQL as a system under test: a primary that waits for one of its synchronous standbys at each commit."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import secrets

@@ -3,8 +3,6 @@
 This is the library's fastest configuration, because it has no client connection and never writes to disk.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import importlib.util
 import json

@@ -6,8 +6,6 @@ A single thread calls the library's ``doTick`` and runs the callers, so there is
 are JSON lines on stdin: ``{"do": "status"}`` and ``{"do": "load", "plan": {...}}``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -3,8 +3,6 @@
 A queue has no keys. Its length is therefore limited to the other systems' key count, and it drops its oldest message.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, asynccontextmanager
 from pathlib import Path

@@ -4,8 +4,6 @@ A long-running server recycles its old segments at each checkpoint. The benchmar
 would fill each new segment with zeros while the commits wait.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Run Debian's ZooKeeper as a system under test, with its defaults: each write is fsynced before the reply."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 from collections.abc import AsyncIterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Combine the table rows of several rounds into rows of medians."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The Markdown tables of ``docs/reference/performance.md``, made from the result files of ``bench sitting``."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Prints ratios with their confidence intervals, and says whether each differs from 1."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from bench.confidence_intervals import CONFIDENCE, Ratio

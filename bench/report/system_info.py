@@ -1,7 +1,5 @@
 """Describe the hardware and software versions that a benchmark ran on."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import os
 import platform

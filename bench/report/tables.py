@@ -1,7 +1,5 @@
 """Print measurements as tables or as JSON lines."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any

@@ -3,8 +3,6 @@
 Backup, restore and archiving run through the ``replog`` command line in separate processes, as an operator runs them.
 """
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import tempfile

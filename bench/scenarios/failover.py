@@ -3,8 +3,6 @@
 Each trial uses a new cluster with a stable leader, so the trials are independent.
 """
 
-from __future__ import annotations
-
 import itertools
 import statistics
 from collections.abc import Sequence

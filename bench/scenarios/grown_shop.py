@@ -1,7 +1,5 @@
 """The grown shop: many earlier orders with random ids. It is filled once, and each cluster starts on a copy."""
 
-from __future__ import annotations
-
 import itertools
 import tempfile
 from collections import Counter

@@ -1,7 +1,5 @@
 """What a node and its host cost each other: latency beside a computing thread, and memory during large writes."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

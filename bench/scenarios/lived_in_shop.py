@@ -1,7 +1,5 @@
 """The data directories of a lived-in shop (``load.shop_history``). They are filled once, and each run uses a copy."""
 
-from __future__ import annotations
-
 import itertools
 import tempfile
 import time

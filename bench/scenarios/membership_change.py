@@ -3,8 +3,6 @@
 A separate process generates the load, while this process requests the changes as an operator would.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import statistics

@@ -1,7 +1,5 @@
 """Fill a replog cluster with commands, keys or sessions before a measurement."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

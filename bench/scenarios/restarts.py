@@ -1,7 +1,5 @@
 """Measure the pauses around nodes that return after a downtime, and must apply what they missed under load."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 from pathlib import Path

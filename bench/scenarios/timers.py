@@ -1,7 +1,5 @@
 """The timer benchmarks: lateness on an idle cluster, and the cost of an operation as more timers are pending."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator, Sequence

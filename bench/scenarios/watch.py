@@ -1,7 +1,5 @@
 """The watch benchmarks: clusters with watchers attached, and the delay from a write's reply to its event."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

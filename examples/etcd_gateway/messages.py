@@ -3,8 +3,6 @@
 As in protobuf, every field has a zero default, and zero usually means "not set".
 """
 
-from __future__ import annotations
-
 from enum import Enum
 
 import msgspec

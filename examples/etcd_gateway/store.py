@@ -4,8 +4,6 @@ Nothing here knows about HTTP, replication or recovery. Each command is atomic, 
 just raises. A lease's expiry is a timer.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Iterator
 from datetime import datetime, timedelta

@@ -5,8 +5,6 @@ new connection evicts an idle one. An exception ends only its own request, or re
 the replica.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import time

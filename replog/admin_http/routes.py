@@ -1,7 +1,5 @@
 """The admin listener's routes. They accept only GET and HEAD, and the status page loads nothing from other hosts."""
 
-from __future__ import annotations
-
 import functools
 import ipaddress
 import time

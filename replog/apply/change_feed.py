@@ -8,8 +8,6 @@ A ``Position`` names a state by its slot and its digest. The digest is a hash ch
 another history never matches, for example one from before a restore or from a recreated cluster.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack

@@ -7,8 +7,6 @@ of rows, and expired idempotency keys. It then counts the records that must stay
 The entry's own delta names the records that it deletes, so the erasure includes all slots of that delta.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ The answers have user data, so they are queries and not part of the status. Each
 UTF-8 nor MessagePack uses the first byte of a request. An answer has a prefix too, which clients remove.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, Final, NamedTuple, assert_never
 

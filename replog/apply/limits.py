@@ -4,8 +4,6 @@ They must stay constants, because nodes with different settings would diverge. L
 client are defined where they are used.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 KEY_BYTES: Final = 16

@@ -1,7 +1,5 @@
 """The base of the state machines that observe or disturb another one, in the sandbox and the simulator."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterable
 

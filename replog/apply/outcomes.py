@@ -1,7 +1,5 @@
 """The possible outcomes of a submission. Each is sent to the client unchanged, as a wire message."""
 
-from __future__ import annotations
-
 import msgspec
 
 from replog.paxos.ballot import Slot

@@ -6,8 +6,6 @@ timer. Only queries can read it. The library code that owns the row removes the 
     error/<the row's key>   the error text, in UTF-8
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from replog.errors import error_text

@@ -5,8 +5,6 @@ with that replay's journal, so it sees exactly the states that the replicas had,
 It checks the invariant about log2(n) times for n commands.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import islice
 from typing import Final

@@ -4,8 +4,6 @@ The slots are first copied to temporary segments, so that a slow replay cannot f
 copy ends at a slot for which a node has reported its digest, so every slot is verified.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import aclosing
 from pathlib import Path

@@ -11,8 +11,6 @@ This module never writes the log, which holds the node's promises. The next star
 (``node.driver.startup_reconciliation``).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from replog.errors import Damaged, Lacking, Refused, StorageError, StorageFull

@@ -1,7 +1,5 @@
 """Compact the files in a stopped node's data directory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path

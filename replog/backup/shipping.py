@@ -3,8 +3,6 @@
 The command runs in its own process group, so that a timeout also ends the programs that a wrapper script started.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

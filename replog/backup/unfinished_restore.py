@@ -6,8 +6,6 @@ the data directory, as a backup. The next run starts from it.
 Only a state that has matched a digest of the replicas is saved, so a wrong build cannot change its data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path

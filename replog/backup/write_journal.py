@@ -4,8 +4,6 @@
 and redo log. They are kept in a temporary file, because a long log has more of them than fit in memory.
 """
 
-from __future__ import annotations
-
 import tempfile
 from array import array
 from bisect import bisect_right

@@ -1,7 +1,5 @@
 """Run ``decision`` round after round until a blank data directory is formatted."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Iterable, Mapping

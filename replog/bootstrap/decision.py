@@ -14,8 +14,6 @@ B5. A label that an operator removed does not join again until the operator adds
 docs/internals/bootstrap.md has the argument, and ``tests/verification/bootstrap`` explores this module's executions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

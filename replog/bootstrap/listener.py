@@ -4,8 +4,6 @@ Other candidates receive what this one has published. Commands such as ``replog 
 wait. The connections of ordinary clients and of members are closed, so they treat the node as down.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Keep a running node's place in the membership in line with its ``[bootstrap]`` settings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from replog.errors import ConfigError

@@ -1,7 +1,5 @@
 """Stop a node that has founded a second cluster, and keep it stopped until an operator chooses a cluster (B6)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

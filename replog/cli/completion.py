@@ -1,7 +1,5 @@
 """``replog completion``: print a shell completion script."""
 
-from __future__ import annotations
-
 from replog.cli_kit.completion import Shell, print_completion
 
 

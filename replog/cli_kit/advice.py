@@ -4,8 +4,6 @@ Advice comes from many places, including the nodes, which do not know the user's
 command would change whichever cluster the shell's environment or the default ports name.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Generate shell completion scripts for bash, zsh and fish, with instructions to install them."""
 
-from __future__ import annotations
-
 import sys
 from typing import Literal
 

@@ -4,8 +4,6 @@ Names, ids and error texts come from users and untrusted peers. Once escaped, a 
 the text direction.
 """
 
-from __future__ import annotations
-
 import re
 
 _HIDDEN = "\x00-\x09\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ufeff\ud800-\udfff"

@@ -1,7 +1,5 @@
 """The exit codes that all commands share, and the default advice for each error class."""
 
-from __future__ import annotations
-
 import enum
 
 

@@ -1,7 +1,5 @@
 """Durable writes for a program's own files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import IO, Any
 

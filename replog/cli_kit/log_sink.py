@@ -8,8 +8,6 @@ the thread cannot be started, the caller writes as much as the descriptor accept
 The sink never raises. It blocks only at process exit, for at most ``EXIT_FLUSH_S``.
 """
 
-from __future__ import annotations
-
 import atexit
 import codecs
 import contextlib

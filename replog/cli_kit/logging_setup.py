@@ -5,8 +5,6 @@ Logs go to stderr, so stdout carries only data. The default format is human-read
 otherwise. Tracebacks omit local variables, which may contain client commands that readers of the log must not see.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -3,8 +3,6 @@
 Markup is not interpreted, and control characters are printed as escape sequences. Apply styles with ``rich.text.Text``.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable

@@ -8,8 +8,6 @@ Without a terminal, SIGHUP conventionally means "reload". It must not stop the p
 restarts only on failure would leave it down. ``command_start`` detects this case and ignores SIGHUP.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

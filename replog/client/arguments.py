@@ -5,8 +5,6 @@ subclasses of ``bytes``, ``str`` and ``int`` to the exact type. The encoder reje
 TOML and YAML parsers produce.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NoReturn

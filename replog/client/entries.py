@@ -1,7 +1,5 @@
 """Decode the log entries that ``Client.follow`` yields into commands and membership changes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """The async form of ``never_shed``. It is outside ``core``, which has no coroutines."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import TypeVar
 

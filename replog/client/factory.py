@@ -1,7 +1,5 @@
 """``connect``, the context manager that creates, runs and closes a ``Client``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager

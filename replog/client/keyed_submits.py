@@ -4,8 +4,6 @@ Before its first such call, a client asks whether the cluster version in force h
 decreases, so the client asks no more after a yes. The role ``write`` is enough to ask.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """``LocalRow``: what the reader of a log needs from a replica in its own process."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from .typed_calls import AsyncCalls

@@ -8,8 +8,6 @@ submission names the version that it replaces (compare-and-set). So the log appl
 them can undo a later change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import attrs

@@ -1,7 +1,5 @@
 """Client settings. The defaults suit a cluster within one data centre."""
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A ``Call`` has one caller. ``submit`` calls that are made together usually succe
 ``CallGroup``. The group is split into a ``Call`` per caller when their outcomes can differ.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Runs an operation of several requests, which is written once as a generator, on an async or a blocking client."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Generator
 from typing import Any, TypeVar, cast
 

@@ -6,8 +6,6 @@ commands, so that ``replog status --slow`` can show it.
 Spans must not contain payloads, replies or error messages, which may be confidential.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """``call`` and ``with_options``: typed calls of a service's methods, built on ``submit`` and ``query``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload

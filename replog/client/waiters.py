@@ -4,8 +4,6 @@ One frame of replies wakes hundreds of callers, so waking must be fast. On trio 
 asyncio a future is resolved. An ``anyio.Event`` per caller would cost twice as much.
 """
 
-from __future__ import annotations
-
 import abc
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """``Window``: runs the requests of a bulk transfer several at a time, under trio or asyncio."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future

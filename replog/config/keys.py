@@ -1,7 +1,5 @@
 """List the settings: the tables of the configuration file, their keys and their environment variables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from operator import attrgetter
 from typing import Any, Final

@@ -5,8 +5,6 @@ Each field's type and range are checked independently, so all errors in a file a
 sentence. ``problems`` turns these exceptions into one line each, with the origin, the key and a fix.
 """
 
-from __future__ import annotations
-
 import difflib
 import functools
 import sys

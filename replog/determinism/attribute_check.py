@@ -6,8 +6,6 @@ earlier one. An outline covers a bounded number of objects, and runs none of the
 therefore miss a change deep inside a large value, or inside an object that is written in C.
 """
 
-from __future__ import annotations
-
 import datetime
 import enum
 import sys

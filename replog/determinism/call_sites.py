@@ -1,7 +1,5 @@
 """Finds the line of the application that is responsible for a nondeterministic call, by walking up the stack."""
 
-from __future__ import annotations
-
 import gc
 import inspect
 import os

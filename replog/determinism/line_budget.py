@@ -4,8 +4,6 @@ A trial runs conversions on made-up data, on which correct code can loop forever
 follows the links to a category's parents, and gets a category that is its own parent.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable

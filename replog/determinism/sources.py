@@ -4,8 +4,6 @@ Only the lowest level is listed. ``uuid4()`` is found because it calls ``os.uran
 uses a socket.
 """
 
-from __future__ import annotations
-
 import dis
 import enum
 import io

@@ -4,8 +4,6 @@ anyio's scope cancels every ``await`` in the block, including those in ``finally
 that entered it. asyncio code expects neither, so under asyncio the task is cancelled once, as ``asyncio.timeout`` does.
 """
 
-from __future__ import annotations
-
 import asyncio
 from types import TracebackType
 

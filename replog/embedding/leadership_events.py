@@ -1,7 +1,5 @@
 """Leadership events for an embedding program: one ``Term`` each time its replica becomes the leader."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from types import TracebackType
 

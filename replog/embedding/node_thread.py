@@ -3,8 +3,6 @@
 That thread applies commands itself (``apply.execution.fixed_stack``), so no slot has to wait for another thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable

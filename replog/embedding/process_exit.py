@@ -4,8 +4,6 @@ A web server outlives the task that holds the replica. Even when asked to stop, 
 exits with code 0. So the process is ended directly, and its supervisor restarts it.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -4,8 +4,6 @@ On a reload, gunicorn starts the new worker before the old one has exited, and s
 start. So a worker waits for another worker's lock. Other holders will not leave, and the error names the usual cause.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

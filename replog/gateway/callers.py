@@ -1,7 +1,5 @@
 """``Caller``: who sent a request, and what they may do."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 

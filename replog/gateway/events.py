@@ -1,7 +1,5 @@
 """The server-sent events of a stream: one for each batch of a table's watch, or one for each record of a log."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

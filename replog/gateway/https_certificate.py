@@ -1,7 +1,5 @@
 """``HttpsCertificate``: the certificate with which the gateway serves HTTPS. It follows renewals of its files."""
 
-from __future__ import annotations
-
 import ssl
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``LimitedProtocol``: uvicorn's HTTP protocol, with limits on header size, slow clients and idle connections."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Builds the OpenAPI 3.1 document of a service from a node's description of it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any, Final

@@ -7,8 +7,6 @@ The gateway learns the types from a node, and two events can outdate them:
   connection on which they were learned. They also expire, because an idle connection can break unnoticed.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from typing import Any, Final

@@ -4,8 +4,6 @@ The status tells a caller what happened to a command. After 502 or 504 it may ha
 these. After any other error it was not applied.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ The size of a response is known only when the cluster has answered. So a large r
 is dropped and refused (load shedding). A small one is always sent, so slow readers do not delay other callers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

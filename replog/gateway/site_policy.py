@@ -5,8 +5,6 @@ reveals. It can also point its own host name at the gateway's address (DNS rebin
 address cannot be rebound, so it is always accepted as a host.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ An event's id is a cursor, so a reader that reconnects with ``Last-Event-ID`` mi
 one batch at a time and asks for the next when that is sent, so a slow reader costs no growing memory (backpressure).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager

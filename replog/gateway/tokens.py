@@ -7,8 +7,6 @@
 ``token`` may be a list, so that a caller can change its token and keep its idempotency keys. No error shows a token.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -4,8 +4,6 @@ Ignoring such a parameter would run another call, or stream other rows, than the
 is ignored, because it may be meant for a middleware, a cache or a tracker.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 from difflib import get_close_matches

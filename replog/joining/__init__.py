@@ -1,7 +1,5 @@
 """Add, replace and remove nodes of a running cluster, and prepare the data directory of a new node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from replog.errors import ConfigError

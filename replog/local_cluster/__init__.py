@@ -1,7 +1,5 @@
 """Run a cluster of real processes on loopback, for development, demonstrations, benchmarks and tests."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import AbstractAsyncContextManager
 from types import ModuleType

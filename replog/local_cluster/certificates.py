@@ -1,7 +1,5 @@
 """Issue the TLS certificates of a local cluster on demand, inside its directory."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Clean up after a local cluster, only in the process that started it and never in a forked child."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -4,8 +4,6 @@ Each process has its own generated configuration file and data directory. The pr
 them exits. If this process is killed, the kernel kills them too.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import shutil

@@ -6,8 +6,6 @@ The kernel kills a child when the *thread* that started it ends. So one daemon t
 Only Linux has this call. On macOS, children outlive a process that is killed with SIGKILL.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

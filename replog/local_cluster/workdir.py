@@ -4,8 +4,6 @@ A restarted cluster gets the nodes that it had last, including those that joined
 at the addresses that its log records.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

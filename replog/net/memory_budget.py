@@ -7,8 +7,6 @@ links that make no progress are closed too.
 Frames that arrive whole and writes that the socket accepts immediately are not counted, so they cost nothing here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Protocol
 

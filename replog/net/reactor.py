@@ -9,8 +9,6 @@ task waits until the selector's descriptor is readable. Where neither works, as 
 and the socket's owner waits in its own task.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import selectors

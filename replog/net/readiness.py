@@ -4,8 +4,6 @@ asyncio's default loop on Windows (the proactor) cannot do this, so a thread cal
 thread too, but that one dies if a socket is closed at the wrong moment, and it stops when the main thread ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

@@ -1,7 +1,5 @@
 """Runs a blocking call of the system in a thread of its own, under trio or asyncio."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from concurrent.futures import Future

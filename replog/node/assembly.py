@@ -4,8 +4,6 @@ The caller supplies every nondeterministic input, such as the random seed and th
 reproduced.
 """
 
-from __future__ import annotations
-
 import random as random_module
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """The ``[bootstrap]`` settings, and the label and addresses that follow from them."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 from typing import Any

@@ -5,8 +5,6 @@ events and retains the newest for the metrics and the status page. Neither confi
 At the event ``findings_erased``, the retained events lose the texts that could name deleted data.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter, deque

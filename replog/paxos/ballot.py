@@ -7,8 +7,6 @@ round are the *era*, or configuration epoch: the membership that the ballot belo
 Each type declares the range that a log record can store, and decoders reject values outside that range.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated, NamedTuple, NewType
 
 from msgspec import Meta

@@ -7,8 +7,6 @@ reported. A node that has lost data does not vote (P9).
 A peer's record must never claim more than the node had made durable when it reported.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

@@ -4,8 +4,6 @@
 reports completion through ``Replica.on_written`` and the other ``on_...`` methods.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Any
 

@@ -9,8 +9,6 @@ Labels therefore need no field in the log or the handshake. The
 label of a member whose directory was formatted without one is the first component of its host name.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from typing import Final

@@ -4,8 +4,6 @@ Any two quorums of one membership must share a voter (P5 depends on this). A quo
 all voters, not of the nodes that happen to respond.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """The limits and timeouts of the consensus core."""
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

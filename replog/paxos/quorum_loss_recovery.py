@@ -12,8 +12,6 @@ The same test therefore applies to the new voters.
 A slot that only may have been chosen is never reported as chosen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import attrs

@@ -1,7 +1,5 @@
 """The durable Paxos state that a replica starts from."""
 
-from __future__ import annotations
-
 import msgspec
 
 from .ballot import Ballot, Slot

@@ -5,8 +5,6 @@ that they report describes the same instant. The call visits every role and ever
 therefore reads the properties of ``Replica`` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -4,8 +4,6 @@ Only this module needs the optional ``cryptography`` package; connections use Py
 readable by their owner only, and never appear in messages.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

@@ -9,8 +9,6 @@ DIR/              mode 0700; anyone who has it can impersonate any node or clien
 ```
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Identifies the current boot of the operating system. File contents that were not fsynced are reliable within one."""
 
-from __future__ import annotations
-
 import secrets
 import sys
 from pathlib import Path

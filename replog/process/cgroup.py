@@ -5,8 +5,6 @@ is the smallest one on the path to the root. Both cgroup v1 and v2 are supported
 ``/proc/self/cgroup``.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -9,8 +9,6 @@ The child still shares trio's epoll instance with its parent, and trio has no pu
 must therefore exec or call ``os._exit`` without returning to the event loop (docs/reference/embedding-rules.md).
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import Final, NoReturn, Protocol

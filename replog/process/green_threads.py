@@ -5,8 +5,6 @@ in every other greenlet: a second loop could not start, and Django's ORM would r
 ``fork``, unlike threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

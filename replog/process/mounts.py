@@ -1,7 +1,5 @@
 """Read the mount table of Linux. See proc(5) for the format of ``/proc/self/mountinfo``."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

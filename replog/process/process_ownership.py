@@ -4,8 +4,6 @@
 leaves such settings to its host (docs/reference/embedding-rules.md).
 """
 
-from __future__ import annotations
-
 _is_dedicated = False
 
 

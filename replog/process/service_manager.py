@@ -4,8 +4,6 @@ Each message is one datagram to the Unix socket that ``NOTIFY_SOCKET`` names. ``
 systemd kills a process that has sent no ``WATCHDOG=1``. See sd_notify(3) and sd_watchdog_enabled(3).
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, MutableMapping

@@ -5,8 +5,6 @@ Python runs a handler between any two instructions of the main thread, and the h
 frame, and one of the handler's arguments is the frame that it interrupted.
 """
 
-from __future__ import annotations
-
 import inspect
 import signal
 import threading

@@ -4,8 +4,6 @@ A replica releases the GIL at every system call. Beside a thread that computes, 
 the GIL back (the convoy effect). With Python's default of 5 ms, that makes every command a hundred times slower.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ limited time. After such a failure, the low-level thread may stay blocked. It ho
 The thread pools of trio and anyio call ``Thread.start`` on the event loop, so a node does not use them.
 """
 
-from __future__ import annotations
-
 import _thread
 import threading
 from collections.abc import Callable

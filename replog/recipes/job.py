@@ -1,7 +1,5 @@
 """``Job``, the row of a ``Queue``, and the replies with which a queue leases a job to a worker."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Any, ClassVar, Final, Generic, Literal, TypeVar
 

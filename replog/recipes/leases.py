@@ -1,7 +1,5 @@
 """What the state machines and the clients of locks and jobs share: ``LeaseLost``, and the checks of durations."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Final
 

@@ -1,7 +1,5 @@
 """``QueueInterface``: everything that a worker uses of its ``Queue``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

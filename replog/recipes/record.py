@@ -1,7 +1,5 @@
 """The records, cursors and errors of a ``Log``, which the replicas and the readers share."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
 from typing import Any, Final, Generic, TypeVar

@@ -1,7 +1,5 @@
 """``RecordStore``, the interface of an application's own store, and the calls that enforce its contract."""
 
-from __future__ import annotations
-
 import inspect
 import os
 from abc import abstractmethod

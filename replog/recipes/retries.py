@@ -1,7 +1,5 @@
 """The exceptions with which a worker's block decides about the next attempt at its job."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 

@@ -1,7 +1,5 @@
 """``check_store``, which tests an application's store for ``Log.replicate`` without a cluster."""
 
-from __future__ import annotations
-
 import pickle
 import tempfile
 import warnings

@@ -5,8 +5,6 @@ the class, and gives commands a copy whose changing methods raise. They raise ev
 that could differ between replicas. All other code gets the value itself.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from typing import Any, Final

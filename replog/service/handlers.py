@@ -4,8 +4,6 @@ A handler is no command, so no client or timer can call it. It changes what its 
 and checked like an index: the description of the part's table lists the handlers that are in force.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache

@@ -17,8 +17,6 @@ cents as euros. So a repeat from a version whose types may differ is refused. Th
 have ``up`` and ``down``. The node converts the repeat of an older client, and a newer client converts its own.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from datetime import datetime

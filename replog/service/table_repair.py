@@ -4,8 +4,6 @@ The tables and timers of recipes cannot be repaired. For example, deleting a job
 queue's counts behind. A recipe's class lists the commands to use instead in ``_replog_repair_with``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

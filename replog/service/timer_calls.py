@@ -5,8 +5,6 @@ cluster version 11 on, its request has the version that set it, and runs that ve
 without a version runs the oldest form.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any, Final
 

@@ -7,8 +7,6 @@ replayed under fixed hash seeds, and the digests after each slot are compared.
 ``python -m replog.sim.hash_seed_check`` is the subprocess. It reads logs from standard input until end of file.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import struct

@@ -3,8 +3,6 @@
 Run it with ``replog sim --state-machine replog.sim.keyed_calls:Ledger``. ``checkers.idempotency`` checks the replies.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

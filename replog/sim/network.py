@@ -4,8 +4,6 @@ Messages are passed as immutable objects and are not encoded. A bit flip in a va
 frame checksums do not cover. Only the value's own checksum can detect it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import attrs

@@ -8,8 +8,6 @@ If the recording exceeded its size limit, its newest iterations are printed but 
 them are missing.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

@@ -4,8 +4,6 @@ Events that are due at the same time run in the order in which they were schedul
 own random stream, so a change to one part does not alter the random numbers of the others.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import random

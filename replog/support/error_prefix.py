@@ -1,7 +1,5 @@
 """Names the setting that a ``ValueError`` is about."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ Buckets are log-linear, as in HdrHistogram: each power of two is divided into bu
 power of two could be off by a factor of two, which would hide the effect of a slower disk or an optimisation.
 """
 
-from __future__ import annotations
-
 import itertools
 import operator
 from array import array

@@ -1,7 +1,5 @@
 """Splitting of a sequence into requests of a limited size."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar

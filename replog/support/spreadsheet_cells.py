@@ -1,7 +1,5 @@
 """What spreadsheets and data frames write into CSV files. ``replog table import`` and the shop share these rules."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

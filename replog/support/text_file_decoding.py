@@ -4,8 +4,6 @@
 caller names, by default UTF-8. Invalid bytes are an error that names their line. Lines end with LF, CRLF or CR.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 import os

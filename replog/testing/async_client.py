@@ -1,7 +1,5 @@
 """``AsyncSandboxClient``: the async client whose commands and queries run in a sandbox."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NoReturn, Self
 

@@ -1,7 +1,5 @@
 """The watches of a sandbox. They read the applier's change feed, so their batches and cursors are a node's."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

@@ -1,7 +1,5 @@
 """Parses and validates ``host:port`` and ``[ipv6]:port`` addresses, without DNS lookups."""
 
-from __future__ import annotations
-
 import ipaddress
 
 PORT_MAX = 2**16 - 1

@@ -1,7 +1,5 @@
 """The byte counters of a connection, which sans-IO code uses to detect an unresponsive node."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 HANGS: Final = "accepts connections but does not answer"

@@ -1,7 +1,5 @@
 """The request and the report with which ``replog compact --erase`` directs and checks each node."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 import msgspec

@@ -5,8 +5,6 @@ A transfer consists of *pieces*, each of which is one request. The time that a p
 delay-based congestion control does. So it stays at one piece where the link or the node is the limit.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The authenticated identity of the other end of a connection. It never holds an unverified claim."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal
 

@@ -4,8 +4,6 @@ Each request is idempotent. The client repeats it until the reply is final. Each
 and makes the current leader propose the next log entry if one is due.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -1,7 +1,5 @@
 """The ``shop`` command."""
 
-from __future__ import annotations
-
 from typing import NoReturn
 
 from replog.command_start import run_command

@@ -1,7 +1,5 @@
 """``shop completion``: print a shell completion script."""
 
-from __future__ import annotations
-
 from replog.cli_kit import Shell, print_completion
 
 

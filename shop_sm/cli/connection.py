@@ -1,7 +1,5 @@
 """Helpers that connect a CLI command to the shop or to individual replicas."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager

@@ -8,8 +8,6 @@ cluster under load. At 5,000 orders per second the load would otherwise finish f
 pauses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -4,8 +4,6 @@ The web processes share one port, and the kernel distributes connections among t
 restarted, so any replica or web process can be killed while the shop is in use.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 A refusal exits with code 4. It is printed on stderr or, with ``--json``, as an object whose ``result`` names its class.
 """
 
-from __future__ import annotations
-
 import datetime
 import enum
 from collections.abc import Iterable

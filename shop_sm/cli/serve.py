@@ -1,7 +1,5 @@
 """``shop serve``: run one web process. Any number of them can serve one shop if they share the secret."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from pathlib import Path

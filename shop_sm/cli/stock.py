@@ -1,7 +1,5 @@
 """``shop stock``: adjust stock levels and list products with low stock."""
 
-from __future__ import annotations
-
 from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from shop_sm.results import Refusal
 

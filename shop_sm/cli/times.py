@@ -1,7 +1,5 @@
 """Read the options that name a time zone or a time."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, tzinfo
 from zoneinfo import ZoneInfo
 

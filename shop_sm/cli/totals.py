@@ -1,7 +1,5 @@
 """``shop totals``: show the shop's sales, in total or by day."""
 
-from __future__ import annotations
-
 from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber, print_json, print_table, print_text
 
 from .connection import collect, with_shop

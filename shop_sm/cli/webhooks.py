@@ -1,7 +1,5 @@
 """``shop webhooks``: deliver the shop's events to another service over HTTP."""
 
-from __future__ import annotations
-
 import re
 from fnmatch import filter as matching
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Handlers for customer logins. Password hashing and session tokens are handled outside the state machine."""
 
-from __future__ import annotations
-
 import itertools
 
 from replog.state_machine import State

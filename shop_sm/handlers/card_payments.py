@@ -4,8 +4,6 @@
 report the same steps in any order, so the first outcome of a capture wins, and a failed refund stays failed.
 """
 
-from __future__ import annotations
-
 from replog.state_machine import State
 from shop_sm.commands import THE_REST, PaymentStep, RecordPayment
 from shop_sm.limits import REFUND_RETRIED_MS

@@ -1,7 +1,5 @@
 """Command handlers for carts, tax and shipping settings, checkout and shipping addresses."""
 
-from __future__ import annotations
-
 from replog.state_machine import State
 from shop_sm.commands import CheckOut, FillCart, PlaceOrder, SetAddress, SetCart, SetTerms, Wanted
 from shop_sm.limits import DAY_MINOR_MAX, LINES_MAX, QUANTITY_MAX, SHIP_TO_BYTES_MAX, TAX_PPM_MAX

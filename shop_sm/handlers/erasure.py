@@ -4,8 +4,6 @@ An ID can itself be personal data. From cluster version 16, the orders and event
 The shop keeps only a digest of the former ID, so that a later import or sign-up cannot bring it back.
 """
 
-from __future__ import annotations
-
 import itertools
 
 from replog.state_machine import KEY_BYTES_MAX, State

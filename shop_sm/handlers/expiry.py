@@ -7,8 +7,6 @@ Version 2 keeps one timer set to that bound. A timer per order would add four wr
 time. Version 1 has no timers, so it expires a few orders before each command.
 """
 
-from __future__ import annotations
-
 from replog.state_machine import State, TimerState
 from shop_sm.commands import ExpireOrders, encode_command
 from shop_sm.limits import EXPIRED_PER_TIMER_MAX, EXPIRY_PAUSE_MS

@@ -11,8 +11,6 @@ it before the upgrade. These rules differ from today's:
 Only the writes matter. No client can ask for the reply to such a command.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from replog.state_machine import State

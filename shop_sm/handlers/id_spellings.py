@@ -1,7 +1,5 @@
 """Find the stored ID that a file may mean by a number whose zeros a spreadsheet has dropped, as in 17 for 0017."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 

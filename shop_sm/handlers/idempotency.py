@@ -1,7 +1,5 @@
 """Idempotency keys: a request repeated within 24 hours returns its first result, even if that was a refusal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from replog.state_machine import State

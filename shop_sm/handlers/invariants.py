@@ -11,8 +11,6 @@ accounts do not cancel out. The sums of pages are meaningful only if all were re
 The rule numbers (S1, S2, ...) match those in ``shop_sm/README.md``.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterator
 from typing import Protocol

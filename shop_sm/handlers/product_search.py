@@ -1,7 +1,5 @@
 """Search the catalogue by words."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from shop_sm.answers import ProductAnswer

@@ -1,7 +1,5 @@
 """Query handlers that look up a single product, order, customer or cart."""
 
-from __future__ import annotations
-
 import msgspec
 
 from replog.state_machine import StateView

@@ -4,8 +4,6 @@ The result depends on the Unicode tables of the Python version. That is harmless
 this module.
 """
 
-from __future__ import annotations
-
 import unicodedata
 
 from shop_sm.limits import SHIP_TO_BYTES_MAX

@@ -4,8 +4,6 @@ A doubt marks the product as one to count. Cluster version 16 refused the order 
 texts in ``REFUSALS``.
 """
 
-from __future__ import annotations
-
 import enum
 
 

@@ -7,8 +7,6 @@ Say that the orders end on Monday, and the product file was saved on Wednesday. 
 Monday's orders, and not those of Thursday's. If a later order file has an order of Tuesday, that one is in doubt.
 """
 
-from __future__ import annotations
-
 from replog.state_machine import State, StateView
 from shop_sm.commands import Interval, OrderTimes
 from shop_sm.model import keys, records

@@ -3,8 +3,6 @@
 Earlier versions index an unpaid order only by its deadline, so a list by date has to read all of them.
 """
 
-from __future__ import annotations
-
 import itertools
 
 from replog.state_machine import State

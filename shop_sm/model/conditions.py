@@ -1,7 +1,5 @@
 """Evaluate the conditions of ``IfUnchanged``."""
 
-from __future__ import annotations
-
 from shop_sm.commands import IfUnchanged, PayOrder, SetAddress
 from shop_sm.order_status import NOT_SHIPPED, Status
 

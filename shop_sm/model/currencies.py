@@ -1,7 +1,5 @@
 """The supported currencies and their decimal places. This table must be identical on all replicas."""
 
-from __future__ import annotations
-
 _DECIMALS_OF = {
     0: "BIF CLP DJF GNF ISK JPY KMF KRW PYG RWF UGX UYI VND VUV XAF XOF XPF",
     2: """

@@ -32,8 +32,6 @@ record that the order updates anyway. There is no global order counter or grand 
 to every order.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 PRODUCT = b"p"

@@ -1,7 +1,5 @@
 """Convert amounts of money between minor units (cents) and text, without floating point."""
 
-from __future__ import annotations
-
 import re
 
 from .currencies import DECIMALS

@@ -4,8 +4,6 @@ An order's ID is the import's name and its line number. The loader therefore com
 it writes, and writes nothing if a line was edited, inserted or removed since an earlier load.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 import attrs

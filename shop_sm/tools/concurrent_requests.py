@@ -1,7 +1,5 @@
 """Send many requests to the shop concurrently, and retry them while the cluster fails over."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from random import Random
 from typing import TypeVar

@@ -4,8 +4,6 @@ An import derives a customer's ID from the file's text, while a sign-up stores t
 The shop does not verify a sign-up's name, so only the merchant can decide that two records are the same person.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from shop_sm.answers import Answer, CustomerAnswer

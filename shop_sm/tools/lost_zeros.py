@@ -1,7 +1,5 @@
 """Find the IDs of a file that the shop has with other zeros. An import would add them a second time."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """Find the products that an imported order line may be of, although it does not have their SKU."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from shop_sm.answers import ProductAnswer

@@ -4,8 +4,6 @@ A sheet has 50 mugs, and the shop then ships 2. Booking the sheet would put thos
 subtracted, because their parcel may have been packed before the count, and a delivery may have been counted already.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import aclosing
 

@@ -1,7 +1,5 @@
 """The ASGI application of a web process: startup, routes and error handlers."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence

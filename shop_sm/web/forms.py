@@ -1,7 +1,5 @@
 """Parse HTML form fields. Invalid input raises a ``Problem`` that explains the expected format."""
 
-from __future__ import annotations
-
 import re
 
 from shop_sm.limits import QUANTITY_MAX, SHIP_TO_BYTES_MAX

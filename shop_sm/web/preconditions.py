@@ -3,8 +3,6 @@
 No resource has a modification date or serves ranges, so the RFC requires that the other three conditions be ignored.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping

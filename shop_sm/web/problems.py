@@ -1,7 +1,5 @@
 """RFC 9457 problem documents for the API's refusals and failures."""
 
-from __future__ import annotations
-
 import msgspec
 
 from replog.errors import OutcomeUnknown, Overloaded, ReplogError, SessionExpired, Unavailable

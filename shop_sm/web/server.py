@@ -1,7 +1,5 @@
 """The HTTP server of a web process: uvicorn, with added limits on header size, slow requests and connections."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

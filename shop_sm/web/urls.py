@@ -1,7 +1,5 @@
 """URLs that contain IDs. An imported ID, such as ``#1001`` or ``JUG 01/W``, must be escaped to stay one segment."""
 
-from __future__ import annotations
-
 from urllib.parse import quote, unquote
 
 from starlette.routing import Match, Route

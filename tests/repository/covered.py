@@ -6,8 +6,6 @@ Each part must reach the threshold for statements and for branches separately, b
 file that no test imports counts as not covered.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

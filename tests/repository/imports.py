@@ -1,7 +1,5 @@
 """Find the imports of a file without executing it."""
 
-from __future__ import annotations
-
 import ast
 import functools
 from collections.abc import Iterator

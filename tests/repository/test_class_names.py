@@ -1,7 +1,5 @@
 """A search for a public class finds no unrelated class of the same name."""
 
-from __future__ import annotations
-
 import re
 
 from .imports import files, module_of

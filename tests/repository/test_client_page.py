@@ -1,7 +1,5 @@
 """The client page and its table of rare outcomes list every exception that a client raises."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A constant that two modules define has the same value in both."""
 
-from __future__ import annotations
-
 import ast
 from collections import defaultdict
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The check behind ``make coverage`` judges each part separately, for statements and for branches."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import pytest

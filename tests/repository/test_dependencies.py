@@ -1,7 +1,5 @@
 """pyproject.toml declares every package that the code imports, each with a lower bound."""
 
-from __future__ import annotations
-
 import re
 import sys
 from importlib.metadata import packages_distributions

@@ -1,7 +1,5 @@
 """Every module has a summary, and the architecture page lists the public ones."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

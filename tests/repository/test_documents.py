@@ -1,7 +1,5 @@
 """The pages for contributors list every rule, pitfall, layer, format version and checker of the code."""
 
-from __future__ import annotations
-
 import ast
 import pkgutil
 import re

@@ -1,7 +1,5 @@
 """The tests do not depend on their caller's settings or on the load of the machine."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The numbers in docs/reference/limits.md match the code, and the enforced limits are enforced."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The links, files and commands that the documentation names exist, and so do the pages that the code names."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import re

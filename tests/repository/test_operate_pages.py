@@ -1,7 +1,5 @@
 """The commands, configuration files and systemd unit on the pages in docs/operate match the code."""
 
-from __future__ import annotations
-
 import configparser
 import json
 import re

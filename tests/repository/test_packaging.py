@@ -1,7 +1,5 @@
 """The wheel has the licence, the type marker, the commands and a description that works on a package index."""
 
-from __future__ import annotations
-
 import email
 import email.message
 import re

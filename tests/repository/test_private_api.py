@@ -1,7 +1,5 @@
 """No source file uses a private name of a dependency or of the standard library."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 from collections.abc import Iterator

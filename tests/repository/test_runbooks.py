@@ -3,8 +3,6 @@
 Each host 10.0.0.N becomes a loopback port and a working directory. The shop becomes the example counter.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

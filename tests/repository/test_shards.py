@@ -1,7 +1,5 @@
 """``--shard-files`` runs every test once, and a shard that is lost fails the run."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Each test is in the directory that suits it, and each check is in a tier."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

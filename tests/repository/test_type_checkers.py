@@ -1,7 +1,5 @@
 """mypy and pyright accept programs on typed services, and reject the planted mistakes."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

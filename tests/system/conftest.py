@@ -1,7 +1,5 @@
 """Adapts every local cluster of the system tests to a machine that runs several clusters at once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import anyio

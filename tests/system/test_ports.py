@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/test_ports.py``.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Choose which seeds of a repeated check run in CI."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from typing import Any
 

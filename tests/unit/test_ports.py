@@ -1,7 +1,5 @@
 """Independent processes on one machine choose different ports."""
 
-from __future__ import annotations
-
 import random
 import socket
 

@@ -1,7 +1,5 @@
 """The rules about cells that both importers share."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.cli_kit import is_error_value

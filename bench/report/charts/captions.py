@@ -1,7 +1,5 @@
 """Chart captions that state the machine, the software versions and the measurement method."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from bench.python_build import Build

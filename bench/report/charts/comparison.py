@@ -1,7 +1,5 @@
 """Charts for ``bench compare``."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any

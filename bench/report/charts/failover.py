@@ -1,7 +1,5 @@
 """Charts for ``bench failover``."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any

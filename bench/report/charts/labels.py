@@ -1,7 +1,5 @@
 """Place labels next to a chart's data points, avoiding other labels, points and lines where possible."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING

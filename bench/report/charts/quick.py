@@ -1,7 +1,5 @@
 """The chart of ``bench quick``: the rates of orders, what batching gains, and what a leader kill costs."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 

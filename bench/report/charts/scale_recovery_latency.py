@@ -1,7 +1,5 @@
 """Charts for ``bench scale``, ``bench recovery``, ``bench latency`` and ``bench throughput``."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Charts for ``bench steady``."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The light and dark themes and the layout shared by all charts, and saving charts to files."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

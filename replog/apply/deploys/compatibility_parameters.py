@@ -8,8 +8,6 @@ The handshake ignores two of them. The profiles settle the cluster version (``wi
 of Python is a deploy. Backups and archives record both.
 """
 
-from __future__ import annotations
-
 import platform
 import sys
 from collections.abc import Collection

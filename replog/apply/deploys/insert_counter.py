@@ -1,7 +1,5 @@
 """Counts the work that commands add to a running migration, for ``node.deploys.step_pacer``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from replog.storage.state.interface import StateStore

@@ -4,8 +4,6 @@ The command has the new code and the node has the state, so the command runs the
 answers hold user data, so they need the same role as any query.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final, Literal
 

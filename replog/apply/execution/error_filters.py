@@ -7,8 +7,6 @@ The list is changed in place. Another thread may swap it out and back (``warning
 it restores must contain the error filters again.
 """
 
-from __future__ import annotations
-
 import warnings
 from contextlib import suppress
 from typing import Any

@@ -6,8 +6,6 @@ signals away from commands (``node.server.Node.guarded``). All other code that r
 context managers.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ A leader that is short of disk space uses this for admission control. The result
 proposed, so it need not be exact: each command sees the current state, without the writes of the commands before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import takewhile
 from typing import NamedTuple

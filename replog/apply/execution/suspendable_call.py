@@ -8,8 +8,6 @@ on. So a call whose owner seems to be stuck unwinds by itself, which releases it
 ``RuntimeError``.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -4,8 +4,6 @@ Every unit of work counts: a command, a cached reply, or a submission that runs 
 block the event loops of all nodes at the same time. Time slicing never changes a slot's result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 STEP_MAX = 8

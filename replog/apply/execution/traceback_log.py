@@ -7,8 +7,6 @@ Only the leader captures the traceback of a command. Capturing must therefore no
 no code of the state machine, keeps no frame alive and never raises.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Callable

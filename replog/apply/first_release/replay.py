@@ -15,8 +15,6 @@ therefore precedes the switch entry. An old value that a later leader adopts aft
 The hash of all rows makes the first comparison cover the data from before the migration too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import ClassVar, Final, overload
 

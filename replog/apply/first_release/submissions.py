@@ -4,8 +4,6 @@ That release had no session keys. Its commands and its request to close a sessio
 so the first two bytes tell the layouts apart. Its request to open a session has today's layout.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

@@ -5,8 +5,6 @@ The size of a rejection may differ between replicas, so it must not decide which
 them by itself: it replaces a rejection that does not fit with an error text. The digest does not distinguish the two.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from replog.apply.limits import FAILURE_BYTES_MAX

@@ -1,7 +1,5 @@
 """Runs the commands of a submission exactly once: retries get their cached replies, and the rest is applied."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 from replog.apply.execution.command_loop import CommandLoop, SlotRun

@@ -7,8 +7,6 @@ The ring also has the exceptions that recipes catch, such as that of a queue's h
     timer/failures                          the number of failures so far (8 bytes)
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Each function checks the call before anything is submitted, and raises ``ConfigError`` if it is invalid.
 """
 
-from __future__ import annotations
-
 import importlib
 import itertools
 import os

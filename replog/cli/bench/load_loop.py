@@ -5,8 +5,6 @@ random times (a Poisson process), however slowly the cluster answers. Their late
 which avoids coordinated omission.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence

@@ -6,8 +6,6 @@ value, unchanged except for its type. ``apply`` checks each value's type again. 
 pydantic's validators, so a value that has them must not be encoded here.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Text with placeholders, such as ``order-{n}``, that get a new value in each call."""
 
-from __future__ import annotations
-
 import random
 import re
 import uuid

@@ -1,7 +1,5 @@
 """``replog cert``: manage a cluster's private certificate authority (CA) and the certificates that it issues."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from json import dumps

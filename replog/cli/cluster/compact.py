@@ -1,7 +1,5 @@
 """``replog compact``: return the free space inside the nodes' files to the disk, and erase deleted data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

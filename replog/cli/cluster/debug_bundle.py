@@ -3,8 +3,6 @@
 The bundle never contains commands, replies or rows, and it never overwrites an existing file.
 """
 
-from __future__ import annotations
-
 import gzip
 import json as json_module
 import os

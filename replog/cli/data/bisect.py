@@ -1,7 +1,5 @@
 """``replog bisect``: replay the log, and find the command that broke an invariant."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Annotated, Any
 

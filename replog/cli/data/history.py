@@ -1,7 +1,5 @@
 """``replog history``: replay the log, and print each command that wrote one row."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 from replog.cli.support.machine_loader import load_machine

@@ -1,7 +1,5 @@
 """``replog log tail``: print or follow the records of a ``Log``, or the committed slots."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter

@@ -1,7 +1,5 @@
 """``replog log list``: show the extent and the checkpoint of each ``Log``."""
 
-from __future__ import annotations
-
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import new_table, print_json, print_note, print_table
 

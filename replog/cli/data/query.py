@@ -1,7 +1,5 @@
 """``replog query``: send read-only queries to the cluster's state machine."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
 

@@ -1,7 +1,5 @@
 """``replog recover``: disaster recovery after a quorum of disks is lost. Write a plan, apply it and verify it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 

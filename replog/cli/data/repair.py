@@ -1,7 +1,5 @@
 """``replog table set`` and ``delete``, ``replog timer cancel`` and ``retry``: repair a row or a timer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import aclosing, closing
 from functools import partial

@@ -1,7 +1,5 @@
 """``replog submit``: submit commands to the cluster's state machine and print the replies."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from contextlib import aclosing

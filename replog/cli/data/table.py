@@ -1,7 +1,5 @@
 """``replog table list``, ``get`` and ``scan``: read rows without the service's code."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Annotated, TypeVar
 

@@ -1,7 +1,5 @@
 """``replog timer list``: show the timers that have failed recently, and the parked and pending ones."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import trio

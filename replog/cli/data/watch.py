@@ -1,7 +1,5 @@
 """``replog watch``: print the keys with a prefix, and then every change to them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from cyclopts import Parameter

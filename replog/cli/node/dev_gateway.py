@@ -1,7 +1,5 @@
 """The HTTP gateway of ``replog dev``. It runs in the command's own process, and the cluster runs with or without it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The checks that a node of ``replog dev`` makes on each command. ``replog dev`` prints the events that they log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from time import perf_counter
 from typing import Any, Final

@@ -3,8 +3,6 @@
 ``inspect`` prints a summary. ``verify`` reads every record and exits with code 5 if one is corrupt.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 

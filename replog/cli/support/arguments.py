@@ -1,7 +1,5 @@
 """Parsing of the arguments that several commands take."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ A backup's header comes first but is known last, and readers seek in the file. S
 in the temporary directory (TMPDIR). It also means that a pipe receives nothing until a quorum has confirmed the state.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -4,8 +4,6 @@ A node may become a voter only when it can take part immediately (M8). It counts
 find it within ``NEAR_SLOTS`` of the last committed slot. Zero lag is not required, because it never occurs under load.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """``ClusterState`` reads a running cluster's rows and timers, for the checks that a node runs on its own state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final

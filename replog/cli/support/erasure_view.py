@@ -1,7 +1,5 @@
 """Show the outcome of ``replog compact --erase``: its slot, and the data that can outlive a deleted row."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 

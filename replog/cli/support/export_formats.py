@@ -4,8 +4,6 @@ Every line starts with a character that opens something, ``{`` or ``"``. Output 
 which is how an unfinished export on stdout differs from a finished one.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

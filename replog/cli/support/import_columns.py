@@ -1,7 +1,5 @@
 """Matches the column names of a file with a table's key and fields, for ``replog table import``."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The text format of PostgreSQL's ``COPY``, which has backslash escapes and no quoting."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

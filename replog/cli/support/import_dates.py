@@ -1,7 +1,5 @@
 """Reads dates such as ``01/02/2030`` for ``replog table import``, in the order that the file's other dates show."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final

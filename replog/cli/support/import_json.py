@@ -4,8 +4,6 @@ The objects follow each other, as in JSON Lines, or are the items of one array. 
 A member's value stays JSON text, which the node parses.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

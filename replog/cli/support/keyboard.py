@@ -4,8 +4,6 @@ The terminal is switched to cbreak mode only while the command is in the foregro
 input and settings belong to the shell.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import stat

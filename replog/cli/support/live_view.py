@@ -1,7 +1,5 @@
 """The display of a command that polls the cluster until Ctrl-C."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial

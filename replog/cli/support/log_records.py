@@ -1,7 +1,5 @@
 """Finds a ``Log`` by its name, and prints its records for ``replog log tail`` and ``replog watch``."""
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import aclosing

@@ -4,8 +4,6 @@ A request holds its arguments as plain data, in which a UUID is bytes and a dura
 types say what they mean, so a node converts them to the JSON form. If it cannot, the plain data is shown.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 All commands load state machines through this module, so they all search the same places.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Reads the state machine's tracebacks and warnings from the log files of a local cluster, for ``replog dev``."""
 
-from __future__ import annotations
-
 import json
 import linecache
 import re

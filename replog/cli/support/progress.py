@@ -1,7 +1,5 @@
 """Show the progress of a long operation on stderr: a bar on a terminal, and periodic lines otherwise."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The options and the output that ``replog history`` and ``replog bisect`` share."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext

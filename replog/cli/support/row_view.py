@@ -1,7 +1,5 @@
 """Format rows for the output of ``replog table``."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """``replog status --slow``: list the slowest recent slots with a latency breakdown, without their contents."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import attrs

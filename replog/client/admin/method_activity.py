@@ -1,7 +1,5 @@
 """Combines the nodes' reports on each method of a typed service into one for the cluster."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Find the connections between nodes that work, but are too long for an election or too slow for the write load."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from itertools import combinations

@@ -4,8 +4,6 @@ A window of chunk requests is kept in flight. After a lost connection, the downl
 snapshot open.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import AsyncGenerator

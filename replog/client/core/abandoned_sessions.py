@@ -7,8 +7,6 @@ be closed, and linearizable reads wait until the log confirms it.
 A refusal is not such a confirmation: an earlier leader may have accepted the command that the current one refuses.
 """
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -6,8 +6,6 @@ So load shedding treats their *patience*, the time after which they cancel, as t
 timeout that they do pass, which is usually the default. A call with a clearly longer one comes from another caller.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

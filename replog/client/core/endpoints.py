@@ -1,7 +1,5 @@
 """The known node addresses, the choice of which one to try next, and the last failure of each (sans-IO)."""
 
-from __future__ import annotations
-
 import math
 import random as random_module
 from collections.abc import Iterable, Sequence

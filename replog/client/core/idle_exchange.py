@@ -6,8 +6,6 @@ reply. In every other case ``ClientProtocol.resume`` adopts the request as if th
 retries, redirects and timeouts exist once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """The client's failure detector: ping a node that is late with a reply, and disconnect if it stays silent (sans-IO)."""
 
-from __future__ import annotations
-
 import enum
 import math
 

@@ -4,8 +4,6 @@
 compares its first handshake with its other endpoints.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from replog.paxos.member_labels import label_hash

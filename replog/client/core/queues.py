@@ -3,8 +3,6 @@
 Both also hold groups of calls (``CallGroup``). Every method that returns calls splits the groups among them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 

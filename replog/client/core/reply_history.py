@@ -6,8 +6,6 @@ The recent rate of replies is below the cluster's capacity in two harmless cases
 - The cluster is briefly slow. The long-term rate is still high.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from math import exp, inf

@@ -1,7 +1,5 @@
 """Retry policy: exponential backoff with jitter, probing after a refusal, and slow start for resent commands."""
 
-from __future__ import annotations
-
 import math
 import random as random_module
 

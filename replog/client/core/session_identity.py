@@ -1,7 +1,5 @@
 """The id and secret of one client session, and the encoding of its submissions."""
 
-from __future__ import annotations
-
 import msgspec
 
 from replog.apply.submission_format import CloseSession, Commands, OpenSession, Submission, session_key

@@ -1,7 +1,5 @@
 """The calls that load shedding always admits, because refusing them would waste work that is already done."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar

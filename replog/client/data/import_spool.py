@@ -3,8 +3,6 @@
 The database also sorts the rows, to find the keys and unique values that occur twice.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager

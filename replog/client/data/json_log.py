@@ -3,8 +3,6 @@
 A node converts the values from and to their exact JSON form. Every release with ``Log`` has the queries for that.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Plans and submits an operator's repairs (``apply.repairs``). Planning is a query, and submitting needs ``admin``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@ The stored rows come from the first part of a watch, a page at a time. A node co
 which it applies commands and sends heartbeats. Neither side holds more than a few windows of pages.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """``LazyRunner``, which starts a client's thread at first use in each process, so that a client survives ``fork``."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

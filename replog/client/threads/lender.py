@@ -14,8 +14,6 @@ Three rules make that harmless:
    the progress. The protocol resends the request on a new connection, as after any other connection failure.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import sys

@@ -1,7 +1,5 @@
 """``ThreadWaiter``, on which a thread waits for the client's event loop."""
 
-from __future__ import annotations
-
 import threading
 
 

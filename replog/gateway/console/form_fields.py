@@ -1,7 +1,5 @@
 """Derives the fields of a method's form from the JSON Schema of its arguments."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final, Literal

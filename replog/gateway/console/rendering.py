@@ -4,8 +4,6 @@ Every value in a page may be a user's text. Templates escape everything, and the
 console's own script and style sheet run.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -9,8 +9,6 @@ The identity is a URI in the subject alternative names. Common names and host na
     replog://CLUSTER/client/shop-1
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Iterator

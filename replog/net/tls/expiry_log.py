@@ -1,7 +1,5 @@
 """Logs a daily warning for each certificate whose renewal is overdue. Nodes, clients and the gateway all use it."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

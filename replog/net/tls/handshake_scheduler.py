@@ -5,8 +5,6 @@ run between steps. However many handshakes one host starts, it delays another ho
 links are skipped.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Read PEM files that an editor or a shell saved with a byte order mark, as UTF-16, or with CR line endings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests TLS files with an in-memory handshake, so that a certificate that peers would reject is never put to use."""
 
-from __future__ import annotations
-
 import ssl
 from typing import Final
 

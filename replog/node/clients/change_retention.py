@@ -1,7 +1,5 @@
 """Decides when a node keeps a history of changes, so that watches can resume on it after a failover."""
 
-from __future__ import annotations
-
 import math
 
 from replog.node.settings import NodeOptions

@@ -7,8 +7,6 @@ Fairness matters only under a backlog. Until there is one, a few small submissio
 They are older than everything in the fair queue, so serving them first keeps each client's order.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable
 

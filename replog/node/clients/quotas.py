@@ -3,8 +3,6 @@
 A tenant is an authenticated client identity with all its connections, or else a single connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Final
 

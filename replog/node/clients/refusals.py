@@ -1,7 +1,5 @@
 """Build the refusal for each type of client request. Every refusal has a code and a readable reason."""
 
-from __future__ import annotations
-
 from typing import Final, assert_never
 
 from replog.apply.outcomes import SubmissionRefused

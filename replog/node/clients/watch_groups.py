@@ -3,8 +3,6 @@
 A group advances as a whole, so a write costs nothing for the watchers of other keys.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from typing import Generic, TypeVar
 

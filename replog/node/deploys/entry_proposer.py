@@ -1,7 +1,5 @@
 """Proposes the log entries that change a version, and repeats one only when it seems to be lost."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -7,8 +7,6 @@ These functions do no I/O. ``copy_guard`` applies the first to a node's peers, a
 second to the node itself.
 """
 
-from __future__ import annotations
-
 import enum
 
 import attrs

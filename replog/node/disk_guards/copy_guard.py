@@ -5,8 +5,6 @@ decides what follows. A process that this node has dialed needs no check, becaus
 address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from typing import Final, assert_never
 

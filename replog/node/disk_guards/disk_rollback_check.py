@@ -5,8 +5,6 @@ handshake can be forged, and a false claim would stop the node. So the peer is q
 answers; a timeout never counts as an answer. With TLS the handshake is authenticated and needs no check.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final

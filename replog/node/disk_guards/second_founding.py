@@ -5,8 +5,6 @@ which settings allow that, and which handshake proves that it has happened. See 
 docs/internals/bootstrap.md.
 """
 
-from __future__ import annotations
-
 from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId
 from replog.paxos.member_labels import has_label, label_hash

@@ -17,8 +17,6 @@ This module makes the decisions and does no I/O. ``wiped_disk_probe`` sends the 
 and ``sim.host.peer_connections`` sends them in the simulator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@
 releases answer it too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The contract between the driver and each of its parts that has periodic work or a deadline."""
 
-from __future__ import annotations
-
 from typing import Protocol, runtime_checkable
 
 

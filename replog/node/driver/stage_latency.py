@@ -5,8 +5,6 @@ time, the network, and the node's request and reply handling. Each slot costs fi
 the histograms lazily. No protocol decision may depend on these measurements.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final

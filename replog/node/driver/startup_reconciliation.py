@@ -6,8 +6,6 @@ snapshot" in docs/internals/state-storage.md). The state may be behind the log's
 corrupt state.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from replog.errors import Damaged, Lacking, StorageFull

@@ -1,7 +1,5 @@
 """The part of the driver that sends applied slots to the clients that subscribe to the log."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -12,8 +12,6 @@ A non-member may connect only if one side may need to catch up from the other (M
 directory id (incarnation) that the log records for it (P9, M7).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

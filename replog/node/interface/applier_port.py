@@ -5,8 +5,6 @@ The driver's parts and monitoring see only these interfaces. Recording and repla
 can encode. If that can hold application data, add a redaction to ``recording.interceptors``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 

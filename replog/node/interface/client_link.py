@@ -1,7 +1,5 @@
 """The interface of a client connection, and the types of the callbacks that serve one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -4,8 +4,6 @@ A slow operation returns immediately and reports its result as an event. Product
 sockets and disks, and the simulator with fault-injecting models.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Limit the membership changes of a node whose certificate names a label to the members with that label."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from replog.paxos.ballot import NodeId, node_name

@@ -1,7 +1,5 @@
 """The background jobs on the state store. Each is a value with a ``perform`` method; ``state_jobs`` schedules them."""
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 

@@ -1,7 +1,5 @@
 """Warn if a node's state machine keeps data in its own attributes. The check runs on a timer, not in a command."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import trio

@@ -1,7 +1,5 @@
 """Sums the applier's counts of each method, since the node started and over the last minute."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from typing import Final

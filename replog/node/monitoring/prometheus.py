@@ -1,7 +1,5 @@
 """Render metrics in the Prometheus text exposition format, version 0.0.4."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, Literal
 

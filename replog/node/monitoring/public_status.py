@@ -1,7 +1,5 @@
 """The form of a node's status for the admin port, which has no authentication and must show no application data."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import attrs

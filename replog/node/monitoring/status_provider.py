@@ -3,8 +3,6 @@
 The output never includes the contents of commands, replies or the state.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any

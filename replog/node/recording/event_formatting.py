@@ -3,8 +3,6 @@
 A line shows sizes but never contents or exception texts, and does not depend on redacted data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

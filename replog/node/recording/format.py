@@ -11,8 +11,6 @@ A recording belongs to the release that wrote it, because another release's driv
 and the position of the release in ``Beginning`` are fixed, so that any release can name the writer.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ A write error ends the recording with one warning, and the node continues. Recor
 and application data is redacted unless the operator asks for it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """``Tape``, the interface that the recorder and the replay both implement."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 

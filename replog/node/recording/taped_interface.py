@@ -4,8 +4,6 @@ A method becomes a call on the ``Tape``, and an attribute a value that the tape 
 annotations give the types to decode in a replay. An attribute that is itself a ``Protocol`` is taped in the same way.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import types

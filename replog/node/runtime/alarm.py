@@ -1,7 +1,5 @@
 """The timer that wakes a node at the driver's next deadline. Events wake the node without it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

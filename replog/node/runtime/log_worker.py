@@ -4,8 +4,6 @@ Results are delivered to the driver as events. The Paxos core decides which slot
 corrupt one.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Run the state store's jobs in a worker thread. ``state_jobs`` decides which job runs next."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

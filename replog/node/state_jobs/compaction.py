@@ -1,7 +1,5 @@
 """Schedule the steps of an online compaction of the state file, and keep its outcome for the status (sans-IO)."""
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

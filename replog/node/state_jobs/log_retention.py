@@ -4,8 +4,6 @@ Otherwise, under continuous writes, the log could be compacted first and the pee
 is retained while the peer is connected and making progress, but not for a peer that needs a new snapshot anyway.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from replog.paxos.ballot import NodeId, Slot

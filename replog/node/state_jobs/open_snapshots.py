@@ -8,8 +8,6 @@ Idle snapshots are closed. A peer backs off after a lost message, so a snapshot 
 open for that peer's whole retry period. Otherwise a long transfer over a lossy connection would start over forever.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

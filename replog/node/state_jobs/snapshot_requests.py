@@ -1,7 +1,5 @@
 """A bounded, round-robin queue of snapshot chunk requests from peers and backup clients."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from replog.node.interface.client_link import ClientLink

@@ -12,8 +12,6 @@ A command's size says nothing about how much it writes or deletes, hence the tri
 safety.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final, Literal

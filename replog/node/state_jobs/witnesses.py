@@ -1,7 +1,5 @@
 """Support for witnesses, which store the log but no state. A witness is never sent rows of the state."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -9,8 +9,6 @@ authenticated identities have their own entries, which other hosts cannot displa
 logged.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final

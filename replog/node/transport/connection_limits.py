@@ -9,8 +9,6 @@ identity and address. One-shot connections ("visitors"), which send a single req
 the client slots are full; the newest evicts the oldest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -7,8 +7,6 @@ A certificate that has expired cannot be shown. It stays on the list while its c
 shows a later one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Final

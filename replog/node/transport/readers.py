@@ -4,8 +4,6 @@ Frames normally reach the node from the reactor's callback. A connection's own t
 when the connection ends.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Protocol

@@ -8,8 +8,6 @@ A request for a slot that is not chosen yet is held until it is (a long poll), b
 Accepts and would otherwise lag by a heartbeat interval (M14).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from replog.paxos.ballot import BEFORE_LOG, Slot

@@ -10,8 +10,6 @@ is all that it contributes to a quorum. Invariants (docs/internals/reconfigurati
   snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot

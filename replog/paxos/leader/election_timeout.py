@@ -13,8 +13,6 @@ After the leader's connection has closed, the node is *suspicious*: its rounds a
 timeout has expired.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 

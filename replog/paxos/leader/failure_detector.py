@@ -12,8 +12,6 @@ Both extensions are bounded: 600 rounds (a minute by default) for bytes alone, a
 promises. Safety does not depend on this module.
 """
 
-from __future__ import annotations
-
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.effects import NoticeKind
 from replog.paxos.messages import Promise

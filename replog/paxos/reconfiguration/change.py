@@ -8,8 +8,6 @@ an immediate election. Invariants (docs/internals/reconfiguration.md):
 - A non-member may catch up on the slots that it missed, but takes part in no decision (M6, M7).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot

@@ -5,8 +5,6 @@ protect liveness and, in a cluster with witnesses, ensure that a remaining membe
 (``catch_up.witness_retention``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -9,8 +9,6 @@ Invariants:
   and it ignores ballots of a later membership until it has learned that membership (M3, M6).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

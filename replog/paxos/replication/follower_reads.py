@@ -8,8 +8,6 @@ All waiting reads share one request, and requests overlap (``read_rounds``). The
 that a reply to an earlier process of this node matches no request.
 """
 
-from __future__ import annotations
-
 import math
 import random as random_module
 

@@ -16,8 +16,6 @@ For example, the wall clock of one of three voters jumps 100 days ahead. The nod
 from log time. If the wall clock is still there after one day, which is 1% of the step, the node believes it.
 """
 
-from __future__ import annotations
-
 import enum
 
 _DOUBT_FRACTION = 0.01

@@ -4,8 +4,6 @@ An acceptor counts only once all parts of its Promise have arrived (P3). For eac
 highest ballot wins (P4), up to the first membership change that may have been chosen (M4).
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import attrs

@@ -6,8 +6,6 @@ earlier ones, because their reads had all begun before its request was sent. It 
 Rounds overlap, so that a read does not wait a round trip for its round to begin.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final, Generic, TypeVar

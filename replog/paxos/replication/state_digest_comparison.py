@@ -9,8 +9,6 @@ until one installs a snapshot. So only the first differing slot is kept for each
 one.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name

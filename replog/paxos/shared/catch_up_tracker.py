@@ -5,8 +5,6 @@ counts as caught up if it has applied everything that a leader had committed a m
 or reconnected has no such observation yet, so it is behind until it shows otherwise.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -3,8 +3,6 @@
 Replies count here however late they are, unlike in the election. Safety does not depend on this module.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final

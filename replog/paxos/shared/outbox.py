@@ -5,8 +5,6 @@ never sent before that write is durable (P1). A node's messages to itself follow
 core.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -4,8 +4,6 @@ A message can depend on a write of an earlier event-loop iteration. It is then h
 (P1). The node's own vote waits in the same way as a vote for a peer.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import pairwise
 

@@ -8,8 +8,6 @@ while heartbeats do not queue, and then settles where they wait for ``QUEUE_ROUN
 is a fixed share of the window, so a slow link gets small pieces.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final

@@ -6,8 +6,6 @@ inner ones too, and enters them again. A scope that another task has left is dis
 it next enters or leaves a scope.
 """
 
-from __future__ import annotations
-
 import asyncio
 from types import TracebackType
 from typing import Any, Self

@@ -8,8 +8,6 @@ code, and have been rolled back since. So a store marks its list as *incomplete*
 every record in its snapshot. No checkpoint inherits such a list.
 """
 
-from __future__ import annotations
-
 from contextlib import aclosing, suppress
 
 import attrs

@@ -1,7 +1,5 @@
 """Summarizes the exception of a job's block in one line, with the members of groups and with its causes."""
 
-from __future__ import annotations
-
 import sys
 import traceback
 from pathlib import PurePath

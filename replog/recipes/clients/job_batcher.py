@@ -18,8 +18,6 @@ workers therefore wait a moment before they ask (a *quarantine*). If other reque
 the worker gives that job back unstarted, and such requests go one at a time for a while.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections import deque

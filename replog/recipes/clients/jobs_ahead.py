@@ -4,8 +4,6 @@ Each is an ordinary lease whose first request has already been sent. If the repl
 request, which returns the same job. Nothing renews these leases, so they are held only for a short time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final

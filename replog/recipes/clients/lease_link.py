@@ -1,7 +1,5 @@
 """``Link``: chooses the driver that does a lease's I/O: tasks for an async client, threads for a blocking one."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 

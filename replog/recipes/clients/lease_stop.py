@@ -1,7 +1,5 @@
 """``Stop``: a flag that ends a wait or all steps of a lease. A signal handler or another thread can set it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

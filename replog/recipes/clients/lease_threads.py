@@ -4,8 +4,6 @@ The caller's own thread acquires the lease and gives it back. One timer thread s
 thread for a lease only when that is due for renewal, so a short block needs none.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import threading

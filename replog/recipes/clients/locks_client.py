@@ -1,7 +1,5 @@
 """The holder's side of ``Locks``: the block in which a lock is held, and the iterator over an election's terms."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager

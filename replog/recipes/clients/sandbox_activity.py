@@ -1,7 +1,5 @@
 """``Activity``: the threads and tasks that wait for a change in one sandbox, and what its workers are doing."""
 
-from __future__ import annotations
-
 import math
 import queue
 import threading

@@ -9,8 +9,6 @@ An embedded replica reads ``lag_s`` and ``problem`` from its own thread. Both us
 also show a store that blocks its event loop.
 """
 
-from __future__ import annotations
-
 from time import monotonic
 from typing import Final
 

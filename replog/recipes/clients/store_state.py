@@ -3,8 +3,6 @@
 Whether a store is lossy is a fact about its contents, and not a state. A lossy store makes the same transitions.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

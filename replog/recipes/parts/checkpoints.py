@@ -7,8 +7,6 @@ A *hold* is a lease during which no store begins a scheduled checkpoint. It is s
 expires and is abandoned like one.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Final
 

@@ -4,8 +4,6 @@ During a rolling upgrade, a node of the earlier release fails such a call, becau
 nodes must fail it too, or the replicas would diverge.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The syntax is that of crontab(5), with ``L`` and ``#``. This code runs inside ``
 format: a change needs a cluster version.
 """
 
-from __future__ import annotations
-
 import calendar
 import re
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ worker that asked last is woken first, because it is the least likely to have cr
 crashed worker costs only time: while jobs stay ready, a timer wakes twice as many workers in each round.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from itertools import islice
 from typing import Final

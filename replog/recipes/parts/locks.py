@@ -6,8 +6,6 @@ holds the lock, and its ticket is the fencing token. ZooKeeper's lock recipe wor
 A waiter watches its own claim, so a handover wakes one client, which needs no further command.
 """
 
-from __future__ import annotations
-
 import math
 from datetime import datetime, timedelta
 from functools import partial

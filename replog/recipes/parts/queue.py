@@ -16,8 +16,6 @@ names that handler, so that ``requeue`` can run it again. The exception may diff
 outside the job's row (``row_errors``), and only queries show it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import heapq
 import sys

@@ -1,7 +1,5 @@
 """The limit of a recipe's scan. A scan never stops silently at a limit that its caller has not chosen."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, TypeVar

@@ -4,8 +4,6 @@ Each schedule has one timer. Its command pushes a job and sets the next timer at
 one job. The next time is the first one after the current log time, so all times missed in an outage give one job.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import partial

@@ -5,8 +5,6 @@ discard that job, and needs only the row's other fields for that. So such a valu
 unchanged. Below cluster version 11, reading the row fails as in any table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 from typing import Any

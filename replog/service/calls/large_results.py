@@ -3,8 +3,6 @@
 Packing a million converted rows, and freeing them, would otherwise be one step of several hundred milliseconds.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Final
 

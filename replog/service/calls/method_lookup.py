@@ -1,7 +1,5 @@
 """Finds the codec of a method that a caller names. Clients import only this module, which keeps their start fast."""
 
-from __future__ import annotations
-
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Final
 

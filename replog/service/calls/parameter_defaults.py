@@ -8,8 +8,6 @@ The replacement wraps the function, so it also applies to a timer and to a direc
 cluster version 12 the function's own defaults apply.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import sys

@@ -1,7 +1,5 @@
 """``CheckedState``: what the checks of a code change read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Access to the bytecode of a function, including that of the functions inside it."""
 
-from __future__ import annotations
-
 from types import CodeType
 
 

@@ -4,8 +4,6 @@ New code must keep every fact, and may add only those that old values satisfy: a
 enum or union. Nodes store the paths and texts, so no release may change them.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import re

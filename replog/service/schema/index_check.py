@@ -4,8 +4,6 @@ A deploy can change an index function by one number, or through a helper that it
 every such change, so these checks compare the values.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from itertools import islice

@@ -4,8 +4,6 @@ A queue keeps a worker's result while the job's ``on_done`` has failed. No migra
 must stay the same until the job is requeued or discarded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from replog.service.class_members import Layout

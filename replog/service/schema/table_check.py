@@ -4,8 +4,6 @@ New code must keep every fact of a table, and may add a whole table. A rollback 
 no row uses it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from typing import Any, NamedTuple
 

@@ -12,8 +12,6 @@ therefore overlooks some changes. The *strict* check also compares the kinds of 
 flags, and whether an int has an equal float.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

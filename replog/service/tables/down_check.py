@@ -9,8 +9,6 @@ that it writes with ``down``. Either direction can lose a value, so a write has 
 A command can also copy a value, so the rows that it has read and those in its arguments must survive too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import cycle
 from typing import Any, Literal, NoReturn, Protocol

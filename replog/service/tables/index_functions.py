@@ -1,7 +1,5 @@
 """Inspects the function of an index, without calling it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

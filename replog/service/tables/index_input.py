@@ -7,8 +7,6 @@ row can differ: it may have an int for a float, or a time zone where only the of
 This changes no result. If a function uses its row in any other way, the table decodes the whole row.
 """
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Callable
 from functools import lru_cache

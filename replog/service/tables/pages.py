@@ -8,8 +8,6 @@ In a query, a page holds its rows as they are stored, until the query reads ``Pa
 gets a copy of those bytes.
 """
 
-from __future__ import annotations
-
 import base64
 import zlib
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ Each kind of value sorts apart: strings, numbers, dates, naive times, aware time
 therefore select all or none of another kind, and a value or prefix would select nothing.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator
 from datetime import date, datetime

@@ -11,8 +11,6 @@ A row is not copied either if the caller has an older version of its type, or if
 - A record in a set, or in a union with more than ``None``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from operator import itemgetter
 from typing import Any, Final

@@ -4,8 +4,6 @@ An application works with keys and rows, and ``Table`` and ``Index`` offer it no
 stored bytes. A *stored key* is the table's prefix, followed by the row's *encoded key*.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from replog.service.values.value_codecs import Shape

@@ -1,7 +1,5 @@
 """Derives shapes from type annotations, and rejects the annotations that cannot be stored."""
 
-from __future__ import annotations
-
 import copy
 import enum
 import inspect

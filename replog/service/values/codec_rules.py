@@ -5,8 +5,6 @@ a float. From that version on, they keep or refuse such a value. A replica follo
 stored log replays to the same results. Clients always follow the newest rules.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from contextvars import ContextVar

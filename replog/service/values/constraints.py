@@ -8,8 +8,6 @@ only the constraints that pydantic does not know remain to be checked here. The 
 constraints, for the JSON Schemas and for the simulator's choice of values.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 import sys

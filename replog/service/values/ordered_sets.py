@@ -5,8 +5,6 @@ enums and None. These subclasses sort their items instead. The order decides the
 cluster version may change it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 from collections.abc import Callable, Iterator, Mapping

@@ -7,8 +7,6 @@ factories and run ``model_post_init``. Callers validate the arguments instead: s
 pydantic is optional, so this module recognizes its classes without importing it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 from collections.abc import Iterable, Mapping, Sequence

@@ -5,8 +5,6 @@
   that fails for lack of either is skipped. All other validators and constraints still apply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

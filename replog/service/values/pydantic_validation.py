@@ -13,8 +13,6 @@ class in an annotation is replaced by a ``RecordValidator``, which distinguishes
 - Anything else, such as a dict, is raw input, which pydantic validates once.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 import traceback

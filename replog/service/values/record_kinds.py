@@ -3,8 +3,6 @@
 A record is stored by field name, whatever its kind. To support another kind, add a ``RecordKind`` to ``KINDS``.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import types

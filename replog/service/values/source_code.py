@@ -4,8 +4,6 @@ No name or value of the application is pasted into the text unchecked. An object
 field's name appears as a string literal unless it is a plain identifier.
 """
 
-from __future__ import annotations
-
 import keyword
 import linecache
 import zlib

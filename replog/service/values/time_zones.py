@@ -7,8 +7,6 @@ evaluates them itself, because ``zoneinfo`` may compute other results in another
 Times are whole seconds since 1970. A *local* time counts the seconds that the wall clock shows in the same way.
 """
 
-from __future__ import annotations
-
 import calendar
 import pickle
 import re

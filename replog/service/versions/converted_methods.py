@@ -9,8 +9,6 @@ for that step, replog derives forms only of the methods that the recipes define 
 ``Method.forms``, because the timers and the preparation of a release without them must give the same results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, cast

@@ -9,8 +9,6 @@ through a lossy ``down`` after the activation. Below cluster version 12 the node
 request, which has the newest form, decides the call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Mapping
 from contextlib import suppress
 from functools import partial

@@ -3,8 +3,6 @@
 Every process makes the same rows. The application may refuse them, which says nothing about its code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, tzinfo

@@ -12,8 +12,6 @@ Only commands that take the record as an argument are checked. A deletion is nev
 has the rule for a caller that writes JSON.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

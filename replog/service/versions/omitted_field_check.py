@@ -5,8 +5,6 @@ such a caller also leaves out fields that it knows and does not need. So this ch
 ``lost_field_check``: it looks only at a row that an argument replaces, and at no item of a list or dict in that row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Recognises the present date or time in the ``repr`` of a conversion's input or result."""
 
-from __future__ import annotations
-
 import re
 import time
 from contextlib import suppress

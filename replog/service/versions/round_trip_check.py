@@ -4,8 +4,6 @@ At cluster version 12, no write is checked when it is made. The command fails at
 converted row and one of the rows that it has replaced, read or got does not survive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import Any

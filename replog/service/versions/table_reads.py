@@ -8,8 +8,6 @@ or to hold other values, and refuses the version if an entry differs, or a field
 dependence that these probes miss shows when the nodes compare their indexes after the migration (``index_repair``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial

@@ -18,8 +18,6 @@ therefore listed under ``REFUSED``. The last step fails if such a row is still t
 ``preparation`` checks the rows itself and calls ``update``.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

@@ -7,8 +7,6 @@ No replicated record says which types have changed. So each ``float`` in the par
 have been an ``int``, and the candidates are the names with whole numbers as ints in some of those places.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import combinations
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Checks the fencing tokens of leaders' terms (``node.driver.fences``)."""
 
-from __future__ import annotations
-
 from replog.paxos.ballot import Ballot
 
 from .violations import violation

@@ -4,8 +4,6 @@ The first call with a key runs, unless it fails. Until the key expires, an equal
 reply, and any other call is refused.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from replog.apply import limits

@@ -4,8 +4,6 @@
 happened to be right, or that a client detected and retried.
 """
 
-from __future__ import annotations
-
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import ReadReady
 from replog.wire.client_messages import Query, QueryAnswers

@@ -4,8 +4,6 @@ Each ballot belongs to one membership version (its era), whose voters form its q
 membership in force at a slot. A slot is chosen only if these two memberships are the same.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from itertools import pairwise

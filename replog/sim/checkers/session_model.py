@@ -5,8 +5,6 @@ model shares only message types with the ``Applier`` and never calls it. It does
 slot, and takes that from the commands that the state machine received.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import zip_longest
 from typing import NamedTuple

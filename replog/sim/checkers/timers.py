@@ -5,8 +5,6 @@ cut or raises the cluster version may leave a due timer. A cancelled or replaced
 that a failed command scheduled. A timer that fails is parked, unless it was rejected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from replog.apply.deploys.versions import PARKED_TIMERS

@@ -1,7 +1,5 @@
 """The types with which checkers report a violated invariant."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

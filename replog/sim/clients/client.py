@@ -4,8 +4,6 @@ They submit commands singly or several at a time, make linearizable and stale re
 Every result is recorded in the ``History``.
 """
 
-from __future__ import annotations
-
 import math
 import random as random_module
 from collections import Counter

@@ -3,8 +3,6 @@
 ``client.core.protocol`` makes all decisions. This module only delivers messages, runs timers and counts events.
 """
 
-from __future__ import annotations
-
 import math
 import random as random_module
 from collections import Counter

@@ -5,8 +5,6 @@ after its own random delay and discards frames that arrive later. A client may t
 while its earlier frames are still in flight.
 """
 
-from __future__ import annotations
-
 import random as random_module
 from collections import Counter
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Arbitrary repairs break most invariants between rows. So only a service that set
 ``_replog_survives_repairs`` gets this client.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

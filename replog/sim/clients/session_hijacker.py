@@ -5,8 +5,6 @@ clients that authenticate with a certificate. No node may open, use or close ano
 cluster-wide session settings from it.
 """
 
-from __future__ import annotations
-
 import random as random_module
 from collections import Counter
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ A reader moves between nodes and grants more flow-control credit as it consumes 
 next slot, the reader continues after that node's compaction point.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from replog.paxos.ballot import NodeId, Slot, node_name

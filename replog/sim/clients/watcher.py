@@ -4,8 +4,6 @@ It is sometimes slow, and it stores its cursor with its copy, so that it resumes
 A watcher of several prefixes also waits for the slots that its application has seen, as ``Watch.wait_for`` does.
 """
 
-from __future__ import annotations
-
 import math
 import random as random_module
 from collections import Counter

@@ -4,8 +4,6 @@ An expired certificate closes no connection, but no client can open a new one. T
 have ended and has its own random stream, so it does not change the earlier part of a seed's run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ The step is large enough to be doubted, and is corrected long before a node woul
 not in the future" still applies, unless a majority of the voters restarts during the step.
 """
 
-from __future__ import annotations
-
 from replog.paxos.ballot import NodeId
 
 from .targets import FaultTargets

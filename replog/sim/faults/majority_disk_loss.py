@@ -1,7 +1,5 @@
 """Simulates a majority of nodes losing their disks, which a start script then reformats under the old node ids (P9)."""
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

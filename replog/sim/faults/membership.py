@@ -7,8 +7,6 @@ Among a run's fault counts, ``change_members`` is the number of requests sent to
 the nodes that chosen changes affected, and those with ``witness_`` the witnesses among them.
 """
 
-from __future__ import annotations
-
 from replog.node.interface.events import ChangeMembers
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Member, Membership

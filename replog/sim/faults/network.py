@@ -1,7 +1,5 @@
 """Network faults between nodes: one-way and two-way partitions, connection resets and black holes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from replog.paxos.ballot import NodeId

@@ -1,7 +1,5 @@
 """Process faults: crashes, pauses, slow work, wall clock jumps and leadership transfers."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

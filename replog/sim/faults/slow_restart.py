@@ -3,8 +3,6 @@
 The check needs a cluster in which nothing else can decide the election. So it runs after the other faults have ended.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """State and helpers that all fault injectors share: target selection, durations and survivability checks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection
 

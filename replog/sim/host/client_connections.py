@@ -4,8 +4,6 @@ Extra pings are appended to client frames so that a frame contains several messa
 order.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Protocol

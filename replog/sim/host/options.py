@@ -1,7 +1,5 @@
 """The settings and disk faults of one simulated process, as chosen by a seed or by a scenario test."""
 
-from __future__ import annotations
-
 import attrs
 
 from replog.apply.deltas.parts import PART_BYTES

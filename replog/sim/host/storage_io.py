@@ -4,8 +4,6 @@ Like the production ports, they report completion later, through events. A crash
 steps.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Callable

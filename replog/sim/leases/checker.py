@@ -1,7 +1,5 @@
 """``LeaseChecker``: the guarantees that the users of locks and jobs rely on."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """``LeaseClients``: the processes of one simulation that hold locks and work on jobs, and their faults."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection
 from functools import partial

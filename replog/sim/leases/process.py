@@ -1,7 +1,5 @@
 """The simulator's driver of a ``LeaseMachine``: a process with a clock and a client, whose tasks perform steps."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable

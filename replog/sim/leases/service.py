@@ -1,7 +1,5 @@
 """``Leased``, the service of the simulated workers and holders, and the other versions of it that they run."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any, Final, Literal
 

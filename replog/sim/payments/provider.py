@@ -1,7 +1,5 @@
 """``Provider``: the outside world of the simulated payments, against which their outcomes are checked."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from replog.recipes import DoNotRetry

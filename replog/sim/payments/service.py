@@ -1,7 +1,5 @@
 """``Payments``: authorise, capture and ship, with a refund if one of the three steps dies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any, Final, Literal

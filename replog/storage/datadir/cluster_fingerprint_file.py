@@ -7,8 +7,6 @@ file, such a node could connect to the wrong cluster and learn that cluster's lo
 A genesis that is recorded in the state always takes precedence over the file.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -14,8 +14,6 @@ cluster has promised or accepted anything. ``found_cluster`` enforces this by de
 The new id also keeps the nodes of the original cluster out.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import secrets

@@ -5,8 +5,6 @@ forgotten its promises and must not vote. The record must survive a restart of t
 and fsynced before the first message of a new peer is handled. That happens once per peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path

@@ -7,8 +7,6 @@ The holder also locks the directory itself, so deleting the lock file admits no 
 directory is ignored only if it is known not to be replog's, as under ``flock DIRECTORY replog serve``.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Detects that root is writing to another user's directory, as under ``sudo``."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

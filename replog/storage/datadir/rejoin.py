@@ -12,8 +12,6 @@ Each step is durable before the next begins, and an interrupted rejoin resumes a
 5. Remove the marker.
 """
 
-from __future__ import annotations
-
 import secrets
 import shutil
 from contextlib import AbstractContextManager

@@ -4,8 +4,6 @@ A killed process cannot delete its own. So each one is locked while it is in use
 temporary directory in the same place deletes those without a lock.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

@@ -1,7 +1,5 @@
 """Write small files atomically and durably: after a power failure, a file has either its old or its new contents."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -4,8 +4,6 @@ The outcome of a failed write is unknown, and the kernel has dropped the pages t
 would therefore succeed without making the data durable (P1).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

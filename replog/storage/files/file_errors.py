@@ -1,7 +1,5 @@
 """Turns a failed file operation into an error with advice for the operator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

@@ -1,7 +1,5 @@
 """What the file system under a data directory guarantees, and which entries it creates by itself."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

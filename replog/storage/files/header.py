@@ -5,8 +5,6 @@ operator can read the header with ``head``. It is written last, so a file that h
 a change to any byte of the page, including the padding.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Preallocate disk blocks, so that a full disk is detected before a commit starts rather than during it."""
 
-from __future__ import annotations
-
 import errno
 import os
 import tempfile

@@ -4,8 +4,6 @@ A clone shares its blocks with the original. Overwriting a shared block needs a 
 preallocated would guarantee nothing, and a full disk would fail a write and stop the node.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -4,8 +4,6 @@ LMDB cannot reuse a page while any reader may still see it. So once the older fr
 transaction makes the file grow by everything that is written.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final, NamedTuple
 

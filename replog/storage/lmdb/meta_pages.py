@@ -5,8 +5,6 @@ transaction numbers thus decide which data is current. Both pages are checked ag
 (``MDB_meta`` in ``mdb.c``, 64-bit, little-endian) before any other page is trusted.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Final

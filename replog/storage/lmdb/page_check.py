@@ -12,8 +12,6 @@ records, and a log has few distinct shapes. For a leaf of a known shape, only th
 checked record by record.
 """
 
-from __future__ import annotations
-
 import operator
 import struct
 from collections.abc import Callable, Iterator, Sequence

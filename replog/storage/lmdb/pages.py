@@ -7,8 +7,6 @@ the kernel which pages it will read next.
 ``page_check`` uses it to check a whole file, and ``prefetch`` to run ahead of a scan with LMDB's cursor.
 """
 
-from __future__ import annotations
-
 import functools
 import operator
 import struct

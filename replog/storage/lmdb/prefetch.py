@@ -7,8 +7,6 @@ Prefetching is only advice. The rows always come from LMDB's cursor, and the adv
 It begins after a major page fault, so a scan of a cached file does not pay for it.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Iterable, Iterator

@@ -5,8 +5,6 @@ power failure could still lose it. A failed fsync is worse: the kernel reports t
 clean, and lets the next fsync succeed. So every store calls ``settle`` on a file before opening it.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

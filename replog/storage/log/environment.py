@@ -4,8 +4,6 @@ Before the first record is read, opening fsyncs an earlier process's writes, che
 unfinished commit, and verifies that the log belongs to its data directory (P9).
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any, Final

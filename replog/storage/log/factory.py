@@ -1,7 +1,5 @@
 """Assemble the production log store from LMDB and the write-ahead journal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -5,8 +5,6 @@ rename, so a crash at any step leaves a complete log. Records are copied as they
 below the compaction point, which a crash during a snapshot install leaves behind, are not copied.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any, Final

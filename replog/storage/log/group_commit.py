@@ -8,8 +8,6 @@ This module has no thread and is given its clock. ``LogWriter`` drives it from a
 step and injects crashes.
 """
 
-from __future__ import annotations
-
 import math
 import queue
 from collections.abc import Callable

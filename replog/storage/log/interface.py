@@ -4,8 +4,6 @@ All methods are synchronous, and the node decides which thread calls them. One s
 implementation (``tests/unit/storage``).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 import msgspec

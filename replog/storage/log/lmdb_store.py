@@ -12,8 +12,6 @@ After a failed transaction the store refuses all writes. A failed fsync must nev
 (``storage.files.fail_stop``).
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from bisect import bisect_right

@@ -4,8 +4,6 @@ A write counts as durable when ``write`` returns: a later ``recover`` finds it. 
 journal can be put in front of the store, as in production.
 """
 
-from __future__ import annotations
-
 import math
 
 from crc32c import crc32c

@@ -5,8 +5,6 @@ writing the journal, so an apparent fault there is reported only if a second rea
 in between (J20).
 """
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ Records that every transaction writes have fixed big-endian layouts; the rest us
 ``docs/internals/log-storage.md`` has diagrams.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, TypeVar
 

@@ -7,8 +7,6 @@ A slot's record is stored in chunks, which are joined here. One checksum covers 
 a missing or misplaced chunk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 

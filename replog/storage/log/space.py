@@ -8,8 +8,6 @@ There are two thresholds. Once ``is_nearly_full`` is true, the node refuses new 
 accepts and compaction use the remaining space. Only when that is exhausted does a write raise ``StorageFull``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -1,7 +1,5 @@
 """Merge log writes and apply them in one LMDB transaction, with few LMDB calls because each releases the GIL."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from typing import Any, Final
 

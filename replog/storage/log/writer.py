@@ -16,8 +16,6 @@ On a fast disk, the caller may write on its own thread (``write_inline``). If su
 report that. The idle log thread detects the stall instead.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -5,8 +5,6 @@ snapshot needs a read for each leaf. Reading the whole file takes seconds. The r
 transaction, so no flush waits for them.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

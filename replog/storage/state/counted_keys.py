@@ -9,8 +9,6 @@ was before or after the commit. The flushing buffer hides that difference, and `
 No answer depends on what is cached. Only queries count through the cache, and only one thread at a time uses it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from itertools import repeat
 from operator import attrgetter, itemgetter

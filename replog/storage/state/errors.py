@@ -1,7 +1,5 @@
 """Error messages for an unreadable state file. Each names the file, the problem and the next step."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Write buffered changes to a state file in one LMDB transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """A consistent snapshot of one key range of the state, including the changes that are not flushed yet."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 

@@ -8,8 +8,6 @@ read-ahead on, which also serves the row lookups of an index scan. The next flus
 depends on the setting. A system other than Linux always reads ahead.
 """
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Final

@@ -4,8 +4,6 @@ The node may be running and does no work for these reads. A snapshot taken here 
 takes. While a snapshot is open, the node's file grows by everything that the node writes.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator, Sequence

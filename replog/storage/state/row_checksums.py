@@ -7,8 +7,6 @@ The checksum comes last because that makes verification cheap: the CRC-32C of an
 a constant. Missing rows are detected by ``storage.lmdb.page_check`` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -14,8 +14,6 @@ Rows are sent as stored, with their original checksums, and both sides verify th
 and bytes, for any reader and any chunk size.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 import threading

@@ -8,8 +8,6 @@ The sorted keys form a few runs, as in a log-structured merge (LSM) tree. New ke
 insertion into one long list would cost more with every key in the buffer.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice

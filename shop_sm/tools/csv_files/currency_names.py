@@ -1,7 +1,5 @@
 """Recognise a currency by its code, symbol or name: in an amount, in a column of its own, or in a header."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 

@@ -1,7 +1,5 @@
 """Recognise an ignored column by its cells: yes and no that may exclude rows, or numbers of unknown meaning."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """What an import tells the user about a file: errors that stop it, and notes about how it was read."""
 
-from __future__ import annotations
-
 import bisect
 
 from replog.errors import ConfigError

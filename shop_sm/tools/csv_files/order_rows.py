@@ -1,7 +1,5 @@
 """Read the rows of one order: the cells that they share, their repeats, and each row's quantity and price."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Sequence

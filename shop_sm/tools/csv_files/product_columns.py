@@ -1,7 +1,5 @@
 """Refuse a product file if a column that is not read may change a price, the stock or what is for sale."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """The columns of product files: the shop's own, and those of Shopify's and WooCommerce's exports."""
 
-from __future__ import annotations
-
 import attrs
 
 from .count_sheets import COUNTED, NOT_FOR_SALE, StockSheet, with_count_columns

@@ -4,8 +4,6 @@ Under ``sku,name,price,stock``, the row ``bulb,Bulb,2.00`` lacks its stock, beca
 ``bulb,Bulb,2`` may also lack its price.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator, Sequence
 

@@ -3,8 +3,6 @@
 The languages are German, French, Spanish, Italian, Dutch and Portuguese. Alternatives are separated by ``|``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from shop_sm.order_status import Status

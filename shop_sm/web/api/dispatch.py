@@ -3,8 +3,6 @@
 Each operation is a row of ``endpoints.OPERATIONS``. Its route, validation and OpenAPI description derive from that row.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """Generate the OpenAPI 3.1 document from the table of operations and their types."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any

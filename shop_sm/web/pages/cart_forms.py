@@ -4,8 +4,6 @@
 The other forms set quantities. Their ``seen:SKU`` fields hold the quantities shown, so an outdated page is refused.
 """
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from shop_sm.commands import FillCart, Once, Wanted

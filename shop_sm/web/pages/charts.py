@@ -1,7 +1,5 @@
 """Render charts as inline SVG, without JavaScript. The page's style sheet supplies the colours."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Product images: HTTPS URLs, and tinted SVG templates with which the demo needs no external resources."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from string import Template

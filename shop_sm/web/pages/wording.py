@@ -1,7 +1,5 @@
 """The pages' words for amounts, times, statuses and refusals."""
 
-from __future__ import annotations
-
 import datetime
 from collections import Counter
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """The demo catalogue: tea and pottery."""
 
-from __future__ import annotations
-
 from shop_sm.answers import NotFound, Totals
 from shop_sm.commands import AdjustStock, PutProduct, SetTerms
 from shop_sm.queries import ProductQuery, TotalsQuery

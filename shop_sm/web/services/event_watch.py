@@ -4,8 +4,6 @@ A watch may skip changes after a reset, so it serves only as a signal. The reade
 rows, and therefore miss none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import anyio

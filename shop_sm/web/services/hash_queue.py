@@ -4,8 +4,6 @@ Under overload, a first-in, first-out queue makes everyone wait until they give 
 then serves the newest request first, and drops those whose client has disconnected. It never refuses a waiting client.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 

@@ -4,8 +4,6 @@ If a response is lost, the web process or the user retries. The shop refuses the
 the target status, and this module treats that refusal as success.
 """
 
-from __future__ import annotations
-
 from shop_sm.commands import CancelOrder, DeliverOrder, ShipOrder
 from shop_sm.order_status import Status
 from shop_sm.results import Refusal, SingleResult, TransitionRefused

@@ -4,8 +4,6 @@ A full disk or a power failure can leave a partial line. The next writer then st
 does not corrupt its value.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -3,8 +3,6 @@
 Every shop command carries its own ID, so a retry never applies a command twice.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Track which version of the state machine is in force, and expire orders while it is version 1."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ The first stage installs no extra, so it also shows that the core needs none. Th
 The third runs the tests that use pydantic in the checkout, with the oldest pydantic in place of the pinned one.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

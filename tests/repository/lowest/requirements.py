@@ -1,7 +1,5 @@
 """Reads the requirements that pyproject.toml declares."""
 
-from __future__ import annotations
-
 import tomllib
 
 from packaging.requirements import Requirement

@@ -3,8 +3,6 @@
 The script runs in an empty folder outside the checkout, so it imports nothing from the tests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

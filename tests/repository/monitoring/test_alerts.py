@@ -3,8 +3,6 @@
 ``promtool`` comes with Debian's package prometheus; ``.ci/run`` installs it. Without it, those tests are skipped.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

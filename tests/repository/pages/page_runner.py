@@ -20,8 +20,6 @@ A file that imports a missing package is only compiled, commands that use it are
 If a page shows a module without running it, the file of the same name in ``continuations`` has the blocks that run it.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib.util
 import os

@@ -1,7 +1,5 @@
 """The README's log replicates across three processes, as the page says."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

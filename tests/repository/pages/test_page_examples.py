@@ -1,7 +1,5 @@
 """Every code block of the tutorial and the guides runs as written, in a network namespace if one is available."""
 
-from __future__ import annotations
-
 import ast
 import fcntl
 import re

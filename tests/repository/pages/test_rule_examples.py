@@ -1,7 +1,5 @@
 """The examples in the rules for imports, queues, logs, clients and the gateway run as written, in a sandbox."""
 
-from __future__ import annotations
-
 import doctest
 import re
 import shlex

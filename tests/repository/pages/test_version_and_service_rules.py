@@ -1,7 +1,5 @@
 """The examples in the rules for versions, services and tests run as written."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The reference of the ``replog`` command, from the same docstrings and annotations as ``--help``."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import re

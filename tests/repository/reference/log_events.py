@@ -1,7 +1,5 @@
 """The table of log events. Names and levels come from the code; each row's meaning is written on the page."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import re

@@ -1,7 +1,5 @@
 """Converts docstrings to Markdown that needs no Sphinx extension, so that a repository browser shows it too."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import itertools

@@ -1,7 +1,5 @@
 """The table of metrics, from the definitions that ``/metrics`` serves."""
 
-from __future__ import annotations
-
 from replog.node.monitoring.metrics import METRICS
 
 from .markdown import line, table

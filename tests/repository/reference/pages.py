@@ -1,7 +1,5 @@
 """The reference pages and their generators. Text outside a page's two marker lines is written by hand."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

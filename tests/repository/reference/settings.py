@@ -1,7 +1,5 @@
 """The tables of settings, from the fields and docstrings of the options classes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

@@ -1,7 +1,5 @@
 """The reference pages match the code and describe all of it."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from pathlib import Path

@@ -3,8 +3,6 @@
 It uses every name that ``replog`` exports, so an incompatible change to a public signature fails the type check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import assert_type

@@ -1,7 +1,5 @@
 """A program on typed services. mypy and pyright must reject exactly the lines that end in ``# mistake``."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import assert_type
 

@@ -1,7 +1,5 @@
 """Abusive requests to a real node's admin listener do not affect the replica."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

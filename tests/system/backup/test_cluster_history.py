@@ -1,7 +1,5 @@
 """``replog history`` on the log of a running cluster, and on the archive of an idle one."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from functools import partial
 from pathlib import Path

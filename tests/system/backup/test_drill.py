@@ -1,7 +1,5 @@
 """The drill of ``make drill``, with few orders."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

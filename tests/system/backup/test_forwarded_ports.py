@@ -1,7 +1,5 @@
 """The administrative commands work if only the endpoints reach the nodes, as through ``ssh -L``."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

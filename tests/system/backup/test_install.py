@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/backup/test_install.py``.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

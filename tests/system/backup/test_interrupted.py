@@ -1,7 +1,5 @@
 """Interrupted backups and restores can be repeated, and leave no partial file under a final name."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A cluster of real processes is backed up under load, destroyed and restored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import count
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``replog restore`` replays the archive of a real cluster whose builds cannot replay each other's calls."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

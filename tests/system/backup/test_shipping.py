@@ -1,7 +1,5 @@
 """The shipping command has a deadline, and leaves no process behind."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/bench/test_ending_early.py``.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/bench/test_interleaving.py``.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import AsyncIterator, Mapping, Sequence

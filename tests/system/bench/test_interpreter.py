@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/bench/test_interpreter.py``.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

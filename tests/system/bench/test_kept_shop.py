@@ -1,7 +1,5 @@
 """Tests that only a completely filled shop is cached for later runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

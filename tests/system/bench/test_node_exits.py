@@ -1,7 +1,5 @@
 """A benchmark fails if a node has ended that it did not stop."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

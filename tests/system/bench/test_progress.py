@@ -1,7 +1,5 @@
 """Tests that progress goes to stderr and does not capture stdout."""
 
-from __future__ import annotations
-
 import os
 import pty
 import subprocess

@@ -1,7 +1,5 @@
 """``bench quick`` in its short form. No speed is asserted."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

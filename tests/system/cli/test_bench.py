@@ -1,7 +1,5 @@
 """``replog bench`` against a real replica. Its state must agree with the report."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

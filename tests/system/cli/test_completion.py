@@ -1,7 +1,5 @@
 """Shell completion for ``replog`` and ``shop`` works when it is installed as the printed hint says."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/cli_kit/test_printing.py``.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/cli_kit/test_signals.py``.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/client/test_close_and_misuse.py``.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The data of ``programs/catalog.py``, which a release leaves with pending timers and an unfinished migration."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

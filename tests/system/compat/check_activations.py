@@ -1,7 +1,5 @@
 """Today's code takes over the activations that release 0.4 has left unfinished. Only ``make compat`` collects this."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Callable, Iterator

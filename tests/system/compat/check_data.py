@@ -1,7 +1,5 @@
 """Today's code opens what each release wrote on a three-node cluster. Only ``make compat`` collects this file."""
 
-from __future__ import annotations
-
 import lzma
 from collections.abc import Callable
 from pathlib import Path

@@ -5,8 +5,6 @@ of a release hold the same kinds of data. It restores a backup only with its arc
 the rest.
 """
 
-from __future__ import annotations
-
 import lzma
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the previous release's user docs show still exists. Only ``make compat`` collects this file."""
 
-from __future__ import annotations
-
 import fcntl
 import re
 import sys

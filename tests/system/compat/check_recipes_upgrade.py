@@ -1,7 +1,5 @@
 """A rolling upgrade under the workers and lock holders of two releases. Only ``make compat`` collects this file."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from subprocess import Popen

@@ -3,8 +3,6 @@
 Only ``make compat`` collects this file.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

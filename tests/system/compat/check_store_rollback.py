@@ -1,7 +1,5 @@
 """A released store restores the checkpoint of today's store, whose class has a further field that no record uses."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

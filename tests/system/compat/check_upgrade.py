@@ -1,7 +1,5 @@
 """Rolling upgrades of replog, with real processes under load. Only ``make compat`` collects this file."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Fixtures of the compatibility suite."""
 
-from __future__ import annotations
-
 import fcntl
 import functools
 import os

@@ -4,8 +4,6 @@ A Python name or a flag counts as shown if each of its words occurs as code in t
 selecting too much. Commands, settings, environment variables, metrics, routes and JSON keys always count.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Set as AbstractSet
 from pathlib import Path

@@ -3,8 +3,6 @@
 ``python -m tests.system.compat.fixtures COMMIT`` writes them with the code of that release, which needs git history.
 """
 
-from __future__ import annotations
-
 import lzma
 import sys
 import tarfile

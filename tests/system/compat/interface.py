@@ -1,7 +1,5 @@
 """Compare two descriptions of an interface, as ``programs/describe.py`` prints them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Run the commands of a source tree, and describe their JSON output, its metrics and its HTTP routes."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

@@ -1,7 +1,5 @@
 """Describes the interface of a source tree, and stores the previous release's, which takes a minute to describe."""
 
-from __future__ import annotations
-
 import json
 import lzma
 import re

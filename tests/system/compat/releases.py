@@ -1,7 +1,5 @@
 """The released commits, and how to run their code and today's code in subprocesses."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The compatibility suite detects the faults that it looks for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ Library code that runs inside ``apply`` may change a result only under a newer c
 keep the old behaviour for the older versions. ``programs/*_log.py`` have the calls.
 """
 
-from __future__ import annotations
-
 import json
 import lzma
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """The fixture that runs a scenario on containers."""
 
-from __future__ import annotations
-
 import compileall
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """A real Kubernetes control plane on loopback. No kubelet runs, so its hosts exist only as objects."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

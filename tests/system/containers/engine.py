@@ -4,8 +4,6 @@ The process sees its volume and its Secret at their paths in the manifest, a rea
 file in place of DNS. It runs as root and from the test's Python environment.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Read the deployment files in examples/, and compute what a container engine would run."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

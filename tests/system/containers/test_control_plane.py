@@ -4,8 +4,6 @@ The tests are skipped unless ``etcd``, ``kubectl`` and Kubernetes' API server, s
 ``PATH``. conda-forge has them.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

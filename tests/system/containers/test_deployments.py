@@ -1,7 +1,5 @@
 """Bootstrap mode with real processes, started with the commands and variables of the files in examples/."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Properties of the deployment files that only an orchestrator would exercise."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The backup manifest, and the commands of docs/operate/containers.md that restore and recover a cluster."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import textwrap

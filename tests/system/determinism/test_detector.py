@@ -1,7 +1,5 @@
 """The detector names a command's side effects and a conversion's impure calls at the application's line."""
 
-from __future__ import annotations
-
 import copy
 import cProfile
 import dataclasses

@@ -1,7 +1,5 @@
 """``make edges``: run every row of the matrix and print its exit code and message. Exit with 1 if a row fails."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -4,8 +4,6 @@ In arguments and variables, ``{T}`` stands for the fixture directory that ``runn
 its own empty directory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """Run a row of the edge-case matrix in a temporary directory, and check its exit code and output."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A quick subset of ``make edges``, with regression rows from each area."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

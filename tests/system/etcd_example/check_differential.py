@@ -3,8 +3,6 @@
 ``make etcd-example`` runs this. ``GATEWAY_SEEDS=10:20`` chooses other seeds. Each seed starts with empty servers.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections import Counter

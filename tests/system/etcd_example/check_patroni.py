@@ -1,7 +1,5 @@
 """Two PostgreSQL nodes under Patroni, with three gateways as their store. ``make etcd-example-patroni`` runs this."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """tooz's own tests, unmodified, against etcd and against three gateways. ``make etcd-example`` runs this."""
 
-from __future__ import annotations
-
 import subprocess
 from collections import Counter
 from pathlib import Path

@@ -3,8 +3,6 @@
 They avoid the differences that the example's README lists.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Gateway and etcd processes on free loopback ports, and a client of their JSON API."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Three gateway processes over HTTP. These tests need neither etcd nor PostgreSQL."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

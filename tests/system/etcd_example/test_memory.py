@@ -1,7 +1,5 @@
 """No small request makes the gateway's service use much memory, whatever is stored."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The gateway's service in a sandbox and in the simulator. ``check_differential`` compares its results with etcd's."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """The three example applications, run as their README says: three real processes, one of which is killed or fails."""
 
-from __future__ import annotations
-
 import ast
 import http.client
 import json

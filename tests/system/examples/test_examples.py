@@ -1,7 +1,5 @@
 """Each example runs as a separate program, prints its documented output and exits."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

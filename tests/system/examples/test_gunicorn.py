@@ -1,7 +1,5 @@
 """The manual's layouts for Flask and Django, under a real gunicorn."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import signal

@@ -1,7 +1,5 @@
 """The two SQLite examples agree with plain dicts."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from collections import Counter

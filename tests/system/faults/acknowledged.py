@@ -4,8 +4,6 @@ The workload prints a line as soon as a write call returns. After a disk fault, 
 that was printed before the fault. A write that was in flight may be present or absent.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import attrs

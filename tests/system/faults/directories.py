@@ -1,7 +1,5 @@
 """Formatted data directories for the fault tests, and the command that runs the workload."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tarfile

@@ -4,8 +4,6 @@ This applies with ``REQUIRE_FAULT_TESTS=1``, which ``.ci/run`` sets, on a machin
 skip there would hide a broken harness. ``tests/conftest.py`` imports the hooks.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections import Counter

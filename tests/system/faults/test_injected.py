@@ -4,8 +4,6 @@
 partial success but writes nothing, which is the harder case.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Acknowledged writes survive repeated kills in the middle of commits."""
 
-from __future__ import annotations
-
 import random
 import signal
 import subprocess

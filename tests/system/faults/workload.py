@@ -6,8 +6,6 @@ The workload appends ``SLOTS`` slots to the existing log. It adds a line to the 
 each write that has become durable. Errors give the same exit codes as in a node.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

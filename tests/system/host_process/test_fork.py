@@ -1,7 +1,5 @@
 """A forked child holds none of the replica's resources, and its exit does not affect the replica."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

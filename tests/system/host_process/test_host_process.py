@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/process/test_host_process.py``.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 The nginx configuration is that of the manual, with other ports and file names. The page uses ``examples/watch.js``.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Other people's tools work from ``/openapi.json`` alone. ``make openapi`` installs them and runs this file."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

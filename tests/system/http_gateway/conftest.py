@@ -1,7 +1,5 @@
 """A node and gateways that run on a background thread, so that the tests can use blocking HTTP calls."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager
 from typing import Any

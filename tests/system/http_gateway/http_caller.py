@@ -1,7 +1,5 @@
 """A small HTTP client for the tests, and ``replog gateway`` as a process."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import subprocess

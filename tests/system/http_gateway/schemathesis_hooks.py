@@ -4,8 +4,6 @@ Each gets its own idempotency key, or most would get 422. A cron expression must
 and a time zone must exist.
 """
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The gateway's HTTP interface, on a real socket and in front of a real node."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

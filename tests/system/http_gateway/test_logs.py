@@ -1,7 +1,5 @@
 """A log's stream, and the commands that feed and follow it through pipes."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """``replog gateway`` as a process, alone and in ``replog dev``."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

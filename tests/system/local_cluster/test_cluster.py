@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/local_cluster/test_cluster.py``.
 """
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/local_cluster/test_subprocesses.py``.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A state machine that both releases can run. Its rows record the order and log position of every command."""
 
-from __future__ import annotations
-
 from replog import Command, State, StateMachine, StateView
 
 

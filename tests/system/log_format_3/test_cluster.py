@@ -1,7 +1,5 @@
 """Real nodes start on the directories of a cluster of the first release."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import aclosing, closing, suppress
 from pathlib import Path

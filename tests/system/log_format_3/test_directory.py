@@ -1,7 +1,5 @@
 """Migrating one directory of the first release: which commands do it, and what a crash or a full disk leaves."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

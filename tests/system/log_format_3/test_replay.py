@@ -1,7 +1,5 @@
 """Replaying an old log gives the same rows as in the first release, and the digests agree at the switch entry."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

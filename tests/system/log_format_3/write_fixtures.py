@@ -11,8 +11,6 @@ The archive holds:
     *.history    a random log, and the rows that the first release's Applier made of it
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import tarfile

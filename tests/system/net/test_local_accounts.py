@@ -1,7 +1,5 @@
 """The account at the other end of a loopback connection. Other users are numeric ids in child processes."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/net/test_resolver.py``.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

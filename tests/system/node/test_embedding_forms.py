@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/node/test_embedding_forms.py``.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

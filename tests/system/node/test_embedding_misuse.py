@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/node/test_embedding_misuse.py``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

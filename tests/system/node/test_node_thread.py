@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/node/test_node_thread.py``.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Run Python as another operating system would: by imitation, or for Windows under Wine if ``WINE_PYTHON`` is set."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Nodes without the calls that macOS lacks, and clients without those that Windows lacks. No real such system runs."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

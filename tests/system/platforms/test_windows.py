@@ -1,7 +1,5 @@
 """The client and its commands on Windows, against nodes on this system. ``systems`` provides the Windows."""
 
-from __future__ import annotations
-
 import errno
 import gzip
 import json

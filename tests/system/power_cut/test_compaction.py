@@ -3,8 +3,6 @@
 They go to the new file, so they are lost unless the rename is durable.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

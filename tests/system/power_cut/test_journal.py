@@ -4,8 +4,6 @@ As in ``test_log``, the file system takes a crash image after each operation, an
 The journal is small, so that it wraps often.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

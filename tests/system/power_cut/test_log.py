@@ -4,8 +4,6 @@ The file system takes a crash image after each operation. The images therefore i
 one commit, and the acknowledged writes are known exactly for each.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

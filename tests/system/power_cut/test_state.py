@@ -3,8 +3,6 @@
 The file system takes the crash images, as in ``test_log``.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

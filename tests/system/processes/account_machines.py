@@ -1,7 +1,5 @@
 """Two versions of one state machine. The second changes behaviour without declaring a new version."""
 
-from __future__ import annotations
-
 import replog
 
 

@@ -1,7 +1,5 @@
 """A state machine whose replies have a requested length."""
 
-from __future__ import annotations
-
 import replog
 
 

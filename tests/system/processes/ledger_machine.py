@@ -1,7 +1,5 @@
 """The state machine of the process tests. It counts how often each id was applied, which must be once."""
 
-from __future__ import annotations
-
 from replog import Command, State, StateMachine, StateView
 
 

@@ -1,7 +1,5 @@
 """Generate load on a cluster of processes, and check that every replica applied each acknowledged command once."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import AsyncIterator

@@ -4,8 +4,6 @@ The host's own network is not changed. The test runs in the bridge's namespace a
 traffic between nodes, in one direction or both.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shutil

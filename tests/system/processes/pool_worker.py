@@ -3,8 +3,6 @@
 python -m tests.system.processes.pool_worker blocking|asyncio|trio NAME ENDPOINT...
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -6,8 +6,6 @@ Each deploy changes the price that a command returns and stores. Afterwards ever
 stored, and the nodes must have the same digest.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import itertools

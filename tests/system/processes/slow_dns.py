@@ -1,7 +1,5 @@
 """A state machine whose process resolves ``n1.test`` to 127.0.0.1 more slowly than the connect timeout allows."""
 
-from __future__ import annotations
-
 import socket
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """A state machine whose queries take a requested time."""
 
-from __future__ import annotations
-
 import time
 
 import replog

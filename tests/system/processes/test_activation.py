@@ -1,7 +1,5 @@
 """``replog upgrade activate`` and ``abort`` against three replica processes."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

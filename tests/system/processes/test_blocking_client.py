@@ -1,7 +1,5 @@
 """A lone blocking caller against real replicas with TLS, while signals interrupt it and the leader is killed."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable

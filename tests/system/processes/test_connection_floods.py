@@ -3,8 +3,6 @@
 ``connection_floods`` runs larger ones.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

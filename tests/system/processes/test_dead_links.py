@@ -1,7 +1,5 @@
 """Both ends detect a peer connection that silently drops packets."""
 
-from __future__ import annotations
-
 from itertools import combinations, permutations
 from pathlib import Path
 

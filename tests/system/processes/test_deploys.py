@@ -1,7 +1,5 @@
 """Deploying changed code to real replica processes never invalidates a reply, a read or a watched change."""
 
-from __future__ import annotations
-
 import urllib.error
 import urllib.request
 from functools import partial

@@ -1,7 +1,5 @@
 """``replog dev --reload`` follows a developer through an editing session, and prints its nodes' warnings."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """A real cluster runs in Python's development mode, which fills allocated memory and reports unclosed resources."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The life cycle of disk space with real processes: fill a volume, delete, carry on, and compact."""
 
-from __future__ import annotations
-
 import json
 import sys
 from itertools import count

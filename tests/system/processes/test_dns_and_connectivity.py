@@ -1,7 +1,5 @@
 """Real replicas with slow DNS or broken connections, and what ``replog status`` reports about them."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from contextlib import AsyncExitStack

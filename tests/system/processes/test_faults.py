@@ -1,7 +1,5 @@
 """No command is lost or applied twice when real replicas are killed, stopped and restarted under load."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from contextlib import suppress

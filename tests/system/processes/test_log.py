@@ -1,7 +1,5 @@
 """The log recipe on real nodes: SIGKILL, compaction, a new member, a migration, an erasure and a restore."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

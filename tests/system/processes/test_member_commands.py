@@ -1,7 +1,5 @@
 """The output and exit codes of ``replog member`` and ``replog join`` against real processes."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Membership changes under load leave every acknowledged command applied once on the remaining members."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Under one-way and two-way partitions, the side with a quorum keeps committing, without repeated elections."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

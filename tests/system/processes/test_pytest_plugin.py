@@ -1,7 +1,5 @@
 """The pytest plugin, in a pytest run of its own."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Execution traces of real replicas can be replayed elsewhere, and contain no payloads."""
 
-from __future__ import annotations
-
 import re
 import struct
 import zlib

@@ -1,7 +1,5 @@
 """Real replica processes whose majority is wiped and formatted again under the old node ids."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The output of ``replog schema check`` is enough to change a service on real nodes, under load from an old client."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A new version of a service ships to three replica processes while a client of the old version keeps calling."""
 
-from __future__ import annotations
-
 import json
 import sys
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Typed calls, the recipes' client side and ``replog call``, against one real cluster."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Queries on real replicas that take longer than the client's initial failure timeout."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import get_args
 

@@ -1,7 +1,5 @@
 """``replog table`` and ``replog timer`` against one real node."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Callable, Iterator

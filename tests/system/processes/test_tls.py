@@ -1,7 +1,5 @@
 """Real clusters enable TLS, disable it and replace their CA while they keep serving."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

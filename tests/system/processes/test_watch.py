@@ -1,7 +1,5 @@
 """Watches and timers on real replica processes, through each kind of client."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

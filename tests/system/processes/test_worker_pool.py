@@ -1,7 +1,5 @@
 """Pools of workers against a real cluster."""
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import sys

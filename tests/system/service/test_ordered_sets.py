@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/service/test_ordered_sets.py``.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

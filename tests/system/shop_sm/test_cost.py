@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/shop_sm/test_cost.py``.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/shop_sm/test_demo.py``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

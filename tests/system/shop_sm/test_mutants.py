@@ -1,7 +1,5 @@
 """The shop's checks catch its mutants."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.shop_sm.mutants import MUTANTS, Mutant, what_catches

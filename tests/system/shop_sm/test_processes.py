@@ -1,7 +1,5 @@
 """Tests of the shop on real replica processes: interrupted loads end exactly, and audits detect corruption."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """A small volume, and a process that reads a state, for the tests of disk space."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A service that puts its callers' text into keys, rows, an index, timers, jobs, results and errors."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import replog

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/storage/test_compaction.py``.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import subprocess

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/storage/test_durable_open.py``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

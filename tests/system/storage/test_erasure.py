@@ -3,8 +3,6 @@
 A byte search cannot see into a compressed delta. So the deltas are read and decompressed before and after the erasure.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

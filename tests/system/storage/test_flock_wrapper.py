@@ -1,7 +1,5 @@
 """``flock DATA_DIR COMMAND`` lets the command lock the directory, and still admits only one holder."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A process that reads its own data directory loses LMDB's locks, and gets an error that says so."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import closing

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/storage/test_old_formats.py``.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 The shop runs on one in-memory replica that can be made to lose replies (``tests/unit/shop_sm/memory_log.py``).
 """
 
-from __future__ import annotations
-
 import html
 import json
 import re

@@ -1,7 +1,5 @@
 """Fixtures that provide a running shop for the web tests."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

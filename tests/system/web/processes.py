@@ -1,7 +1,5 @@
 """Real web processes on one port, and a client that retries unanswered requests as the page's script does."""
 
-from __future__ import annotations
-
 import http.client
 import subprocess
 import sys

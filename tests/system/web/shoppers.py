@@ -7,8 +7,6 @@
 It exits with 1 if an order is lost, duplicated or oversold, or if the replicas disagree.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

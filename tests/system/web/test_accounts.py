@@ -1,7 +1,5 @@
 """Sign-in: rate limits, normalized account names and sessions."""
 
-from __future__ import annotations
-
 import unicodedata
 from collections import Counter
 from pathlib import Path

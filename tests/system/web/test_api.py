@@ -1,7 +1,5 @@
 """The JSON API: idempotency keys, access to a customer's own orders, and errors as problem documents."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

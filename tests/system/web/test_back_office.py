@@ -1,7 +1,5 @@
 """The merchant's order pages, imported records, and the conventions that shoppers and merchants expect."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from urllib.parse import urlencode

@@ -3,8 +3,6 @@
 ``make web`` installs what these tests need. Without it they are skipped.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

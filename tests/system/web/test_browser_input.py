@@ -1,7 +1,5 @@
 """Clicks, a shared browser and unsaved input in Chromium, on a desktop and on a phone, with and without JavaScript."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

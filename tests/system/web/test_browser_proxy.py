@@ -1,7 +1,5 @@
 """The pages' script in Chromium, behind a proxy that fails and across a SIGTERM of the web process."""
 
-from __future__ import annotations
-
 import http.client
 import threading
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 ``make web`` installs what these tests need. Without it they are skipped.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path

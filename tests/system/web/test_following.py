@@ -1,7 +1,5 @@
 """The change feed follower settles payments despite crashes, and event subscribers miss no event."""
 
-from __future__ import annotations
-
 import json
 from contextlib import aclosing
 from pathlib import Path

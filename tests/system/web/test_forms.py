@@ -1,7 +1,5 @@
 """A form with an invalid number shows the expected format and changes nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from .asgi_clients import ShopSite

@@ -1,7 +1,5 @@
 """Malicious or malformed API requests get a problem document and never cause a server error."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Logins under overload: the order of the hash queue, and clients that disconnect while they wait."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

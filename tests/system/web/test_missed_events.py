@@ -1,7 +1,5 @@
 """A web process that has missed events scans the orders once, beside its other work, and loses no payment."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import AsyncIterator

@@ -3,8 +3,6 @@
 ``make web`` installs what the test needs and runs it. Otherwise it is skipped.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Tests of when a starting web process begins to serve requests."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

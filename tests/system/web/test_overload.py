@@ -1,7 +1,5 @@
 """A request that has changed the shop finishes, although an overload begins right after its command."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from pathlib import Path

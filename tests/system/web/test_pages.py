@@ -1,7 +1,5 @@
 """The HTML pages without a browser or JavaScript: repeated submissions give one order and one payment."""
 
-from __future__ import annotations
-
 import html
 import re
 from pathlib import Path

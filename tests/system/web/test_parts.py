@@ -1,7 +1,5 @@
 """Partial cancellations, returns and payment failures: the pages and the refunds match the order to the cent."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The test payment provider keeps its contract, so that other tests can detect lost payments with it."""
 
-from __future__ import annotations
-
 import json
 import resource
 from contextlib import nullcontext

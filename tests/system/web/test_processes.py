@@ -1,7 +1,5 @@
 """A purchase gives one order and one payment while real replicas and web processes are killed."""
 
-from __future__ import annotations
-
 import re
 import signal
 import socket

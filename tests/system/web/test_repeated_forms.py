@@ -1,7 +1,5 @@
 """The pages' script resends a form whose response was lost, so a repeat of any form must have no second effect."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

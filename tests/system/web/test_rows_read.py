@@ -3,8 +3,6 @@
 Every query class and every route needs an entry here. ``exemptions`` lists the exceptions, with their reasons.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import time

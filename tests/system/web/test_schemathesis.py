@@ -1,7 +1,5 @@
 """schemathesis generates requests from the OpenAPI description and checks the responses against it."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

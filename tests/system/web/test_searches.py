@@ -1,7 +1,5 @@
 """Searches find what was asked for, and leave room for other reads."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import urlencode
 

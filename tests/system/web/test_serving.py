@@ -1,7 +1,5 @@
 """Connection handling in a web process: timeouts, connection limits and socket options."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from unittest.mock import AsyncMock, Mock

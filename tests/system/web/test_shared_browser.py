@@ -1,7 +1,5 @@
 """Drafts and forms belong to one customer, also if the next one uses the same browser."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

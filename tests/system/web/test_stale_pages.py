@@ -1,7 +1,5 @@
 """A form that its order has outdated is refused, and a session that was logged out stays so."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import AsyncMock
 

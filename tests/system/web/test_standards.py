@@ -1,7 +1,5 @@
 """Conditional requests (RFC 9110, section 13), the Idempotency-Key draft and the OpenAPI document."""
 
-from __future__ import annotations
-
 import pytest
 
 from .asgi_clients import ShopSite

@@ -1,7 +1,5 @@
 """A page reports a success only if it happened. A form is a repeat only if all its content is the same."""
 
-from __future__ import annotations
-
 import random
 from unittest.mock import AsyncMock
 

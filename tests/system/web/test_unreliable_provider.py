@@ -1,7 +1,5 @@
 """The shop's books match the bank's, although the provider refuses, fails late, hangs and forgets idempotency keys."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

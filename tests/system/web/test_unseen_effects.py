@@ -1,7 +1,5 @@
 """An older tab, a lost reply or a refusal never does what the visitor did not see, and never drops their input."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """With a real cluster: a watch wakes the event readers, and a web process notices the upgrade to version 2."""
 
-from __future__ import annotations
-
 import json
 import sys
 from http.server import BaseHTTPRequestHandler, HTTPServer

@@ -4,8 +4,6 @@
 one cell does not hide a misread one. Set ``WRITERS_SEED`` for other values.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

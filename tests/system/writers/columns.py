@@ -1,7 +1,5 @@
 """Typed columns with values from a seed."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta

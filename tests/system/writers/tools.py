@@ -1,7 +1,5 @@
 """Has the real tools write a table with the columns ``id`` and ``ItemValue``."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The admin listener answers valid requests, and contains the effects of invalid ones."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager

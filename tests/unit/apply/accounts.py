@@ -1,7 +1,5 @@
 """Three generations of one state machine, for the tests of versions and migrations."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from replog.state_machine import Command, Migration, State, StateMachine, StateView

@@ -1,7 +1,5 @@
 """Test helpers that run commands through an Applier on the in-memory or the LMDB store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A service with queries that read many rows, and a clock with which each of them is long."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from types import SimpleNamespace

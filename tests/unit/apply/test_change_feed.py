@@ -1,7 +1,5 @@
 """The change feed offers watches only what it can deliver whole."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Nodes of one cluster never report different genesis values. A node that cannot know the value reports none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The parameters on which members must agree, and the message for a mismatch."""
 
-from __future__ import annotations
-
 import types
 
 import attrs

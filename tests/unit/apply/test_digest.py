@@ -1,7 +1,5 @@
 """Which inputs change the running digest, and which do not."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 import xxhash

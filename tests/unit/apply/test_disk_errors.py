@@ -1,7 +1,5 @@
 """A disk error ends the applier's work, whereas a query's own error concerns only its caller."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

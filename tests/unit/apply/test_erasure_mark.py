@@ -1,7 +1,5 @@
 """The ``Erase`` entry: which records it deletes, which it counts, and when it has no effect."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.apply import erasure_mark

@@ -1,7 +1,5 @@
 """A command that raises, whatever it raises, is an error reply with its writes undone; it never harms a replica."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -1,7 +1,5 @@
 """Commands of a migrated log run by the first release's rules, but a node's own failure still stops the node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

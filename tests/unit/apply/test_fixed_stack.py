@@ -1,7 +1,5 @@
 """A command's recursion depth does not depend on the caller's stack depth or recursion limit."""
 
-from __future__ import annotations
-
 import bisect
 import decimal
 import json

@@ -1,7 +1,5 @@
 """Applying a slot in several steps gives the same results as applying it at once."""
 
-from __future__ import annotations
-
 import decimal
 import itertools
 import sys

@@ -1,7 +1,5 @@
 """A signal that arrives inside ``apply`` reaches the program, in code that runs commands without a node."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A lack of file descriptors is a local error, and never a command's result."""
 
-from __future__ import annotations
-
 import errno
 import os
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A state machine that cannot be loaded gives a configuration error with the line, not an internal error."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A long query sees the state of its start, whatever is written or flushed while it is suspended."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import threading

@@ -1,7 +1,5 @@
 """A node starts with another class unless that class would consume the pending timers."""
 
-from __future__ import annotations
-
 import sys
 from datetime import timedelta
 from types import ModuleType

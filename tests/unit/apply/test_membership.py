@@ -1,7 +1,5 @@
 """The state stores the membership in force, because a snapshot's receiver has not read that slot (M12)."""
 
-from __future__ import annotations
-
 from replog.apply.applier import Applier
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership

@@ -1,7 +1,5 @@
 """The replica's stored metadata."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.apply.applier import Applier

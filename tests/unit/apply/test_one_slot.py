@@ -1,7 +1,5 @@
 """Applying one slot: sessions are isolated from each other, and every limit holds."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

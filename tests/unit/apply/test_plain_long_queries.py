@@ -1,7 +1,5 @@
 """A plain state machine has long queries only if its own class opts in."""
 
-from __future__ import annotations
-
 import pytest
 
 import replog

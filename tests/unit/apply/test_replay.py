@@ -1,7 +1,5 @@
 """Offline replay of a log through a state machine."""
 
-from __future__ import annotations
-
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

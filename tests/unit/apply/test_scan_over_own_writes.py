@@ -1,7 +1,5 @@
 """A scan merges the command's own writes with the stored rows, in both directions."""
 
-from __future__ import annotations
-
 import itertools
 import tempfile
 import weakref

@@ -1,7 +1,5 @@
 """Session eviction when there are too many sessions or cached replies."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Any

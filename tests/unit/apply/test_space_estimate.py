@@ -1,7 +1,5 @@
 """A trial run tells how commands would change the state's size, and changes nothing."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -3,8 +3,6 @@
 The expected numbers are those that release 0.12 gives.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import replog

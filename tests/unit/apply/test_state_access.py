@@ -1,7 +1,5 @@
 """``put``, ``get``, ``delete`` and ``scan`` validate their arguments at the call, identically for both stores."""
 
-from __future__ import annotations
-
 import array
 import threading
 from collections.abc import Callable, Iterator

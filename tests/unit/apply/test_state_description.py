@@ -1,7 +1,5 @@
 """``StateMachine.check_state`` receives the description that the previous code gave of the stored state."""
 
-from __future__ import annotations
-
 from replog.apply.applier import Applier
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value

@@ -1,7 +1,5 @@
 """A failed command or query is logged with its location, without its data, and at a limited rate."""
 
-from __future__ import annotations
-
 import sys
 import weakref
 from typing import Any

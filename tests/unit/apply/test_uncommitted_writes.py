@@ -1,7 +1,5 @@
 """The undo log of uncommitted slots gives exactly the state after the last committed slot."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The log entries that change the cluster version and the state machine's version."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

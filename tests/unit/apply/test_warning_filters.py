@@ -1,7 +1,5 @@
 """No warning raises in a command or in a fingerprint, and the host program keeps its warning filters."""
 
-from __future__ import annotations
-
 import threading
 import warnings
 from collections.abc import Callable, Iterator

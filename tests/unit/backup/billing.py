@@ -1,7 +1,5 @@
 """A small billing service in several versions, and a log of it with a backup and an archive."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import timedelta

@@ -5,8 +5,6 @@ the same commands as an operator, on untidy files: two archivers have written th
 The archive is pruned while the first archiver runs.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Interrupt an operation at each of its steps in turn, as ``kill -9`` would."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """An archive continues only a backup of the same log, and a mismatch names every possible cause."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A reader chooses headers by their names, reports only real holes, and names the files that could fill them."""
 
-from __future__ import annotations
-
 import gzip
 import random
 import shutil

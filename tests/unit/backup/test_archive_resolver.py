@@ -1,7 +1,5 @@
 """A restore uses every segment that it can, ignores those that it does not need, and says what it leaves out."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 import re

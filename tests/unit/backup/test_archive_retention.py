@@ -1,7 +1,5 @@
 """``backup prune --archive`` deletes the segments that no backup needs, leaves no hole, and says what stays."""
 
-from __future__ import annotations
-
 import errno
 import gzip
 import os

@@ -1,7 +1,5 @@
 """A backup file is intact, or the error names the corrupt part."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Backups and the archiver against fake nodes: which nodes they ask, and when a state counts as complete."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

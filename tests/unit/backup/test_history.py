@@ -1,7 +1,5 @@
 """``replog history`` and ``replog bisect`` on a backup and an archive."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 from typing import Any

@@ -1,7 +1,5 @@
 """A stopped node continues from an installed backup, whatever a replay of its log would give."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Disaster recovery starts from a backup if no surviving state connects to the logs, and keeps the later slots."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``replog upgrade rehearse`` on a small backup and archive."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

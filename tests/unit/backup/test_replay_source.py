@@ -1,7 +1,5 @@
 """``history``, ``bisect`` and ``upgrade rehearse`` do not take another cluster's chain for this cluster's log."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.backup.replay_source import stored_source

@@ -1,7 +1,5 @@
 """A restored cluster runs no command twice and reuses no slot or session number."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """Which backups a retention policy keeps."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """A recovery survey combines directories only if they belong to the same log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """``replog upgrade rehearse`` on a typed service: decoded differences, and the activation of a new version."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import date, timedelta
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """A restore continues with another build, and only from a state that it has verified."""
 
-from __future__ import annotations
-
 import shutil
 from functools import partial
 from itertools import count

@@ -1,7 +1,5 @@
 """Generates untidy archives from a seed, and records which log each file is from and what has happened to it."""
 
-from __future__ import annotations
-
 import os
 import random
 from dataclasses import dataclass

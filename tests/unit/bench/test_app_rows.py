@@ -1,7 +1,5 @@
 """The rows of ``bench apps`` give each system the connections that their titles state."""
 
-from __future__ import annotations
-
 import fnmatch
 import re
 from functools import cache

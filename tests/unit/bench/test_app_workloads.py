@@ -1,7 +1,5 @@
 """Each workload of ``bench apps`` accepts a correct system and rejects one that cheats."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter

@@ -1,7 +1,5 @@
 """Tests of the ratios and failover times that ``bench compare`` reports."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

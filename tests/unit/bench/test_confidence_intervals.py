@@ -1,7 +1,5 @@
 """The confidence intervals, checked on seeded synthetic slices whose true ratio is known."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -1,7 +1,5 @@
 """Tests that the cost model recovers known prices from synthetic workloads."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.cost_model import Load, Prices, fit, shares_of

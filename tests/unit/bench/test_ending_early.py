@@ -1,7 +1,5 @@
 """Tests that an interrupt or error loses only the current measurement and keeps the completed ones."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The schedule of interleaved slices, and the protocol between the benchmark and a load generator."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

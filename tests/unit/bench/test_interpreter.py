@@ -1,7 +1,5 @@
 """Tests of interpreter build detection, the ``--python`` option and the help output."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.app import COMMANDS, build_app

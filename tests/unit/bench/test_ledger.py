@@ -1,7 +1,5 @@
 """Tests that the soak test detects lost and duplicated commands from a caller's replies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The readers of ``bench log`` accept only the records that were appended."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """``bench network`` names what the machine lacks, before it starts anything."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.commands.network import network

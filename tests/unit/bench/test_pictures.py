@@ -1,7 +1,5 @@
 """Tests of chart legibility: labels do not overlap, bars match their labels, and unmeasured time is marked."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from typing import Any

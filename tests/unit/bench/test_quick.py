@@ -1,7 +1,5 @@
 """``bench quick`` refuses to report the figures of a cluster that lost or failed a call."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

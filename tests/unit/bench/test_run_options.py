@@ -1,7 +1,5 @@
 """Tests that invalid benchmark options are rejected before anything starts."""
 
-from __future__ import annotations
-
 import inspect
 from pathlib import Path
 

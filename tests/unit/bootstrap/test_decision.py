@@ -1,7 +1,5 @@
 """Each outcome of the bootstrap decision, and the limits on a label's membership changes."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

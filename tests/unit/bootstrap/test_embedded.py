@@ -1,7 +1,5 @@
 """Embedded replicas in bootstrap mode, in one process."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """P9: a node that distrusts its disk may be a copy, so it does not ask to move its member's address."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest

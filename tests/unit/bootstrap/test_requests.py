@@ -1,7 +1,5 @@
 """The membership changes of bootstrap mode, against a running cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A lone founder loses its volume, and starts again before the two nodes that had joined it."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

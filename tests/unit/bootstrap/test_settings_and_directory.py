@@ -1,7 +1,5 @@
 """The ``[bootstrap]`` settings, and the data directory of a node that has not been formatted yet."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Build ``MemberReport`` values for tests of the status views."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from replog.client.admin.cluster_report import MemberReport

@@ -1,7 +1,5 @@
 """A fixture that runs the ``replog`` command in the test's own process."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

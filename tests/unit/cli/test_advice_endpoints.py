@@ -1,7 +1,5 @@
 """A printed command that changes a cluster names the endpoints that the user passed."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

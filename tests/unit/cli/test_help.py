@@ -1,7 +1,5 @@
 """Every command's help has a valid example and describes its parameters."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

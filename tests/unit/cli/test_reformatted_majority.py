@@ -1,7 +1,5 @@
 """What ``replog status`` reports when a majority of the directories was formatted again."""
 
-from __future__ import annotations
-
 from replog.cli.cluster.status import exit_code
 from replog.client.admin.status_poll import survey
 from replog.paxos.cluster_identity import Lineage

@@ -1,7 +1,5 @@
 """A blocked, full or closed stderr loses log lines and has no other effect on a node."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

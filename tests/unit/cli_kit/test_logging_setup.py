@@ -1,7 +1,5 @@
 """What the commands' log lines contain, and what they never contain."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

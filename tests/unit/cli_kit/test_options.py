@@ -1,7 +1,5 @@
 """Parsing of command-line option values."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path

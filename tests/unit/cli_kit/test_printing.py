@@ -1,7 +1,5 @@
 """Printed data is never interpreted as markup or control sequences, and a failed print does not hide a result."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

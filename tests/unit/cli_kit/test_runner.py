@@ -1,7 +1,5 @@
 """Every exception from a command becomes one exit code and one message."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """A harness that connects a ``ClientSession`` to a real ``Applier``. Tests drop, repeat or refuse its submissions."""
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 

@@ -3,8 +3,6 @@
 The tables are compared with the signatures, so a new method must be added to them.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 from collections.abc import Callable, Mapping, Sequence

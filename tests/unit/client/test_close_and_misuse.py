@@ -1,7 +1,5 @@
 """Closed and misused clients raise errors instead of hanging, and the program's own exceptions pass unchanged."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import gc

@@ -1,7 +1,5 @@
 """The client's timeout for connecting to a node."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from functools import partial

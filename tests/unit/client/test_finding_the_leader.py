@@ -1,7 +1,5 @@
 """Among hung, leaderless and faulty nodes, the client finds the leader or reports the reason."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A client's calls and ``follow`` beside nodes that never complete a handshake. Times are simulated."""
 
-from __future__ import annotations
-
 from math import inf
 from unittest.mock import Mock
 

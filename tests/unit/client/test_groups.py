@@ -1,7 +1,5 @@
 """How the client batches concurrent calls into submissions and frames."""
 
-from __future__ import annotations
-
 import trio
 import trio.testing
 

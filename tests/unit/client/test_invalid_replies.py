@@ -1,7 +1,5 @@
 """Invalid replies from a node reach the caller as errors that it can handle."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """The client's I/O loop on every kind of event loop: callers, retries, backpressure and failures in callbacks."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

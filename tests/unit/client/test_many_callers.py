@@ -1,7 +1,5 @@
 """The client's cost per call does not depend on how many other calls are waiting or were abandoned."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

@@ -3,8 +3,6 @@
 The leader is a model behind ``Client._ask`` and the clock is virtual, so no test depends on the machine's speed.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
 from pathlib import Path

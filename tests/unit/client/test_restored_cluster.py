@@ -1,7 +1,5 @@
 """After a restore, the new cluster settles a client's commands in flight, and none runs twice."""
 
-from __future__ import annotations
-
 import random
 from math import inf
 

@@ -1,7 +1,5 @@
 """Work of several calls on a real replica, whose clients shed every call that is not exempt."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

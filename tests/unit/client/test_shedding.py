@@ -1,7 +1,5 @@
 """Which calls a client sheds during an overload, and how it measures its reads."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque

@@ -1,7 +1,5 @@
 """An export gives rows of one version, whichever node converts them and whenever a version is activated."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace

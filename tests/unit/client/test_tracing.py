@@ -1,7 +1,5 @@
 """OpenTelemetry spans of client calls follow the program's sampler, include the leader's timing, and omit payloads."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The errors of requests that a node never answers."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

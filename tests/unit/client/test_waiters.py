@@ -1,7 +1,5 @@
 """Ctrl-C cannot interrupt a task between registering as a waiter and sleeping, so no wake-up finds it gone."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

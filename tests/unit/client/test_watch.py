@@ -1,7 +1,5 @@
 """The ``Watch`` iterator: its argument, decoded changes, and its timeout between steps."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

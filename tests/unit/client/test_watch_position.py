@@ -1,7 +1,5 @@
 """Watches of several tables, and waiting for a slot, in a sandbox. The system tests run the same checks on nodes."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The warning about a state machine that changes data deep inside one of its attributes."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The simulator fails on a command's side effect, and names its line."""
 
-from __future__ import annotations
-
 import os
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A service with many kinds of types, for the tests of the gateway."""
 
-from __future__ import annotations
-
 import enum
 from datetime import date, datetime, timedelta
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """A service with one of everything that the console shows, and data that tries to become markup."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from datetime import date, timedelta

@@ -1,7 +1,5 @@
 """The console's pages, rendered from a ``Sandbox``. ``tests/system/web/test_console.py`` runs them in a browser."""
 
-from __future__ import annotations
-
 import asyncio
 import html
 import re

@@ -1,7 +1,5 @@
 """The gateway's certificates: renewals and warnings."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

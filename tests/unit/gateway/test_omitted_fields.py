@@ -1,7 +1,5 @@
 """A caller that writes JSON cannot reset a field by leaving it out, and can otherwise leave out what it likes."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A local cluster has the requested settings, and leaves no process or file behind."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Child processes that end with the process that started them, and not before."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """A flood of TLS handshakes from one host does not starve other hosts."""
 
-from __future__ import annotations
-
 import socket
 
 import attrs

@@ -1,7 +1,5 @@
 """Which accounts a node and a gateway serve on loopback."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """The shared memory budget of connections evicts the largest user first, and stalled users when others wait."""
 
-from __future__ import annotations
-
 from replog.net.memory_budget import MemoryBudget
 
 

@@ -1,7 +1,5 @@
 """``Link.serve`` and the reactor behave alike under trio and asyncio, with and without a pollable selector."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import socket

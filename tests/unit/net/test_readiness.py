@@ -1,7 +1,5 @@
 """The thread that waits for sockets where asyncio's loop cannot."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

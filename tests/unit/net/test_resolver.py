@@ -1,7 +1,5 @@
 """DNS lookups that are slow, failing or concurrent, and the cache that outlasts them."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """A blocking call in a thread returns its outcome under both event loops, and can be abandoned."""
 
-from __future__ import annotations
-
 import errno
 import threading
 

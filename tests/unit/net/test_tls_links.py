@@ -1,7 +1,5 @@
 """Buffering, counters and errors of TLS connections, under trio and asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

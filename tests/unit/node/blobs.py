@@ -1,7 +1,5 @@
 """A state machine whose small commands store or delete large values."""
 
-from __future__ import annotations
-
 import replog
 
 

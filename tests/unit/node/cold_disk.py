@@ -1,7 +1,5 @@
 """A model of a state that is not cached. The store is the real one, and each page that it reads advances a clock."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

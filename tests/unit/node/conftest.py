@@ -1,7 +1,5 @@
 """Fixtures shared by the node tests."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.ports import reserved_ports

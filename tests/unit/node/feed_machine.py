@@ -1,7 +1,5 @@
 """A state machine whose commands are JSON lists of writes and timers, for the tests of watches and timers."""
 
-from __future__ import annotations
-
 import json
 
 from replog.state_machine import Command, StateMachine, StateView, TimerState

@@ -1,7 +1,5 @@
 """State machines for the node tests."""
 
-from __future__ import annotations
-
 from replog.state_machine import Command, State, StateMachine, StateView
 
 

@@ -1,7 +1,5 @@
 """The limits on one client's sessions, leadership transfers, replies and unfinished frames."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import msgspec

@@ -1,7 +1,5 @@
 """A node with a backlog still lets its other tasks, such as handshakes, advance."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Failures while a node serves clients: corrupt state, failing queries and broken connections."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

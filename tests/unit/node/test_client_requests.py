@@ -1,7 +1,5 @@
 """Each client request and the guarantee of each reply, with nodes and clients in one process."""
 
-from __future__ import annotations
-
 import time
 from contextlib import AsyncExitStack, aclosing
 from functools import partial

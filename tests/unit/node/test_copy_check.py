@@ -1,7 +1,5 @@
 """P9: a node asks at its own address whether it is a copy, and the mark that it then leaves in its directory."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from unittest.mock import Mock
 

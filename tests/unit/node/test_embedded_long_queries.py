@@ -1,7 +1,5 @@
 """Long queries on a real node: through its own replica, and through a client on a socket."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

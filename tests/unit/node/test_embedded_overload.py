@@ -1,7 +1,5 @@
 """An embedding program's linearizable reads at twice the capacity of a modelled node, in virtual time."""
 
-from __future__ import annotations
-
 from collections import deque
 from types import SimpleNamespace
 from unittest import mock

@@ -1,7 +1,5 @@
 """An embedded replica answers stale reads without the driver, and must still reveal only verified state (V3)."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Embedded replicas under asyncio, trio and in blocking programs: reads, leadership, failure and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """Invalid arguments to the embedding functions are rejected at the call, by name."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """After an internal failure, a node repairs the damage or exits with the reason. It never keeps running partially."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The pause between two flushes of the state follows their cost, within its bounds."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

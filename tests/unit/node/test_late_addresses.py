@@ -1,7 +1,5 @@
 """The first membership change adds addresses to a log that an older release wrote without them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Listening on a host name that has repeated or unusable addresses."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """During membership changes, nodes connect to the new members and clients learn their addresses."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path

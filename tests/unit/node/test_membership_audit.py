@@ -1,7 +1,5 @@
 """A node logs ``audit_done`` for a membership change only once the change is chosen."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

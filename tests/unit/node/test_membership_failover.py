@@ -1,7 +1,5 @@
 """A membership change survives the loss of the leader that proposed it, on real nodes over loopback."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node that has a thread of its own applies commands there, with the same stack as every other caller."""
 
-from __future__ import annotations
-
 import threading
 from functools import partial
 from pathlib import Path

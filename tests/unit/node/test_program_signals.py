@@ -1,7 +1,5 @@
 """An exception from the host's signal handler reaches the host, and never counts as a command or disk error."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node rebuilds its state after the operator deletes the corrupt one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands, cancellations and other clients arrive between the time slices of a node's own readers."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,7 +1,5 @@
 """Which node of a cluster logs the traceback of a failed command or query."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """An address that leads to a node of an older cluster with the same name stops neither cluster."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 

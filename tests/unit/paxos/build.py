@@ -1,7 +1,5 @@
 """Builders for the unit tests of the Paxos roles."""
 
-from __future__ import annotations
-
 import zlib
 
 from msgspec.structs import replace

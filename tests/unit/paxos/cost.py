@@ -4,8 +4,6 @@ Three replicas run in one process, pass messages as objects, and treat every wri
 256 submissions of 200 bytes. The output is CPU microseconds per command, summed over the three replicas.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import time

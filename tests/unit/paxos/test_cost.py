@@ -1,7 +1,5 @@
 """The core's cost benchmark measures the work that it claims to. Its timings are not asserted."""
 
-from __future__ import annotations
-
 from .cost import ThreeReplicas
 
 

@@ -1,7 +1,5 @@
 """The text descriptions of Paxos messages that traces and scenarios use."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import pytest

@@ -1,7 +1,5 @@
 """Quorums, and the validation and encoding of a membership."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """Every options class rejects a value of the wrong type, and names the field."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -1,7 +1,5 @@
 """The analysis of logs that lost their quorum, compared with the slots that were really chosen."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator

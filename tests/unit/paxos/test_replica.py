@@ -1,7 +1,5 @@
 """The whole core through its public interface, with several replicas, instant messages and scripted writes."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

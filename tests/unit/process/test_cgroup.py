@@ -1,7 +1,5 @@
 """The cgroup memory limit is read from a copy of the kernel's files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The library leaves its host process as it found it. Each test runs a host program in a new interpreter."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.repository.imports import files, imported_modules, module_of

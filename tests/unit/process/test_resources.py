@@ -1,7 +1,5 @@
 """Temporary resource exhaustion is distinguished from a disk failure."""
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

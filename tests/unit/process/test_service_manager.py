@@ -1,7 +1,5 @@
 """sd_notify: the watchdog is fed only while the process is alive, and a missing socket does no harm."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """The interpreter's switch interval while replicas run in a host program."""
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Iterator

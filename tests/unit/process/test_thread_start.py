@@ -1,7 +1,5 @@
 """Starting a thread fails with an error, and never waits forever."""
 
-from __future__ import annotations
-
 import threading
 from queue import SimpleQueue
 from unittest.mock import Mock

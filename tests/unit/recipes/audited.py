@@ -3,8 +3,6 @@
 replog sim --state-machine tests.unit.recipes.audited:Audited --seeds 0:200
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from datetime import datetime, timedelta

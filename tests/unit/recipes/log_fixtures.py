@@ -1,7 +1,5 @@
 """Two versions of a service with a log, and a store that keeps the records in a list."""
 
-from __future__ import annotations
-
 import json
 from typing import IO, Any
 

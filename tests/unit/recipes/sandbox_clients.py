@@ -1,7 +1,5 @@
 """An async and a blocking client whose commands run in a sandbox, and an event loop with virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import threading

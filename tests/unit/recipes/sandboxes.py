@@ -1,7 +1,5 @@
 """Sandboxes in situations that the public one cannot create."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from unittest import mock
 

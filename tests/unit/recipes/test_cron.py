@@ -1,7 +1,5 @@
 """Cron expressions give the times that ``cronsim`` gives, and a skipped or repeated time is due once."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from random import Random

@@ -1,7 +1,5 @@
 """On a full disk, the leader lets a queue drain and keys expire, and still refuses new data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Handlers, results, retry options and bulk commands of a queue, with real workers in a sandbox."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Workers, locks, watches and async programs run against a ``Sandbox`` as they do against a cluster."""
 
-from __future__ import annotations
-
 import inspect
 import threading
 from concurrent.futures import ThreadPoolExecutor

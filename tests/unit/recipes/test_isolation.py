@@ -1,7 +1,5 @@
 """A failure of the application's code inside a recipe's timer stops no schedule, lock or key's expiry."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import attrs

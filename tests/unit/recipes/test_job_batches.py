@@ -1,7 +1,5 @@
 """The workers of one client share commands, and what happens to one of them does not affect the others."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The blocking client's side of locks and jobs, against a sandbox."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The async client's side of locks and jobs, against a sandbox and in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """The log recipe in a sandbox: appends, cursors, trims, stores and their failures."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

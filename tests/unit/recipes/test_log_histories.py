@@ -5,8 +5,6 @@ cancelled. Their processes crash, the replica restarts, and the record type is m
 fixed order, so a seed always gives the same history.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import math

@@ -1,7 +1,5 @@
 """A new version changes the type of the values in a ``Queue`` and a ``KV``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any

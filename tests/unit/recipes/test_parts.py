@@ -1,7 +1,5 @@
 """The commands of the recipes, in a sandbox."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from types import new_class
 

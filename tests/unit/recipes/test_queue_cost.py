@@ -1,7 +1,5 @@
 """A queue saves scans and decodings where it can, and writes exactly what it would write without that."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A subclass of ``Queue`` keeps its own tables, and workers and schedules go through the methods that it overrides."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

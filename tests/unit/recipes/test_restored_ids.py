@@ -1,7 +1,5 @@
 """A restored cluster repeats no job id, fencing token or revision that the original cluster gave out."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

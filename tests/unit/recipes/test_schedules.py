@@ -1,7 +1,5 @@
 """Each due time of a queue's schedule gives one job."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """A worker with ``ahead`` acknowledges and takes in one command, and gives back what it does not start."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count, islice
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A deploy makes the class of a queue's values stricter, and stored jobs and schedules no longer pass it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any

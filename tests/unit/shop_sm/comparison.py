@@ -1,7 +1,5 @@
 """Model-based testing: check that the shop and the reference model agree on results, stock and money."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Fixtures that run the ``shop`` command in this process, against a shop in memory."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager

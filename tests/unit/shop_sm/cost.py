@@ -6,8 +6,6 @@ log, and a thread syncs the state every 250 ms. It then times how long a real re
 directory, after a clean start and after a kill under load. Apply times count only the applying thread.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import random

@@ -1,7 +1,5 @@
 """A state machine other than the shop, for testing clients against the wrong cluster."""
 
-from __future__ import annotations
-
 from replog.state_machine import Command, State, StateMachine, StateView
 
 

@@ -1,7 +1,5 @@
 """Models of a merchant's old shop, its warehouse and its exports. They know nothing of the new shop's books."""
 
-from __future__ import annotations
-
 import csv
 import datetime
 import io

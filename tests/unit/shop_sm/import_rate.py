@@ -4,8 +4,6 @@ Each run is the real command, from its start to its exit, against three new repl
 the lines and with all of them, which shows how its peak memory grows. This is not a test, because it measures time.
 """
 
-from __future__ import annotations
-
 import argparse
 import datetime
 import json

@@ -1,7 +1,5 @@
 """A deliberately buggy shop that loses one unit of stock per shipped order. The simulator must detect it."""
 
-from __future__ import annotations
-
 from replog.state_machine import Command, TimerState
 from shop_sm import Shop
 from shop_sm.commands import Batch, ShipOrder, decode_command

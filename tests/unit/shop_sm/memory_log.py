@@ -4,8 +4,6 @@ It follows the client's contract: after ``OutcomeUnknown`` a command may have be
 was not. ``tests/system/shop_sm/test_processes.py`` runs the same scenarios against real replicas.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 

@@ -4,8 +4,6 @@ It follows the rules in ``shop_sm/README.md`` and shares only the command and re
 shared code cannot give both the same bug.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from fractions import Fraction
 

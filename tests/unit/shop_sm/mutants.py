@@ -7,8 +7,6 @@ A mutant is one text replacement. The random histories of ``comparison`` must de
 difference from the model or an invariant violation. A surviving mutant shows a gap in the checks.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

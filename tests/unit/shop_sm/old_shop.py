@@ -5,8 +5,6 @@ Run it against commit 189bf62, which writes that format, and not against the cur
     PYTHONPATH=<a checkout of it> python tests/unit/shop_sm/old_shop.py tests/unit/shop_sm/old_shop.xz
 """
 
-from __future__ import annotations
-
 import lzma
 import random
 import sys

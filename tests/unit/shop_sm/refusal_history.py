@@ -11,8 +11,6 @@ writes the history beside itself, and prints the digests for ``test_released_ver
 No command reaches ``NOT_IMPORTED`` in ``obstacle_to_replacing``, because ``replace_order`` has checked that before.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import lzma

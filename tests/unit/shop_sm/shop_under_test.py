@@ -1,7 +1,5 @@
 """The unit tests' harness: a shop on the real Applier and an in-memory store, with one command per slot."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

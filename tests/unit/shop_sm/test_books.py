@@ -1,7 +1,5 @@
 """Compare ``shop sales`` and counts of the shelves with a plain model, on seeded histories."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """The commands behind the web shop: accounts, carts, checkout at the displayed price, idempotency keys and events."""
 
-from __future__ import annotations
-
 import pytest
 
 from shop_sm import results as r

@@ -1,7 +1,5 @@
 """Commands for products, stock and customers: accepted, refused and repeated."""
 
-from __future__ import annotations
-
 import pytest
 
 from shop_sm.answers import CustomerAnswer, OrderAnswer, OrdersPage, ProductAnswer

@@ -1,7 +1,5 @@
 """The shop's typed client: one method per command and query, with automatic paging."""
 
-from __future__ import annotations
-
 import pytest
 
 from shop_sm.answers import CartAnswer, CustomerAnswer, NotFound, OrderAnswer, ProductAnswer, StockAnswer

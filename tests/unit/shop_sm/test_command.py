@@ -1,7 +1,5 @@
 """Tests of the ``shop`` command line, run against an in-memory log."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

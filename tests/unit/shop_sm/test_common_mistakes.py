@@ -3,8 +3,6 @@
 The consensus tests run shop orders through the real Paxos core. The shop tests use the real state machine.
 """
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The shop's cost benchmark runs to completion and covers every command."""
 
-from __future__ import annotations
-
 from .cost import measure
 
 

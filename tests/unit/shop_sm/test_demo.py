@@ -1,7 +1,5 @@
 """``shop demo`` passes only if every replica has the exact totals, and can fail."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

@@ -1,7 +1,5 @@
 """A row without a SKU of its own stays one product. Each row's unique price identifies it for the tests."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Unpaid orders expire by log time, earliest first, and a limited number per command."""
 
-from __future__ import annotations
-
 from shop_sm.commands import (
     Batch,
     CancelOrder,

@@ -1,7 +1,5 @@
 """Forgetting a customer removes the personal data, and keeps the books."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

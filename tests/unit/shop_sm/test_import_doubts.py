@@ -1,7 +1,5 @@
 """An import reads a file rightly or refuses it, and each option that a refusal advises works as it is printed."""
 
-from __future__ import annotations
-
 import random
 import re
 import shlex

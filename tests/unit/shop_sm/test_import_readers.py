@@ -1,7 +1,5 @@
 """The readers of product and order files: each file gives the right values, or a message that names the cause."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Files leave times open. An import gives the warehouse's stock, or less of a product that it marks as one to count."""
 
-from __future__ import annotations
-
 import datetime
 import random
 from pathlib import Path

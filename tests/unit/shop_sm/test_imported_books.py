@@ -1,7 +1,5 @@
 """What imported orders mean for the tax report and for a count."""
 
-from __future__ import annotations
-
 import random
 from decimal import Decimal
 

@@ -1,7 +1,5 @@
 """Imports of orders keep the stock right, in whichever order they come with a count."""
 
-from __future__ import annotations
-
 import datetime
 import itertools
 import random

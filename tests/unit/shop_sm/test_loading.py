@@ -1,7 +1,5 @@
 """A load records each order exactly once, despite failures, interruptions, repeats and edits."""
 
-from __future__ import annotations
-
 import random
 
 import anyio

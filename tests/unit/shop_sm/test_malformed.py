@@ -1,7 +1,5 @@
 """Arbitrary bytes as a command are answered with a result and change nothing."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import example, given, settings

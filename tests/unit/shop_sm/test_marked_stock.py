@@ -1,7 +1,5 @@
 """A product whose stock is in doubt is marked as one to count, from cluster version 17 on."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import pytest

@@ -3,8 +3,6 @@
 No order file is refused. The money is exact, the stock is never too high, and it is exact unless it is marked.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from pathlib import Path

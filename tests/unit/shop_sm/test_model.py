@@ -1,7 +1,5 @@
 """The shop agrees with its reference model on random histories and on those that hypothesis generates."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Amounts of money convert to text and back exactly."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Numbers, dates and text in cells: each spelling gives the right value or an error, never another value."""
 
-from __future__ import annotations
-
 import datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """A shop in the first storage format can be read, and its commands still give the same bytes."""
 
-from __future__ import annotations
-
 import lzma
 from pathlib import Path
 

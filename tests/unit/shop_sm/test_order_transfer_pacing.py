@@ -1,7 +1,5 @@
 """The order import keeps few orders in flight unless the cluster is distant, and the export fetches ahead."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

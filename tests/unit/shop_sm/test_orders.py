@@ -1,7 +1,5 @@
 """The rules of an order from placing to refund. Each step is atomic."""
 
-from __future__ import annotations
-
 import pytest
 
 from shop_sm.answers import OrderAnswer

@@ -1,7 +1,5 @@
 """The limit on prices and shipping charges follows the cluster version."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """An import with ``--update`` changes no currency silently, and replaces no stock that has moved."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import AsyncMock
 

@@ -1,7 +1,5 @@
 """Every query's results, paging and empty results."""
 
-from __future__ import annotations
-
 import pytest
 
 from shop_sm.answers import (

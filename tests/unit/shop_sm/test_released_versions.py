@@ -9,8 +9,6 @@ so that the workload may change. Commit 3504eb19 computed the digests of version
 with commit 10206fa4.
 """
 
-from __future__ import annotations
-
 import hashlib
 import lzma
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The commands that every replica supports, and how a client tells a shop from another state machine."""
 
-from __future__ import annotations
-
 import inspect
 from pathlib import Path
 from typing import get_args

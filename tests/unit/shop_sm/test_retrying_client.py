@@ -1,7 +1,5 @@
 """What the web shop does when its client sheds a command."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """The rules of cluster version 16: shortages, imported goods, included tax, conditions, erasure and logouts."""
 
-from __future__ import annotations
-
 import random
 from typing import get_args
 

@@ -1,7 +1,5 @@
 """Version 2 of the state machine: its activation, the expiry timer, the new commands and the order search."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import msgspec

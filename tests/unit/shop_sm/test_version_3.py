@@ -1,7 +1,5 @@
 """Version 3 of the state machine: replacing an imported order."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

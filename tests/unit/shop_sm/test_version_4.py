@@ -1,7 +1,5 @@
 """Version 4 of the state machine: the index of unpaid orders, its migration, paced expiry, and subclasses."""
 
-from __future__ import annotations
-
 import random
 from datetime import timedelta
 

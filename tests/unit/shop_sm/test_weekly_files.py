@@ -1,7 +1,5 @@
 """The files of a merchant's routine: their times, WooCommerce's orders, price lists and typed rows."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

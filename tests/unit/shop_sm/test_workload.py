@@ -1,7 +1,5 @@
 """The simulator's shop workload exercises every part of the shop."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """State machines with defects that the simulator must detect. Tests select them with ``module:Class``."""
 
-from __future__ import annotations
-
 import random
 import signal
 

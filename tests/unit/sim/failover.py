@@ -4,8 +4,6 @@ The crashed leader's connections close immediately, as after a kill. The measure
 leader has chosen its first slot, in heartbeat intervals and in ballots.
 """
 
-from __future__ import annotations
-
 import statistics
 import sys
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The status and the leader's priorities tell a busy peer from a dead one. Times are simulated."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """A call in a shrunk example is Python source that sends the same arguments."""
 
-from __future__ import annotations
-
 import enum
 import math
 from datetime import UTC, date, datetime, time, timedelta

@@ -1,7 +1,5 @@
 """While a link stays cut, leadership moves to a voter that reaches more voters, and stays there."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

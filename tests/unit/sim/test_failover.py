@@ -1,7 +1,5 @@
 """Failover time in simulated time, which does not depend on the machine."""
 
-from __future__ import annotations
-
 import statistics
 
 import pytest

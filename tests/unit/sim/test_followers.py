@@ -1,7 +1,5 @@
 """The simulated log followers report histories that are known to be wrong."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.paxos.ballot import Slot

@@ -1,7 +1,5 @@
 """Simulations in which clients repeat each other's calls with idempotency keys. ``make sim-keys`` runs more seeds."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.apply import limits

@@ -1,7 +1,5 @@
 """The simulated log disk keeps durable writes through a power cut at any point, and reports corruption."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

@@ -1,7 +1,5 @@
 """A recorded run replays without a difference. With other code or another recording, the replay names one."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """``ServiceWorkload`` uses the given values where they fit, and refuses those that it would never use."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

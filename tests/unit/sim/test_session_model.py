@@ -1,7 +1,5 @@
 """The session model detects replies from an applier that no client should receive."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

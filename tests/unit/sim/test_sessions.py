@@ -1,7 +1,5 @@
 """Minimal regression tests for session bugs that the simulator found."""
 
-from __future__ import annotations
-
 from replog.apply.sessions.session_table import SessionOptions, SessionTable
 from replog.paxos.ballot import Slot
 

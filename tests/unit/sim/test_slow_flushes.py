@@ -1,7 +1,5 @@
 """Writers that outrun the state's disk are slowed evenly, and leadership moves only to a much quicker disk."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

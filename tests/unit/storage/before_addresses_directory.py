@@ -5,8 +5,6 @@ Run this script against commit f6cf9fe, not against the current code:
     PYTHONPATH=<checkout> python tests/unit/storage/before_addresses_directory.py OUTPUT.tar.xz
 """
 
-from __future__ import annotations
-
 import sys
 import tarfile
 import tempfile

@@ -5,8 +5,6 @@ Run this script against commit 0762f5d, not against the current code:
     PYTHONPATH=<checkout> python tests/unit/storage/format_4_directory.py OUTPUT.tar.xz
 """
 
-from __future__ import annotations
-
 import sys
 import tarfile
 import tempfile

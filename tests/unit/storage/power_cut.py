@@ -1,7 +1,5 @@
 """Mount and control a ``PowerCutDisk``, a file system that simulates power failures."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import json

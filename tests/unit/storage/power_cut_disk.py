@@ -5,8 +5,6 @@ Other writes may be lost, kept or torn in any combination; ``after_cut`` picks o
 FUSE.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

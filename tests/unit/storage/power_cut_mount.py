@@ -9,8 +9,6 @@ The process reads one JSON command per line from stdin, and answers each with on
 - ``{"report": true}``: return the numbers of crash images and operations.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """A common interface for opening, crashing and filling the in-memory and LMDB state stores in tests."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

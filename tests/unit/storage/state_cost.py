@@ -7,8 +7,6 @@ Memory means anonymous memory (``RssAnon``). Mapped pages of ``data.mdb`` also c
 are page cache that the kernel can reclaim.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

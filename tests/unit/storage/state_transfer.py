@@ -3,8 +3,6 @@
 Only anonymous memory counts, because the kernel can reclaim the file pages that LMDB maps.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -8,8 +8,6 @@ contents depend only on its slot, so a test can check afterwards that data, reco
 same exit codes as in a node.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Returning disk space: compaction of the state and the log, on full volumes, beside readers and through crashes."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from pathlib import Path

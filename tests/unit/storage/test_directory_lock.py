@@ -1,7 +1,5 @@
 """A directory stays locked without its lock file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ The writer skips its fsyncs, as if it were killed before each. Readers then see 
 opens the directory as a new process would, and cuts the power.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

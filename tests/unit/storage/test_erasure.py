@@ -1,7 +1,5 @@
 """Erasure of the log and the state. The oracle is a byte search of every file, and a model of what must stay."""
 
-from __future__ import annotations
-
 import errno
 import random
 import re

@@ -4,8 +4,6 @@
 directory in log format 4 (``format_4_directory.py``) is read and upgraded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

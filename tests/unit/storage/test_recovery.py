@@ -1,7 +1,5 @@
 """Startup recovery: what a node learns from its state, and how it aligns the log and the state."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import crc32c

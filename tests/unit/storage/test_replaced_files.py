@@ -1,7 +1,5 @@
 """An output file replaces only a file of the same kind, so a mistyped path destroys nothing."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """A histogram's percentiles are accurate to a few percent for any values."""
 
-from __future__ import annotations
-
 from math import ceil
 
 import pytest

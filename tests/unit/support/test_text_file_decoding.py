@@ -1,7 +1,5 @@
 """Reading text in every supported encoding and line ending, and refusing what is not text."""
 
-from __future__ import annotations
-
 import io
 import tracemalloc
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A sample of every frame type, used for the golden file and as fuzzing input."""
 
-from __future__ import annotations
-
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.submission_format import CloseSession, Commands, OpenSession, Repairs, SessionSettings, Submission
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot

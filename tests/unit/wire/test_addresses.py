@@ -1,7 +1,5 @@
 """Settings, commands and clients parse addresses and node names identically."""
 
-from __future__ import annotations
-
 import pytest
 
 import replog

@@ -1,7 +1,5 @@
 """The wire encoding matches the golden file, so the format cannot change by accident."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import get_args
 

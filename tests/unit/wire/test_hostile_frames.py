@@ -1,7 +1,5 @@
 """Any bytes decode to a frame or raise ``FrameError``, and a claimed length never causes a large allocation."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import msgspec

@@ -1,7 +1,5 @@
 """The wire encoding of a node's status."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Submissions are validated identically everywhere, raise one error type, and never reveal the session secret."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 

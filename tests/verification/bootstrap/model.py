@@ -9,8 +9,6 @@ that docs/internals/bootstrap.md states: a surviving member dials an empty found
 member has met the members of each membership that it knows.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Bootstrap mode is safe in every execution of small models, and in random executions of larger ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import attrs

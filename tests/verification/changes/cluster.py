@@ -1,7 +1,5 @@
 """A cluster of one node for generated histories: the production applier and leader logic, without Paxos or I/O."""
 
-from __future__ import annotations
-
 import copy
 import itertools
 from types import SimpleNamespace

@@ -10,8 +10,6 @@ or erase. The rules are:
 - Every backup with its archive restores with the last build alone.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections import Counter

@@ -6,8 +6,6 @@ Inputs are valid samples with changed, deleted or inserted bytes. One takes abou
 decoder take some minutes, where hypothesis would take hours. Any other exception is reported with its input.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import faulthandler

@@ -3,8 +3,6 @@
 ``FUZZ_EXAMPLES=20000`` generates more examples (``make fuzz``).
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Every decoder of untrusted bytes returns a value or its own error. ``make fuzz-decoders`` is the long run."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

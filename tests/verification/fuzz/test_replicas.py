@@ -5,8 +5,6 @@ The test compares the released slots of all nodes, and each read with everything
 ``FUZZ_EXAMPLES=1000`` adds runs (``make fuzz``), and a failing run's number reproduces it.
 """
 
-from __future__ import annotations
-
 import os
 import random
 

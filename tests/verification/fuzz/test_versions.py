@@ -1,7 +1,5 @@
 """Random version entries against the applier, and random profiles against the handshake's rules and a driver."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

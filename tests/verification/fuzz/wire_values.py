@@ -1,7 +1,5 @@
 """Values for the fields of wire messages: valid ones, invalid ones, and the bounds of every range."""
 
-from __future__ import annotations
-
 import typing
 from typing import Any
 

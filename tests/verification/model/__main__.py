@@ -1,7 +1,5 @@
 """Check every instance of the models, which takes some minutes: ``python -m tests.verification.model``."""
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -4,8 +4,6 @@ Instances are small, because TLC explores every state. Each starts in a reachabl
 close to the interesting part of a history.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import attrs

@@ -1,7 +1,5 @@
 """The small instances of the model; ``make model`` checks all of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from .instances import FAULTS, HOLD, AnyInstance

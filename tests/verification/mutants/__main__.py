@@ -11,8 +11,6 @@ covers for the same source. ``witnesses.json`` names the check that last caught 
 ``--rewrite`` updates it.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import os

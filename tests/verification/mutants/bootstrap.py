@@ -1,7 +1,5 @@
 """Mutants of bootstrap mode and of the defences against a second founding, each with the tests that must catch it."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 _KNOWN = "client/core/known_cluster.py"

@@ -1,7 +1,5 @@
 """All mutants, by the part that they break."""
 
-from __future__ import annotations
-
 from . import (
     bootstrap,
     changes,

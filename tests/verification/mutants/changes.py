@@ -1,7 +1,5 @@
 """Bugs in the trial of a version, in the checks of ``down``, and in erasure."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 TRIAL, TRIALS, COMPACTION = "service/versions/trial.py", "node/deploys/trials.py", "node/driver/file_compaction.py"

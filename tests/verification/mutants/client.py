@@ -1,7 +1,5 @@
 """Mutants of the client, which its unit tests must catch."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 TESTS = (

@@ -1,7 +1,5 @@
 """Mutants of ``replog bench``, and of the addresses that a data directory keeps."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 LOOP_TESTS = ("tests/unit/cli/bench/test_load_loop.py",)

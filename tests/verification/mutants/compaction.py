@@ -1,7 +1,5 @@
 """Bugs in the compaction that replaces a store's file with a dense copy."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 POWER_CUT_TESTS = ("tests/system/power_cut/test_compaction.py",)

@@ -1,7 +1,5 @@
 """Mutants of the defences against a copy of a node (P9), each with the tests that must catch it."""
 
-from __future__ import annotations
-
 from .edges import Target
 from .mutation import Change, Mutant
 

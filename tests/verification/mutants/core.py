@@ -4,8 +4,6 @@ If the core asserts against the same mistake, the mutant removes that assertion 
 it.
 """
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 ACCEPTOR = "paxos/replication/acceptor.py"

@@ -4,8 +4,6 @@ A witness is a seed, scenario or test that fails with the mutant and passes with
 previous witness only decides which check runs first.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import resource

@@ -3,8 +3,6 @@
 Mutants of the journal's bytes, threads and fsyncs are in ``journal``.
 """
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 JOURNALED, TURNS = "storage/log/journal/store.py", "storage/log/group_commit.py"

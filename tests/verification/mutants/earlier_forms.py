@@ -1,7 +1,5 @@
 """Mutants of the code that serves the clients and timers of a service's earlier versions, and of internal commands."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 BOTH = ("tests/unit/recipes/test_clients_of_both_versions.py",)

@@ -3,8 +3,6 @@
 They concern connections, DNS, connection and memory limits, apply lag, the log sink, input validation and output.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from .mutation import Change, Mutant

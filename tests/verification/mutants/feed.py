@@ -1,7 +1,5 @@
 """Mutants of timers and watches. Those without ``tests`` must be caught by the simulator."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 TIMERS = "apply/timers/timer_table.py"

@@ -1,7 +1,5 @@
 """Mutants of the HTTP gateway."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 CALLS, QUERIES = "gateway/calls.py", "service/tools/queries/gateway_queries.py"

@@ -1,7 +1,5 @@
 """Mutants of idempotency keys. Each names the simulation or the tests that must catch it."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 TABLE, SERVICE = "apply/idempotency_table.py", "service/idempotency.py"

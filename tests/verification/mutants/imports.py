@@ -1,7 +1,5 @@
 """Mutants of the import of other programs' files."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 TESTS = ("tests/unit/cli/data/test_import_foreign_files.py",)

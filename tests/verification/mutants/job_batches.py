@@ -1,7 +1,5 @@
 """Mutants of the jobs that are taken ahead, postponed, or finished and taken in batches."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 QUEUE, BATCHER = "recipes/parts/queue.py", "recipes/clients/job_batcher.py"

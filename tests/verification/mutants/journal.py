@@ -3,8 +3,6 @@
 Most are visible in the files' contents. Only a power cut reveals an omitted fsync.
 """
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 TESTS = (

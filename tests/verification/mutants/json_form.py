@@ -1,7 +1,5 @@
 """Mutants of the exact JSON form, and of the counts of each method."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 FORM = ("tests/unit/service/test_json_form.py",)

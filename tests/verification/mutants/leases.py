@@ -1,7 +1,5 @@
 """Mutants of the client's side of locks and jobs. Each names the simulation or the tests that must catch it."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 MACHINE, REQUESTS = "recipes/clients/lease_machine.py", "recipes/clients/lease_requests.py"

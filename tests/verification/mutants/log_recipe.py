@@ -1,7 +1,5 @@
 """Mutants of ``Log``, its checkpoints and the code that applies it to a store."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 APPLIER = "recipes/clients/store_applier.py"

@@ -1,7 +1,5 @@
 """Mutants of membership changes. Those without ``tests`` must be caught by the scenarios or the simulator."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 ACCEPTOR = "paxos/replication/acceptor.py"

@@ -1,7 +1,5 @@
 """Mutants of a service's migration: the preparation of its indexes, and the steps that follow."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 UNIT = ("tests/unit/service/test_index_migration.py",)

@@ -1,7 +1,5 @@
 """Describe a mutant as text replacements, and apply it to a copy of the package."""
 
-from __future__ import annotations
-
 import compileall
 import shutil
 from pathlib import Path

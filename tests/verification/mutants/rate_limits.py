@@ -1,7 +1,5 @@
 """Bugs in the limit on a tenant's request bytes per second."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 RATES = "node/clients/quotas.py"

@@ -1,7 +1,5 @@
 """Bugs in follower reads, ``min_slot``, fencing tokens and leader priority."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 FOLLOWER = "paxos/replication/follower_reads.py"

@@ -1,7 +1,5 @@
 """Mutants of the state machines of ``Queue`` and ``Locks``."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 QUEUE, IDLE, LOCKS = "recipes/parts/queue.py", "recipes/parts/idle_workers.py", "recipes/parts/locks.py"

@@ -1,7 +1,5 @@
 """Mutants of repairs, scans and exports."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 REPAIR_TESTS = ("tests/unit/service/test_table_repair.py",)

@@ -1,7 +1,5 @@
 """Mutants of the tools that read the log, such as the archiver, ``restore``, ``upgrade rehearse`` and ``bisect``."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 HISTORY = ("tests/unit/backup/test_history.py",)

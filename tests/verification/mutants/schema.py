@@ -1,7 +1,5 @@
 """Mutants of the checks of a service's changes: pending timers, and ``replog schema``."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 TIMERS = ("tests/unit/service/schema/test_timer_check.py",)

@@ -1,7 +1,5 @@
 """Every mutant applies to the current source, and the mutant runner judges correctly."""
 
-from __future__ import annotations
-
 import builtins
 import functools
 import re

@@ -1,7 +1,5 @@
 """Mutants of schedules, failed timers, work on a full disk, and ids after a restore."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 FULL_DISK = ("tests/unit/recipes/test_full_disk.py",)

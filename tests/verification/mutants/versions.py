@@ -1,7 +1,5 @@
 """Known bugs in negotiating, finalizing and activating versions, and in migrations."""
 
-from __future__ import annotations
-
 from .mutation import Change, Mutant
 
 GATE = "apply/deploys/version_gate.py"

@@ -9,8 +9,6 @@
 text is unchanged. ``expect`` and ``until`` commands must succeed whatever output is recorded.
 """
 
-from __future__ import annotations
-
 from .interpreter import ScenarioInterpreter
 
 

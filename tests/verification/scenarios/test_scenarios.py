@@ -1,7 +1,5 @@
 """Every scenario produces its recorded output. ``pytest tests/verification/scenarios --rewrite`` records it again."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

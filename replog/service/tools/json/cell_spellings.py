@@ -3,8 +3,6 @@
 Each function accepts only spellings with one meaning, and returns any other text unchanged.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The JSON forms of collections, records, unions and ``Any``, and the choice of a shape's form. See ``json_form``."""
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """JSON Schemas for the exact JSON form: the named definitions, and the keywords for an argument's constraints."""
 
-from __future__ import annotations
-
 import inspect
 import math
 import re

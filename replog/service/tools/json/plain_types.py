@@ -4,8 +4,6 @@ A *plain* type is a scalar without constraints, or an optional value, a list or 
 is the scalar's name, or a list such as ``["dict", "str", "int"]``.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from replog.service.values.value_codecs import SCALARS, Items, Nullable, Pairs, Shape

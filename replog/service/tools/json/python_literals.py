@@ -4,8 +4,6 @@
 of NumPy's ``['a' 'b']``.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import re

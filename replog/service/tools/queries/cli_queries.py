@@ -4,8 +4,6 @@ A node converts the command line's text to a request, and a reply to JSON. Both 
 enter the log and the JSON is not part of the digest. ``routes`` has their names.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 from collections.abc import Iterable, Iterator

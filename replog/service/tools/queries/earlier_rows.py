@@ -1,7 +1,5 @@
 """The built-in query that converts migrated rows back, for the watch of a client that has an earlier class."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -5,8 +5,6 @@ under attributes that do. Everything in a hidden part is hidden too. A recipe's 
 recipe declares every table with an underscore.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from typing import NamedTuple

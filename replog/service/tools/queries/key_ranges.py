@@ -1,7 +1,5 @@
 """Converts the text of a scan's options to a range of stored keys, in a table or in one of its indexes."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The built-in query that shows some rows before and after a migration, for ``replog upgrade activate --dry-run``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from itertools import islice

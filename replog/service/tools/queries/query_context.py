@@ -1,7 +1,5 @@
 """``QueryContext``: what a built-in query can use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

@@ -1,7 +1,5 @@
 """The built-in query with which a node's monitoring reads the queues of its service."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from replog.service.context import entered

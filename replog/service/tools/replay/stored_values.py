@@ -4,8 +4,6 @@ The bytes may come from other code than the given class, so decoding never fails
 is shown as it is stored, and a plain state machine's bytes are shown as text or in hex.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import suppress

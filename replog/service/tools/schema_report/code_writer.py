@@ -5,8 +5,6 @@ value that it cannot derive. A guess that can lose or falsify data is written as
 until the user has replaced each ``TODO``.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import inspect

@@ -1,7 +1,5 @@
 """What ``replog schema check`` compares, and the changes and edits that it collects."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import sys

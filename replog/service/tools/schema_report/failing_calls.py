@@ -1,7 +1,5 @@
 """Reports the calls that a correctly declared migration would fail, and the declaration that keeps them working."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable, Iterator

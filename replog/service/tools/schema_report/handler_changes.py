@@ -1,7 +1,5 @@
 """Reports the changes to the handlers of queues, and to the results that they get."""
 
-from __future__ import annotations
-
 from replog.service.handlers import handlers_at
 from replog.service.schema.description import HANDLER, handled_table, serves
 from replog.service.schema.facts import REMOVED, Fact

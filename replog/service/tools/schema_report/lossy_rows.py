@@ -1,7 +1,5 @@
 """Reports a migration whose ``down`` would lose data between the deploy and the activation (``down_check``)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, Final
 

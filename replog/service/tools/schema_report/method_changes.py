@@ -1,7 +1,5 @@
 """Reports the changes to commands, queries and rejections, with the declarations that keep callers working."""
 
-from __future__ import annotations
-
 import difflib
 import inspect
 import sys

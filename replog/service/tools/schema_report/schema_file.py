@@ -3,8 +3,6 @@
 The checksum covers the values and not the layout, so an editor may reformat the file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from typing import Any, Final, NamedTuple

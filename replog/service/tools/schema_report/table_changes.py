@@ -1,7 +1,5 @@
 """Reports the changes to tables, indexes and parts, with the declarations that the node's check asks for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ An example is a migration that still contains ``TODO``. The checks read the name
 the names do not prove a mistake, they report nothing.
 """
 
-from __future__ import annotations
-
 import builtins
 import dis
 import inspect

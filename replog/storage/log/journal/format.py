@@ -11,8 +11,6 @@ write. Earlier releases left unused sectors as zeros. They read a blank stamp as
 ``docs/internals/log-storage.md`` has a diagram. This module does no I/O.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import cache
 from typing import Final

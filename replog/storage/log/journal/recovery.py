@@ -13,8 +13,6 @@ A sector that a torn write missed keeps its old content, so zeros are corruption
 That is everywhere in a stamped ring. In an earlier release's journal, it is only where records have been.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/cli/cluster/test_status.py``.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/cli/cluster/test_upgrade.py``.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``replog dev``: one command starts a cluster, shows it, and leaves nothing behind."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/cli/node/test_inspect.py``.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``replog serve`` as a supervisor sees it: a process, its exit code and the lines on its stderr."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/cli/node/test_sim.py``.
 """
 
-from __future__ import annotations
-
 import os
 import pty
 import subprocess

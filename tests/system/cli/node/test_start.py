@@ -1,7 +1,5 @@
 """After ``replog init``, ``join`` or ``restore``, a node starts without a configuration file."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

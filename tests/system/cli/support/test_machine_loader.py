@@ -1,7 +1,5 @@
 """Loading a state machine by name from the working directory."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/cli/support/test_tracebacks.py``.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

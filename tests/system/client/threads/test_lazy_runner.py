@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/client/threads/test_lazy_runner.py``.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -57,7 +57,7 @@ def public_names(module: ModuleType) -> set[str]:
 def parameters(function: Any) -> list[dict[str, Any]] | None:
     try:
         signature = inspect.signature(function)
-    except (TypeError, ValueError):  # Implemented in C, like the constructor of a plain exception.
+    except TypeError, ValueError:  # Implemented in C, like the constructor of a plain exception.
         return None
     return [
         {

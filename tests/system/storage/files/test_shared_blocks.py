@@ -1,7 +1,5 @@
 """Clones of a data directory on a real XFS. The tests need root and ``mkfs.xfs``."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

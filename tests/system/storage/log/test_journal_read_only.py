@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/storage/log/test_journal_read_only.py``.
 """
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/storage/log/test_journal_store.py``.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/storage/log/test_refusals.py``.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

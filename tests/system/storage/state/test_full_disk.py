@@ -1,7 +1,5 @@
 """A state on a full disk can still be sent as a snapshot, because it may be the only copy."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Unlike the workload of ``tests/system/faults/test_injected.py``, this one creates its state and installs another.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 These tests start processes. The others are in ``tests/unit/storage/state/test_lmdb_store.py``.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import random

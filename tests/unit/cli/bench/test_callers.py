@@ -1,7 +1,5 @@
 """The calls of ``replog bench``, on a ``Sandbox``."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal

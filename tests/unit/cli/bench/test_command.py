@@ -1,7 +1,5 @@
 """The whole ``replog bench`` command, on a client that records its calls."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """The figures of closed and open loops, for callers whose timing is known."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import statistics

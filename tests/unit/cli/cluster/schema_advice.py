@@ -1,7 +1,5 @@
 """Follows the printed advice of ``replog schema check`` literally, as a user who knows nothing else would."""
 
-from __future__ import annotations
-
 import ast
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """``replog cert``: the usual workflows and the error messages."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from datetime import UTC, datetime

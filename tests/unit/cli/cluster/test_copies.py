@@ -1,7 +1,5 @@
 """A command that is given a copy of a node lists the original cluster's members, but reads nothing from them."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Iterator, Sequence

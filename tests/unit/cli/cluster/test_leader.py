@@ -1,7 +1,5 @@
 """``replog leader transfer`` reports success only once another node leads."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

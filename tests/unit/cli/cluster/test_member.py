@@ -1,7 +1,5 @@
 """Invalid ``replog member`` requests are refused before a change is submitted."""
 
-from __future__ import annotations
-
 import json
 from typing import cast
 

@@ -1,7 +1,5 @@
 """``replog schema check`` and ``dump``. A sandbox stands for the cluster."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import re

@@ -1,7 +1,5 @@
 """The text and JSON output of ``replog status``."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.cli.conftest import Replog

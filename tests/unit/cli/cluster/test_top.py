@@ -1,7 +1,5 @@
 """The output of ``replog top``, ``status --slow`` and ``debug bundle``."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import resource

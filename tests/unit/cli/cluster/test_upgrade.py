@@ -1,7 +1,5 @@
 """``replog upgrade`` and the blocking client against a real node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

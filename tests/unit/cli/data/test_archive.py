@@ -1,7 +1,5 @@
 """``replog archive`` reports an unusable setup at startup, not when the first segment is due."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

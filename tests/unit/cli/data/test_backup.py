@@ -1,7 +1,5 @@
 """``replog backup`` and ``replog restore`` on existing backup files."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

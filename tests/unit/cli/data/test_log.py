@@ -1,7 +1,5 @@
 """``replog log tail``: which slots it prints, and how it reports compacted ones."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

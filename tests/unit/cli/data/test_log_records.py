@@ -1,7 +1,5 @@
 """``replog log tail NAME``, ``append`` and ``list`` against a sandbox."""
 
-from __future__ import annotations
-
 import json
 import random
 import signal

@@ -1,7 +1,5 @@
 """``replog recover`` on surviving data directories."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

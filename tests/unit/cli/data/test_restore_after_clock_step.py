@@ -1,7 +1,5 @@
 """``replog restore`` refuses a time, and warns of a slot, that leaves out a log time in the future."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """How the command line compares two rows."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

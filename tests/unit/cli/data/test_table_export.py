@@ -1,7 +1,5 @@
 """The formats of ``replog table export``, and what an interrupted export leaves."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

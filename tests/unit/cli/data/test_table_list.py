@@ -1,7 +1,5 @@
 """The output of ``replog table list``."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog import Service, Table

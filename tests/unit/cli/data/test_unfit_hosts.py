@@ -1,7 +1,5 @@
 """Commands on a host that has no temporary directory, or whose processor has another layout of LMDB's pages."""
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

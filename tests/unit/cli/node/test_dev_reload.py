@@ -1,7 +1,5 @@
 """The parts of ``replog dev --reload`` and of its nodes' checks that need no process."""
 
-from __future__ import annotations
-
 import os
 import py_compile
 import sys

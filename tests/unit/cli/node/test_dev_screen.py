@@ -1,7 +1,5 @@
 """What ``replog dev`` tells its user, without a cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """``replog gateway`` refuses unsafe or invalid options before it listens."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``replog inspect`` and ``replog verify`` on intact and corrupt data directories."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """``replog sim`` with a user's state machine."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How the commands decide that a new member has caught up."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any

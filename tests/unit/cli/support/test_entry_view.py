@@ -1,7 +1,5 @@
 """The one-line and JSON forms of a log slot."""
 
-from __future__ import annotations
-
 import msgspec
 
 from replog.apply.submission_format import Commands, OpenSession

@@ -1,7 +1,5 @@
 """The report of ``replog compact --erase``."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.apply.erasure_mark import ErasureMark

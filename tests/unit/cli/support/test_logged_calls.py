@@ -1,7 +1,5 @@
 """The calls and repairs that ``replog log tail`` finds in a slot, and how it gets their arguments from a node."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

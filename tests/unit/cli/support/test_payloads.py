@@ -1,7 +1,5 @@
 """Non-blocking standard input, and the errors when the input or the cluster fails between two lines."""
 
-from __future__ import annotations
-
 import os
 import select
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence

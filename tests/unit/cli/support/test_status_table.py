@@ -1,7 +1,5 @@
 """The status table at common terminal widths."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``replog dev`` prints the traceback of a state machine that raises."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

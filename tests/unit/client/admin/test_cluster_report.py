@@ -1,7 +1,5 @@
 """The cluster's health verdict is never too optimistic, and always says what still works."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -1,7 +1,5 @@
 """During a deploy or an upgrade, the status says truly whether the cluster works, and names the node to restart."""
 
-from __future__ import annotations
-
 import attrs
 
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION

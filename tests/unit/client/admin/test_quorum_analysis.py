@@ -1,7 +1,5 @@
 """Connectivity and failure tolerance, on examples and by brute force on random clusters."""
 
-from __future__ import annotations
-
 import random
 from itertools import chain, combinations
 

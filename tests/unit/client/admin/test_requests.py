@@ -1,7 +1,5 @@
 """Requests to one specific node, under trio and asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable

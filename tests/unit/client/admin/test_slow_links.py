@@ -1,7 +1,5 @@
 """The status names a round trip that is too long for an election, and a link that is too slow for the writes."""
 
-from __future__ import annotations
-
 import random
 import re
 from itertools import combinations

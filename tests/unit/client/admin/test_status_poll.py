@@ -1,7 +1,5 @@
 """Discovering the whole cluster from any endpoint: which nodes are found, their names, and which count as voters."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """After ``OutcomeUnknown``, a query's answer about the command is final."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

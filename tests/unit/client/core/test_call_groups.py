@@ -1,7 +1,5 @@
 """Calls that share a group have the same outcomes as calls that do not."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.apply.outcomes import SessionGone

@@ -1,7 +1,5 @@
 """The connection's state table and its retry delays."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The client's list of endpoints: the configured ones and those learned from nodes."""
 
-from __future__ import annotations
-
 import random
 
 from replog.client.core.endpoints import Endpoints

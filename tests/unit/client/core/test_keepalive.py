@@ -1,7 +1,5 @@
 """When the client leaves an unresponsive node, given the bytes that it has received and sent."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

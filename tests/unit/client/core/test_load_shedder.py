@@ -1,7 +1,5 @@
 """Load shedding in a queueing model with virtual time. The same arrivals without shedding are the oracle."""
 
-from __future__ import annotations
-
 import math
 import pickle
 import random

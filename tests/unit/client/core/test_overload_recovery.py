@@ -1,7 +1,5 @@
 """An overload ends when its cause does. A real session or ``Reads`` calls a FIFO server in virtual time."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict, deque
 

@@ -1,7 +1,5 @@
 """Which commands a session resends. No undelivered command is forgotten."""
 
-from __future__ import annotations
-
 from replog.client.core.queues import Pending
 from replog.client.core.retry import Resending
 

@@ -1,7 +1,5 @@
 """A scripted leader with sessions, which runs in a thread so that tests can call it from the main thread."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

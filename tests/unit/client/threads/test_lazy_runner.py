@@ -1,7 +1,5 @@
 """A blocking client without ``with``: first use, ``fork``, exit, and green threads."""
 
-from __future__ import annotations
-
 import gc
 import threading
 from concurrent.futures import ThreadPoolExecutor

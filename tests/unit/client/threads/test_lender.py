@@ -1,7 +1,5 @@
 """A lone blocking caller uses the connection itself, and nothing that happens to it or to the node loses a call."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import select

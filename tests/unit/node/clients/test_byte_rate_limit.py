@@ -1,7 +1,5 @@
 """``tenant_bytes_per_s_max`` limits the request bytes of each client identity, with no limit on commands set."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

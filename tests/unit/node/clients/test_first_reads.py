@@ -1,7 +1,5 @@
 """The reads of a new cluster, whose log has yet to set its versions."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

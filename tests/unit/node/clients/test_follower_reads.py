@@ -1,7 +1,5 @@
 """Linearizable reads on followers, and reads with a minimum slot, on a cluster of drivers."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.apply.outcomes import Replies

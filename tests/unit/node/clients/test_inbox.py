@@ -1,7 +1,5 @@
 """The inbox keeps each client's order and limits the memory that is not charged to a quota."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.node.clients.inbox import ClientEvent, ClientInbox

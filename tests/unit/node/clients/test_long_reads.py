@@ -1,7 +1,5 @@
 """The node serves other requests during a long query, limits such queries, and ends them when nobody can use them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A failing query becomes its own error reply, and leaves nothing behind in the node."""
 
-from __future__ import annotations
-
 import decimal
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Per-client quotas keep one client from starving the others."""
 
-from __future__ import annotations
-
 import itertools
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Reads that wait for a client which does not read its replies block no other client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """How much work the leader admits at once, against a model of a core that works off its commands one by one."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """A log subscriber that has caught up costs a node nothing until there are new slots."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 

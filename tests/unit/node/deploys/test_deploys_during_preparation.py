@@ -1,7 +1,5 @@
 """Nodes get other code while a preparation runs, or after it was aborted."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

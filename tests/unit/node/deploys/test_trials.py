@@ -1,7 +1,5 @@
 """The leader tries a version without the log, orders an abort in the log, and keeps its steps ahead of writers."""
 
-from __future__ import annotations
-
 import sys
 from datetime import date
 from uuid import uuid4

@@ -1,7 +1,5 @@
 """P9: copies of running nodes, with real sockets and data directories."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """P9: which of two processes with one disk is the member, for every input of the two decisions."""
 
-from __future__ import annotations
-
 from itertools import product
 
 from replog.node.disk_guards.copy_decision import Admission, Finding, Occupant, admission_of, finding_of

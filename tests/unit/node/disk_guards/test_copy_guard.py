@@ -1,7 +1,5 @@
 """P9: a node's checks of the processes that call it in a member's name. The network is a table of addresses."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """After a peer claims a disk rollback, the node stops voting until that peer answers at its known address (P9)."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Which settings allow a second founding, and which handshake proves one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import attrs

@@ -1,7 +1,5 @@
 """Nodes that are formatted as founders, although they should have joined n1, do not silently split the cluster."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 

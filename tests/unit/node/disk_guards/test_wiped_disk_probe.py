@@ -1,7 +1,5 @@
 """How a new founder reads the status of another founder."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest import mock
 

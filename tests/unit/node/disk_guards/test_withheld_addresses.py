@@ -1,7 +1,5 @@
 """A node that no peer has accepted may be a copy, so it must not lead its clients to the other members."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock, call
 

@@ -1,7 +1,5 @@
 """A follower without waiting clients applies slots in batches, until a client starts to wait."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

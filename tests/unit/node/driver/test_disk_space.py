@@ -1,7 +1,5 @@
 """What the driver admits when disks are full, and how it schedules compaction."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.apply.outcomes import Replies, SubmissionRefused

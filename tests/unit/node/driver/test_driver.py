@@ -1,7 +1,5 @@
 """How the driver handles reads, shutdown, and a snapshot that arrives too late."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """What a node does for each step of an erasure, and when it refuses one."""
 
-from __future__ import annotations
-
 from functools import partial
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """An idle cluster exchanges only heartbeats, and resumes its other periodic work with the next command."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

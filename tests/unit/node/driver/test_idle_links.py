@@ -1,7 +1,5 @@
 """Both ends close and reopen a peer connection on which nothing arrives."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A single command goes first to the peers that its quorum needs. Every peer gets every message, in order."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A repair needs the admin role, is audited without user data, and reaches watchers."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 import structlog

@@ -1,7 +1,5 @@
 """How many slow commands a node runs between two checks of its clock."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The latency breakdown has no gaps, reaches clients that request it, and is kept for the slowest commands."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

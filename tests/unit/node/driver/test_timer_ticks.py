@@ -1,7 +1,5 @@
 """An idle leader writes one slot when a timer is due, and none otherwise."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION

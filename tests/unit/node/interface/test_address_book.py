@@ -1,7 +1,5 @@
 """The address book: peers' addresses, which end connects, and which connections are accepted."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.node.interface.address_book import SECOND_S, AddressBook, Route

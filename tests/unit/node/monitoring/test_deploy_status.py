@@ -1,7 +1,5 @@
 """What ``replog status`` says about running nodes during a deploy (D1 to D3)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

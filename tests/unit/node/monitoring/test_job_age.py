@@ -1,7 +1,5 @@
 """The age of a job that became ready before the upgrade to cluster version 12, or during a doubted clock step."""
 
-from __future__ import annotations
-
 import re
 import time
 from pathlib import Path

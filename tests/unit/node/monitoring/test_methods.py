@@ -1,7 +1,5 @@
 """The counts and times of each method of a typed service, from the applier to the metrics and the status."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import suppress
 from datetime import timedelta

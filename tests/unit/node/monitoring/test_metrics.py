@@ -1,7 +1,5 @@
 """A node's Prometheus metrics, health probes and events."""
 
-from __future__ import annotations
-
 import ast
 import errno
 import inspect

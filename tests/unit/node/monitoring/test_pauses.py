@@ -1,7 +1,5 @@
 """A node names a pause of its process in its log and in its status."""
 
-from __future__ import annotations
-
 import gc
 from pathlib import Path
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Dead and waiting jobs in a node's metrics and in the cluster's status."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

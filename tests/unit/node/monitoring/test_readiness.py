@@ -1,7 +1,5 @@
 """A node is not ready until it has caught up, and stays ready while it keeps up."""
 
-from __future__ import annotations
-
 from collections import deque
 from datetime import UTC, datetime
 from pathlib import Path

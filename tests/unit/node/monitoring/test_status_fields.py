@@ -4,8 +4,6 @@ A field that a step forgets to copy would silently keep its default. These tests
 by name, give each one another value in turn, and expect that value in the next class.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, get_type_hints

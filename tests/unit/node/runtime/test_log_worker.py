@@ -1,7 +1,5 @@
 """Which thread writes a leader's batches, and what happens if such a write hangs."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import AsyncExitStack
 from pathlib import Path

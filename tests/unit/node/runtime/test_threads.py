@@ -1,7 +1,5 @@
 """Work in a thread is always awaited, except in a forked child, which has no such thread."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """The write buffer is limited in bytes, wherever the slots come from."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.node.interface.events import StateJobDone

@@ -1,7 +1,5 @@
 """How long the log is retained for a node that was sent a snapshot."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.node.state_jobs.log_retention import STEP_IDLES_MAX, LogRetention

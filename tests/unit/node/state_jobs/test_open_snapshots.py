@@ -1,7 +1,5 @@
 """Sharing open snapshots between readers, and the log retention that they cause."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.node.interface.events import ClientMessages, LogTrimmed, PeerClosed

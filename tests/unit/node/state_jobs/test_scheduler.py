@@ -1,7 +1,5 @@
 """The order of state jobs that conflict with each other."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.errors import StorageFull

@@ -1,7 +1,5 @@
 """A node's behaviour while it installs a snapshot, and after a crash during the install."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

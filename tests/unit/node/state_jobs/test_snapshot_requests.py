@@ -1,7 +1,5 @@
 """The order and the limits in which snapshot chunks are served."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from replog.node.interface.state_store_jobs import SendPiece

@@ -1,7 +1,5 @@
 """How a node shares its background jobs between its flushes and a recovery: a peer's snapshot, or its own catch-up."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

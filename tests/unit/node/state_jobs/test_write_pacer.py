@@ -1,7 +1,5 @@
 """The pace during one flush, after an earlier flush of a full buffer took 10 s."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.node.state_jobs.write_pacer import WritePacer

@@ -1,7 +1,5 @@
 """What nodes and clients do as certificates near their end."""
 
-from __future__ import annotations
-
 import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -3,8 +3,6 @@
 The transport of n1 is real and has a mock for its node. The test plays n2.
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock, Mock

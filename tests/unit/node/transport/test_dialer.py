@@ -1,7 +1,5 @@
 """Which peers a node connects to, and for how long it retries."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from unittest.mock import AsyncMock, Mock

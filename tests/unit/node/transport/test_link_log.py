@@ -1,7 +1,5 @@
 """Connection events are rate-limited, so one host can neither flood the log nor suppress other hosts' events."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from replog.node.transport.connection_failure_log import (

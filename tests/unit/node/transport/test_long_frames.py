@@ -1,7 +1,5 @@
 """Frames that arrive slowly."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Requesting missing slots: which peer is asked, and what happens if no peer has them."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import msgspec

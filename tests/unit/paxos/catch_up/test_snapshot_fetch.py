@@ -1,7 +1,5 @@
 """Matching snapshot chunks to their requests when messages are lost."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.paxos.ballot import Slot

@@ -1,7 +1,5 @@
 """The window of catch-up and snapshots. ``tests/unit/sim/test_slow_links.py`` runs it on whole clusters."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

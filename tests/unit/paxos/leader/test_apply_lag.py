@@ -1,7 +1,5 @@
 """Which voter leads when some are behind with applying, on a cluster of drivers with a manual clock."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Choosing a candidate from heartbeats."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

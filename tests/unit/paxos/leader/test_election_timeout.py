@@ -1,7 +1,5 @@
 """The verdicts of the election timeout."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.paxos.leader.election_timeout import ElectionTimeout, Verdict

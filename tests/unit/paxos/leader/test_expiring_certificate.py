@@ -1,7 +1,5 @@
 """Which voter leads when TLS certificates near their end, on a cluster of drivers with a manual clock."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from replog.node.interface.events import CertificatesEnding

@@ -1,7 +1,5 @@
 """The failure detector tells a silent peer from one whose long message is still arriving."""
 
-from __future__ import annotations
-
 import random
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot

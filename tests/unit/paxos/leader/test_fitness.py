@@ -1,7 +1,5 @@
 """A node's fitness to lead, by its free space, its disk and its state machine."""
 
-from __future__ import annotations
-
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import NoticeKind
 from replog.paxos.leader.leader_health import LeaderHealth

@@ -1,7 +1,5 @@
 """When a leader with slow state flushes hands over, on a cluster of drivers with given flush times."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.paxos.options import PaxosOptions

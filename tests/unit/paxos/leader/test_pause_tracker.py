@@ -1,7 +1,5 @@
 """Which pauses count, and how much the waits grow."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Leader priority and fencing tokens, on a cluster of drivers with a manual clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.node.interface.events import ClientOpened, LogFull, PeerOpened

@@ -1,7 +1,5 @@
 """Membership changes: which are refused, proposed and adopted, and who votes meanwhile (M1 to M13)."""
 
-from __future__ import annotations
-
 from unittest.mock import ANY
 
 import msgspec

@@ -1,7 +1,5 @@
 """A replica restarts with the last membership that it knew to be chosen."""
 
-from __future__ import annotations
-
 from crc32c import crc32c
 from msgspec.structs import replace
 

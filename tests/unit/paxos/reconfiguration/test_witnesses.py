@@ -1,7 +1,5 @@
 """Witnesses (W1, W2): which nodes may be one, which slots it retains, and where it resumes."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The acceptor keeps its promises in any message order."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.paxos.ballot import Slot

@@ -1,7 +1,5 @@
 """When the batcher proposes the waiting submissions, and when it waits for more."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.paxos.options import PaxosOptions

@@ -1,7 +1,5 @@
 """A running node doubts a large forward step of its own clock until the step has lasted."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A leader tells a follower of each commit at once, but only while that follower's readers wait."""
 
-from __future__ import annotations
-
 from replog.paxos.ballot import NodeId
 from replog.paxos.messages import Heartbeat, ReadIndexReply
 from tests.unit.paxos.test_replica import ThreeReplicas

@@ -1,7 +1,5 @@
 """A node whose digest differs from a majority's exits. Without a majority, every node reports the contradiction."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.paxos.ballot import NodeId, Slot

@@ -1,7 +1,5 @@
 """Both sides of a follower's request for a read index."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

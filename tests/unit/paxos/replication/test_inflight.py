@@ -1,7 +1,5 @@
 """What a leader with open proposals sends to a voter that waits for commits or is far behind."""
 
-from __future__ import annotations
-
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.messages import HeartbeatReply, ReadIndexReply
 from replog.paxos.options import PaxosOptions

@@ -1,7 +1,5 @@
 """The learner releases chosen slots in order."""
 
-from __future__ import annotations
-
 import random
 
 from replog.paxos.ballot import NodeId, Slot

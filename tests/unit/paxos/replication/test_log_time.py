@@ -1,7 +1,5 @@
 """Log time follows a quorum's clocks, cannot be moved by a minority, and never decreases (P11)."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """The states of a node's own clock. ``test_clock_steps`` shows their effect on log time."""
 
-from __future__ import annotations
-
 from replog.paxos.replication.own_clock import ClockState, OwnClock
 
 DAY_S = 86_400

@@ -1,7 +1,5 @@
 """The proposer's ballot, from Prepare to chosen."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.paxos.ballot import Slot

@@ -1,7 +1,5 @@
 """The shared confirmation round."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

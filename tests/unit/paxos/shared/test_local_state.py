@@ -1,7 +1,5 @@
 """A node's local Paxos state: only the replica writes it, and its values never decrease."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """P9: the position that a node remembers of a peer, to detect a rollback of its disk."""
 
-from __future__ import annotations
-
 import pytest
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot

@@ -1,7 +1,5 @@
 """``format_directory`` gives the same result as ``replog init``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """After a crash at any step of a rejoin, no node runs under the old id."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

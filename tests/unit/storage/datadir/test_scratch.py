@@ -1,7 +1,5 @@
 """A temporary copy of the state outlives a killed process only until the next command."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

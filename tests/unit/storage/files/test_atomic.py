@@ -1,7 +1,5 @@
 """Atomically written files are private to their owner, whatever was at their path before."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from replog.storage.files.atomic import write_durably

@@ -1,7 +1,5 @@
 """Volume roots, file system types, and file systems that lack a call."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import json

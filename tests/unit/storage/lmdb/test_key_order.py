@@ -1,7 +1,5 @@
 """The keys of a leaf page must ascend, and lie within the bounds that its parent page sets."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

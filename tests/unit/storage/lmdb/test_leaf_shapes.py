@@ -1,7 +1,5 @@
 """The fast check of a leaf page by its shape agrees with the check of each record."""
 
-from __future__ import annotations
-
 import struct
 from contextlib import closing
 from pathlib import Path

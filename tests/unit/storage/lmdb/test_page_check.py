@@ -4,8 +4,6 @@ A seeded workload drives real LMDB with the log's layout and with the state's. T
 For a longer campaign, run ``python -m tests.unit.storage.lmdb.test_page_check FIRST_SEED SEED_COUNT``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """Prefetching names each page shortly before a scan needs it, and never changes the scan's rows."""
 
-from __future__ import annotations
-
 import re
 from itertools import count, islice
 from pathlib import Path

@@ -6,8 +6,6 @@ get the same checks in the same order on a file that LMDB already has open, whic
 cheap. A sample of those also goes through the whole store.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from pathlib import Path

@@ -3,8 +3,6 @@
 ``recover_again`` closes the store and reopens its durable contents, as a new process would.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

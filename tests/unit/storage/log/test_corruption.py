@@ -4,8 +4,6 @@ The tests change records through LMDB, in transactions with the right number. Th
 only the records' own checksums can detect the change.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """Random writes, kills, stops and setting changes on a journaled log, compared with the in-memory log."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

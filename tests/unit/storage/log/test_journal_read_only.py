@@ -3,8 +3,6 @@
 ``inspect`` and ``verify`` also run while the node does, so a write in progress must never look corrupt (J20).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -4,8 +4,6 @@ The node depends on three rules: a complete record is found, a torn record was n
 corruption. The tests try every byte position.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterable, Iterator

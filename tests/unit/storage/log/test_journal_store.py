@@ -1,7 +1,5 @@
 """The journal and LMDB as one store: visibility during a checkpoint, and space reservation."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

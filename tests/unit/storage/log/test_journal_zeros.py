@@ -1,7 +1,5 @@
 """A sector of zeros in the newest journal record is corruption, unless a torn write could have left it."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

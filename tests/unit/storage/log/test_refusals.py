@@ -3,8 +3,6 @@
 A node that has forgotten its promises must not vote (P9), so no case may result in a fresh start.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -4,8 +4,6 @@
 times the turnover of one transaction, and the preallocated space.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """The incrementally maintained sum of unchosen slots equals the sum over a plain table."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

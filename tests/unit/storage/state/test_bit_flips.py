@@ -5,8 +5,6 @@ root page, the test runs ``verify``, opens the store and reads all of it. Other 
 is already open, which is cheaper. CI takes a sample of the bytes, and ``make long`` the rest.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A starting node reads its state's used pages once, if they fit in memory, and never waits for that."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The in-memory and LMDB state stores meet the same ``StateStore`` contract."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path

@@ -3,8 +3,6 @@
 The tests write to the file while the store has it open, as a failing disk would change it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing, suppress

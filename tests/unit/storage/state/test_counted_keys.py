@@ -1,7 +1,5 @@
 """Counts through the cache of verified keys agree with a dictionary, and the cache stays within its memory."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Iterator
 from contextlib import closing

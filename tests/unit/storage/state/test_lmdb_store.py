@@ -1,7 +1,5 @@
 """The LMDB state store: its file, memory map, disk space and crash recovery."""
 
-from __future__ import annotations
-
 import os
 import resource
 import shutil

@@ -1,7 +1,5 @@
 """The state's memory map doubles, because each remapping locks out reads."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import closing
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Both state stores against plain dictionaries, over any order of changes, scans, flushes, crashes and transfers."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from itertools import islice

@@ -1,7 +1,5 @@
 """A snapshot of a key range shows one moment of the state, including the changes that were not flushed by then."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """On a state that is not in the page cache, point access reads only its own pages, and scans read ahead."""
 
-from __future__ import annotations
-
 import resource
 import sys
 from collections.abc import Callable, Iterator

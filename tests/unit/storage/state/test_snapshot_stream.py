@@ -1,7 +1,5 @@
 """Snapshot streams that are invalid despite correct digests are refused, and corruption is reported early."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The write buffer merges unflushed changes with the stored rows in key order."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -13,7 +13,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mappin
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import attrs
 import trio
@@ -34,8 +33,6 @@ from .progress import Step, progress
 from .rounds import Cell, Outcome
 from .run_options import RunOptions
 from .systems import REPLICAS_FOLDER, Cluster
-
-_T = TypeVar("_T")
 
 RAMP_S = 0.1
 """Load before each slice that is not measured. It fills the pipeline and the CPU caches."""
@@ -70,13 +67,13 @@ def split_rounds(rounds: int, instances: int) -> list[range]:
     return ranges
 
 
-def round_orders(items: Sequence[_T], rounds: int, rng: random.Random) -> list[list[_T]]:
+def round_orders[T](items: Sequence[T], rounds: int, rng: random.Random) -> list[list[T]]:
     """Return the order of the items in each round.
 
     A round in random order is followed by its mirror image (ABBA), which cancels a linear drift. The randomness keeps
     a periodic disturbance from always hitting the same item.
     """
-    orders: list[list[_T]] = []
+    orders: list[list[T]] = []
     for number in range(rounds):
         if number % 2:
             orders.append(orders[-1][::-1])

@@ -3,7 +3,7 @@
 import signal as signals
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import psutil  # type: ignore[import-untyped]
 
@@ -12,8 +12,6 @@ from replog.errors import leaves
 
 from .errors import ChildFailed
 from .systems import Cluster, stopped_pids
-
-_Cluster = TypeVar("_Cluster", bound=Cluster)
 
 
 @asynccontextmanager
@@ -46,7 +44,7 @@ async def checked_cluster(**options: Any) -> AsyncIterator[replog.LocalCluster]:
 
 
 @asynccontextmanager
-async def checked(running: AbstractAsyncContextManager[_Cluster]) -> AsyncIterator[_Cluster]:
+async def checked[C: Cluster](running: AbstractAsyncContextManager[C]) -> AsyncIterator[C]:
     """Enter ``System.running``, and check the servers when the block ends."""
     async with running as cluster:
         pids = dict(cluster.servers)

@@ -7,7 +7,7 @@ import tempfile
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any, TypeVar, get_type_hints
+from typing import Annotated, Any, get_type_hints
 
 import attrs
 from cyclopts import Parameter
@@ -17,8 +17,6 @@ from replog import NodeOptions
 from replog.cli_kit import Seconds, parse_whole
 
 from .errors import BenchError
-
-_Command = TypeVar("_Command", bound=Callable[..., int])
 
 DEFAULT_RESULTS = Path(__file__).parent / "results"
 VALUE_BYTES_LARGEST = NodeOptions().command_bytes_max - 64
@@ -149,7 +147,7 @@ class RunOptions:
             yield Path(folder)
 
 
-def with_own_defaults(command: _Command) -> _Command:
+def with_own_defaults[Command: Callable[..., int]](command: Command) -> Command:
     """Make a subcommand's own ``RunOptions`` defaults apply to the options that the command line omits.
 
     As soon as one option is given, the parser builds a new ``RunOptions`` from the class defaults, so ``--json`` would

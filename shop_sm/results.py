@@ -3,8 +3,6 @@
 A rejected command changes nothing and returns a subclass of ``Refusal``, whose ``str`` is a readable message.
 """
 
-from typing import TypeVar
-
 import msgspec
 
 from .commands import Command, cluster_version_needed, version_needed
@@ -530,10 +528,9 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result)
 
 
-Outcome = TypeVar("Outcome", bound=Result)
-
-
-def explained(command: Command, result: Outcome) -> Outcome | InvalidField | NeedsUpgrade | NeedsFinalize:
+def explained[Outcome: Result](
+    command: Command, result: Outcome
+) -> Outcome | InvalidField | NeedsUpgrade | NeedsFinalize:
     """Return ``result``, but replace ``Malformed`` with its cause if ``command`` shows one.
 
     The cause is a field of the wrong type, or a command that needs a newer version of the shop. Version 1 must reply

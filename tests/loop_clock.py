@@ -7,12 +7,9 @@ expire although the awaited message is ready. ``tests/conftest.py`` runs every a
 
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 import trio
 import trio.testing
-
-T = TypeVar("T")
 
 STEP_MAX_S = 0.002
 """The most that the clock advances between two readings while tasks run."""
@@ -82,7 +79,7 @@ async def pass_time(seconds: float) -> None:
         clock.jump(min(left_s, JUMP_MAX_S))
 
 
-def run(
+def run[T](
     test: Callable[[], Awaitable[T]],
     *,
     clock: trio.abc.Clock | None = None,

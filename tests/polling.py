@@ -4,16 +4,13 @@ import inspect
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 import anyio
-
-T = TypeVar("T")
 
 DEADLINE_S = 60.0
 
 
-def wait_until(
+def wait_until[T](
     holds: Callable[[], T | None],
     what: str = "",
     *,

@@ -10,7 +10,7 @@ import random
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from bench.errors import WrongResult
 from bench.load.plan import LoadPlan
@@ -21,24 +21,21 @@ from .backends import DataBackend, GrownOrderBackend, LockBackend, OrderBackend
 from .order_ledger import GrownOrderLedger, OrderLedger, ShopTotals, check_total
 from .service import OPENING_BALANCE, PAGE_ROWS, make_user
 
-_Backend = TypeVar("_Backend")
-_Shop = TypeVar("_Shop", bound=OrderBackend)
-
 WORKERS = 16
 JOBS_AHEAD = 1
 _KEPT_READS = 100
 _JOB_BYTES = 100
 
 
-class Workload(abc.ABC, Generic[_Backend]):
+class Workload[Backend](abc.ABC):
     """A closed-loop workload whose ``plan.outstanding`` callers share the connections evenly."""
 
     def __init__(self, plan: LoadPlan) -> None:
         self._plan = plan
         self._rng = random.Random()
-        self._backends: list[_Backend] = []
+        self._backends: list[Backend] = []
 
-    async def start(self, connect: Callable[[], Awaitable[_Backend]]) -> None:
+    async def start(self, connect: Callable[[], Awaitable[Backend]]) -> None:
         """Open the connections, and store the rows that the workload needs."""
         self._backends = [await connect() for _ in range(self._plan.connections)]
 
@@ -48,7 +45,7 @@ class Workload(abc.ABC, Generic[_Backend]):
         return await Slice(plan, ()).run([partial(self._operate, backend, number) for number, backend in callers])
 
     @abc.abstractmethod
-    async def _operate(self, backend: _Backend, caller: int) -> None:
+    async def _operate(self, backend: Backend, caller: int) -> None:
         """Run one operation."""
 
     @abc.abstractmethod
@@ -56,10 +53,10 @@ class Workload(abc.ABC, Generic[_Backend]):
         """Raise ``WrongResult`` unless the system did what all the operations asked for."""
 
 
-class Orders(Workload[_Shop]):
+class Orders[Shop: OrderBackend](Workload[Shop]):
     """Places orders of three random products."""
 
-    async def start(self, connect: Callable[[], Awaitable[_Shop]]) -> None:
+    async def start(self, connect: Callable[[], Awaitable[Shop]]) -> None:
         await super().start(connect)
         await self._backends[0].open_shop()
         self._ledger = self._new_ledger(await self._backends[0].shop_totals())
@@ -67,7 +64,7 @@ class Orders(Workload[_Shop]):
     def _new_ledger(self, before: ShopTotals) -> OrderLedger:
         return OrderLedger(before)
 
-    async def _operate(self, backend: _Shop, caller: int) -> None:
+    async def _operate(self, backend: Shop, caller: int) -> None:
         order, basket = self._ledger.next_order()
         check_total(order, basket, await backend.place(order, basket))
 

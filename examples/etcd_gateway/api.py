@@ -5,7 +5,7 @@ import json
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio
 from starlette.applications import Starlette
@@ -38,7 +38,6 @@ _HTTP_STATUS = {
     Code.INTERNAL: 500,
     Code.UNAVAILABLE: 503,
 }
-_M = TypeVar("_M", bound=m.Message)
 _Handler = Callable[[Request], Awaitable[Response]]
 
 
@@ -83,13 +82,13 @@ class Gateway:
         for scope in self._waiting_streams:
             scope.cancel()
 
-    def _command(self, method: Callable[[Store, _M], m.Response], kind: type[_M]) -> _Handler:
+    def _command[M: m.Message](self, method: Callable[[Store, M], m.Response], kind: type[M]) -> _Handler:
         async def handle(request: Request) -> Response:
             return JSONResponse(self._encode(await self._call(method, await _one_message(request, kind))))
 
         return handle
 
-    async def _call(self, method: Callable[[Store, _M], m.Response], message: _M) -> m.Response:
+    async def _call[M: m.Message](self, method: Callable[[Store, M], m.Response], message: M) -> m.Response:
         response, slot = await self._replica.call_with_slot(method, message)
         self._answered_slot = max(self._answered_slot, slot)
         return response
@@ -184,7 +183,7 @@ class Gateway:
         return document | {"header": self._ids | document["header"]}
 
 
-async def _messages(request: Request, kind: type[_M]) -> list[_M]:
+async def _messages[M: m.Message](request: Request, kind: type[M]) -> list[M]:
     body = bytearray()
     try:
         async for chunk in request.stream():
@@ -196,7 +195,7 @@ async def _messages(request: Request, kind: type[_M]) -> list[_M]:
     return protojson.parse(bytes(body), kind)
 
 
-async def _one_message(request: Request, kind: type[_M]) -> _M:
+async def _one_message[M: m.Message](request: Request, kind: type[M]) -> M:
     messages = await _messages(request, kind)
     if len(messages) > 1:
         raise EtcdError(Code.INVALID_ARGUMENT, "malformed request: the body has more than one object")

@@ -6,7 +6,7 @@ import re
 from enum import Enum
 from functools import cache
 from types import UnionType
-from typing import Any, TypeVar, get_args, get_origin
+from typing import Any, get_args, get_origin
 
 import msgspec
 
@@ -18,13 +18,12 @@ DEPTH_MAX = 32
 ITEMS_MAX = 20_000
 """About how many objects and fields a body may have. Parsing them competes with the replica for the GIL."""
 
-_M = TypeVar("_M", bound=Message)
 _fields = cache(msgspec.structs.fields)
 _SPACE = re.compile(r"\s*")
 _INTEGER = re.compile(r"-?[0-9]{1,19}")
 
 
-def parse(body: bytes, kind: type[_M]) -> list[_M]:
+def parse[M: Message](body: bytes, kind: type[M]) -> list[M]:
     """Parse a body, which is a sequence of JSON objects. Like etcd, ignore unknown fields.
 
     Raises:

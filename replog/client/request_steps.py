@@ -1,17 +1,14 @@
 """Runs an operation of several requests, which is written once as a generator, on an async or a blocking client."""
 
 from collections.abc import Awaitable, Callable, Generator
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from replog.errors import ReplogError
 
-_R = TypeVar("_R")
-_S = TypeVar("_S")
 
-
-async def run_steps(
-    steps: Generator[_S, Any, _R], send: Callable[[_S], Awaitable[Any]], errors: type[Exception] = ReplogError
-) -> _R:
+async def run_steps[S, R](
+    steps: Generator[S, Any, R], send: Callable[[S], Awaitable[Any]], errors: type[Exception] = ReplogError
+) -> R:
     """Send each request that ``steps`` yields, and resume it with the answer or error. Return its result."""
     try:
         request = next(steps)
@@ -23,12 +20,12 @@ async def run_steps(
             else:
                 request = steps.send(answer)
     except StopIteration as end:
-        return cast("_R", end.value)
+        return cast("R", end.value)
     finally:
         steps.close()
 
 
-def run_steps_blocking(steps: Generator[bytes, Any, _R], send: Callable[[bytes], Any]) -> _R:
+def run_steps_blocking[R](steps: Generator[bytes, Any, R], send: Callable[[bytes], Any]) -> R:
     """Do what ``run_steps`` does, with a blocking ``send``."""
     try:
         request = next(steps)
@@ -40,4 +37,4 @@ def run_steps_blocking(steps: Generator[bytes, Any, _R], send: Callable[[bytes],
             else:
                 request = steps.send(answer)
     except StopIteration as end:
-        return cast("_R", end.value)
+        return cast("R", end.value)

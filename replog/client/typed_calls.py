@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, overload
 
 from replog.service.calls.method_lookup import method_of
 
@@ -13,10 +13,6 @@ from .request_steps import run_steps, run_steps_blocking
 if TYPE_CHECKING:
     from replog.service.service import Service
 
-_S = TypeVar("_S", bound="Service")
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
-
 
 class AsyncCalls:
     """Adds ``call`` to a class that has async ``submit``, ``query`` and ``read`` methods."""
@@ -24,9 +20,11 @@ class AsyncCalls:
     _has_idempotency_keys = False
 
     @overload
-    async def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
+    async def call[**P, R](self, method: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
     @overload
-    async def call(self, method: Callable[Concatenate[_S, _P], _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
+    async def call[S: Service, **P, R](
+        self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
     async def call(self: Any, method: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Run a command or query of a ``Service``, and return its result.
 
@@ -51,13 +49,13 @@ class AsyncCalls:
         return codec.decode_reply((await self.submit(request)).reply if codec.is_command else await self.query(request))
 
     @overload
-    async def call_with_slot(
-        self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
-    ) -> tuple[_R, int]: ...
+    async def call_with_slot[**P, R](
+        self, method: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[R, int]: ...
     @overload
-    async def call_with_slot(
-        self, method: Callable[Concatenate[_S, _P], _R], /, *args: _P.args, **kwargs: _P.kwargs
-    ) -> tuple[_R, int]: ...
+    async def call_with_slot[S: Service, **P, R](
+        self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[R, int]: ...
     async def call_with_slot(self: Any, method: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Run a command or query like ``call``, and return its result together with a slot.
 
@@ -108,9 +106,11 @@ class BlockingCalls:
     _has_idempotency_keys = False
 
     @overload
-    def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
+    def call[**P, R](self, method: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
     @overload
-    def call(self, method: Callable[Concatenate[_S, _P], _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
+    def call[S: Service, **P, R](
+        self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
     def call(self: Any, method: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Run a command or query of a ``Service``, and return its result. See ``replog.Client.call``."""
         codec = method_of(method)
@@ -120,11 +120,11 @@ class BlockingCalls:
         return codec.decode_reply(self.submit(request).reply if codec.is_command else self.query(request))
 
     @overload
-    def call_with_slot(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> tuple[_R, int]: ...
+    def call_with_slot[**P, R](self, method: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> tuple[R, int]: ...
     @overload
-    def call_with_slot(
-        self, method: Callable[Concatenate[_S, _P], _R], /, *args: _P.args, **kwargs: _P.kwargs
-    ) -> tuple[_R, int]: ...
+    def call_with_slot[S: Service, **P, R](
+        self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[R, int]: ...
     def call_with_slot(self: Any, method: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Return the result of ``call`` together with its slot. See ``replog.Client.call_with_slot``."""
         codec = method_of(method)

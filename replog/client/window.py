@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
-from typing import Final, TypeVar
+from typing import Final
 
 import anyio
 
@@ -13,14 +13,11 @@ from replog.wire.flow_control import FlowControl
 _FAR_S: Final = 0.02
 _FIRST_BYTES: Final = 2**17
 
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
-
 
 class Window(FlowControl):
     """The ``FlowControl`` of one transfer, with the event loop's clock and tasks."""
 
-    async def measure(self, request: Awaitable[_Result]) -> _Result:
+    async def measure[Result](self, request: Awaitable[Result]) -> Result:
         """Await a small request that goes the same way as the pieces, and take its time as the round trip."""
         began_s = anyio.current_time()
         result = await request
@@ -37,23 +34,23 @@ class Window(FlowControl):
             self._width_min = _FIRST_BYTES // max(1, first_bytes)
             self._resize(max(self.width, self._width_min))
 
-    async def timed(self, pieces: int, request: Awaitable[_Result]) -> _Result:
+    async def timed[Result](self, pieces: int, request: Awaitable[Result]) -> Result:
         """Await a request, such as a ``submit_many`` of several pieces, and pass its time to ``on_answered``."""
         began_s = anyio.current_time()
         result = await request
         self.on_answered(pieces, anyio.current_time() - began_s)
         return result
 
-    async def run(
-        self, call: Callable[[_Item], Awaitable[_Result]], items: Iterable[_Item], take: Callable[[_Result], object]
+    async def run[Item, Result](
+        self, call: Callable[[Item], Awaitable[Result]], items: Iterable[Item], take: Callable[[Result], object]
     ) -> None:
         """Do ``take(await call(item))`` for each item in order, but start the calls of later items early.
 
         The calls may reach the node in any order. A call's exception is raised in its turn, and cancels the later
         calls. No task outlives this method.
         """
-        calls: deque[tuple[anyio.Event, Future[_Result]]] = deque()
-        unstarted: deque[tuple[_Item, int, anyio.Event, Future[_Result]]] = deque()
+        calls: deque[tuple[anyio.Event, Future[Result]]] = deque()
+        unstarted: deque[tuple[Item, int, anyio.Event, Future[Result]]] = deque()
 
         async def ask() -> None:
             item, pieces, ended, result = unstarted.popleft()  # trio starts tasks in any order

@@ -10,11 +10,10 @@ from collections.abc import Callable
 from itertools import takewhile
 from traceback import walk_stack
 from types import FrameType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .call_sites import is_application_file, is_interruptible_file
 
-_T = TypeVar("_T")
 _EVENTS_MAX: Final = 30_000
 _LIBRARY_EVENTS_MAX: Final = 300_000
 """The extra budget within an installed package. It may be loading its data, and would keep only a part of that."""
@@ -24,7 +23,7 @@ class BudgetExceeded(BaseException):
     """The function has run too many lines. An ``except Exception`` in its loop does not catch this."""
 
 
-def run_with_line_budget(function: Callable[..., _T], *arguments: Any) -> _T:
+def run_with_line_budget[T](function: Callable[..., T], *arguments: Any) -> T:
     """Call a function, and raise ``BudgetExceeded`` in it if it runs too long. An import is never interrupted."""
     left = _EVENTS_MAX
     entry = inspect.currentframe()

@@ -4,7 +4,6 @@ import errno
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import TypeVar
 
 import anyio
 import anyio.to_thread
@@ -13,10 +12,8 @@ import trio
 
 from replog.process.thread_start import start_thread
 
-_T = TypeVar("_T")
 
-
-async def call_in_thread(name: str, call: Callable[[], _T]) -> _T:
+async def call_in_thread[T](name: str, call: Callable[[], T]) -> T:
     """Return the result of ``call``. A cancellation abandons the thread.
 
     This replaces ``to_thread.run_sync``, which can block the event loop forever (``process.thread_start``). It shares
@@ -25,7 +22,7 @@ async def call_in_thread(name: str, call: Callable[[], _T]) -> _T:
     Raises:
         OSError: The process cannot start a thread.
     """
-    outcome: Future[_T] = Future()
+    outcome: Future[T] = Future()
     is_over = anyio.Event()
     wake = waker(is_over)
 

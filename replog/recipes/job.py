@@ -1,14 +1,11 @@
 """``Job``, the row of a ``Queue``, and the replies with which a queue leases a job to a worker."""
 
 from datetime import datetime, timedelta
-from typing import Any, ClassVar, Final, Generic, Literal, TypeVar
+from typing import Any, ClassVar, Final, Literal
 
 import attrs
 
 from replog.errors import Rejected
-
-T = TypeVar("T", default=Any)
-R = TypeVar("R", default=None)
 
 JobState = Literal["delayed", "ready", "taken", "dead"]
 
@@ -26,7 +23,7 @@ SUSPECT_ERRORS: Final = (EXPIRED, EXPIRED_AHEAD, TIMED_OUT)
 
 
 @attrs.frozen
-class Job(Generic[T]):
+class Job[T = Any]:
     """A job in a ``Queue``. Comparisons ignore ``worker``, ``started`` and ``releases``.
 
     Attributes:

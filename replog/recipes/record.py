@@ -2,7 +2,7 @@
 
 import re
 from datetime import datetime
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 from crc32c import crc32c
@@ -11,9 +11,6 @@ from replog.apply.deploys.versions import CLEAR_LOG_REFUSALS
 from replog.errors import Rejected, ReplogError
 from replog.service.context import has_cluster_version, running
 
-ValueT = TypeVar("ValueT", default=Any)
-ResultT = TypeVar("ResultT", default=Any)
-
 RECORD_PAGE_BYTES: Final = 2**18
 """A page ends with the record that brings it to this size."""
 LOSSY_SUFFIX: Final = "-lossy"
@@ -21,7 +18,7 @@ LOSSY_SUFFIX: Final = "-lossy"
 _CURSOR: Final = re.compile(r"([0-9]{1,18})-[0-9a-f]{1,16}-[0-9a-f]{1,16}-([0-9a-f]{8})")
 
 
-class LogRecord(msgspec.Struct, Generic[ValueT], frozen=True):
+class LogRecord[ValueT = Any](msgspec.Struct, frozen=True):
     """One appended value of a ``Log``.
 
     Attributes:

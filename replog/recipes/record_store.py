@@ -4,25 +4,22 @@ import inspect
 import os
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable
-from typing import IO, Any, Final, Protocol, TypeVar, cast
+from typing import IO, Any, Final, Protocol, cast
 
 from replog.recipes.record import LogRecord
-
-_V = TypeVar("_V")
-_R_co = TypeVar("_R_co", covariant=True)
 
 STORE_METHODS: Final = ("apply", "snapshot", "restore")
 CallStore = Callable[..., Awaitable[Any]]
 """Calls a function that uses the store, with the given arguments, and returns its result."""
 
 
-class AppliesRecords(Protocol[_V, _R_co]):
+class AppliesRecords[V, R](Protocol):
     """A store that has only ``apply``. It never gets a checkpoint, so it needs every record after its cursor."""
 
-    def apply(self, record: LogRecord[_V], /) -> _R_co: ...
+    def apply(self, record: LogRecord[V], /) -> R: ...
 
 
-class RecordStore(Protocol[_V, _R_co]):
+class RecordStore[V, R](Protocol):
     """The methods of a store for ``Log.replicate``. ``RecordStore[V, R]`` has values ``V`` and results ``R``.
 
     A store need not inherit from this protocol. replog calls one method at a time. With an async client, each may be
@@ -30,7 +27,7 @@ class RecordStore(Protocol[_V, _R_co]):
     """
 
     @abstractmethod
-    def apply(self, record: LogRecord[_V], /) -> _R_co:
+    def apply(self, record: LogRecord[V], /) -> R:
         """Apply the next record, and return the result of its ``submit``.
 
         The effect and the result must depend only on the records so far. An exception stops every copy of the store at

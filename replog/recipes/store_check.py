@@ -5,7 +5,7 @@ import tempfile
 import warnings
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio
 import sniffio
@@ -13,10 +13,8 @@ import sniffio
 from replog.recipes.parts.log import Log
 from replog.recipes.record_store import AppliesRecords, call_here, has_snapshots, read_snapshot, write_snapshot
 
-_V = TypeVar("_V")
 
-
-def check_store(log: Log[_V], make_store: Callable[[], AppliesRecords[_V, object]], values: Iterable[_V]) -> None:
+def check_store[V](log: Log[V], make_store: Callable[[], AppliesRecords[V, object]], values: Iterable[V]) -> None:
     """Check that the copies of a store return the same results, also after a snapshot and a restore.
 
     It applies the values to two stores, in four passes. From the second pass on, one of them takes a snapshot after

@@ -7,13 +7,12 @@ and checked like an index: the description of the part's table lists the handler
 import inspect
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from .calls.methods import MARKER_ATTRIBUTE
 from .class_members import Attachable, Layout
 from .context import Frame
 
-_F = TypeVar("_F", bound=Callable[..., Any])
 _ATTRIBUTE: Final = "_replog_handles"
 
 
@@ -58,7 +57,7 @@ def _accepts(function: Callable[..., Any], count: int) -> bool:
     return bool(required_count <= count + 1 and (count < code.co_argcount or is_variadic))
 
 
-def mark_handler(function: _F, part: Attachable, event: str, since: int) -> _F:
+def mark_handler[F: Callable[..., Any]](function: F, part: Attachable, event: str, since: int) -> F:
     """Mark a method as the handler of an event of ``part``, and return it.
 
     Raises:

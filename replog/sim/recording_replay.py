@@ -12,7 +12,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, NoReturn, cast
 
 import attrs
 import msgspec
@@ -36,7 +36,6 @@ from replog.paxos.options import PaxosOptions
 from replog.storage.state.interface import CompactionProgress
 from replog.support.file_status import exists
 
-_T = TypeVar("_T")
 Say = Callable[[str], None]
 
 _ERRORS: dict[str, type[Exception]] = {
@@ -141,7 +140,7 @@ class _ReadingTape:
         self._entries = deque(entries)
         self._readings = iter(readings)
 
-    def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = unchanged) -> _T:
+    def call[T](self, line: str, kind: Any, act: Callable[[], T], hide: Callable[[T], Any] = unchanged) -> T:
         call = self._next_call()
         if call is None or call.line != line:
             self.differ(_NOTHING if call is None else call.line, line)
@@ -150,7 +149,7 @@ class _ReadingTape:
             raise Interrupted
         if call.error:
             raise _error(call.error, msgspec.msgpack.decode(call.answer, type=int))
-        return cast(_T, msgspec.msgpack.decode(call.answer, type=kind))
+        return cast(T, msgspec.msgpack.decode(call.answer, type=kind))
 
     def _next_call(self) -> Call | None:
         while self._entries:
@@ -174,7 +173,7 @@ class _ReadingTape:
         self.differs = self.differs or _Differs(recorded, here)
         raise self.differs
 
-    def seen(self, watched: WatchedValue, read: Callable[[], _T]) -> _T:
+    def seen[T](self, watched: WatchedValue, read: Callable[[], T]) -> T:
         entry = self._entries[0] if self._entries else None
         if isinstance(entry, Seen) and entry.name == watched.name:
             self._entries.popleft()
@@ -183,7 +182,7 @@ class _ReadingTape:
             watched.value = msgspec.msgpack.decode(self._changed.pop(watched.name), type=watched.kind)
         if watched.value is msgspec.UNSET:
             self.differ(entry.line if isinstance(entry, Call) else _NOTHING, f"reads {watched.name}")
-        return cast(_T, watched.value)
+        return cast(T, watched.value)
 
     def reading(self, clock: Callable[[], float]) -> float:
         return next(self._readings, math.inf)

@@ -2,16 +2,14 @@
 
 import sys
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
-
-_T = TypeVar("_T")
+from typing import Any
 
 
-def size_groups(
-    items: Iterable[_T], size_of: Callable[[_T], int], bytes_max: int, count_max: int = sys.maxsize
-) -> list[list[_T]]:
+def size_groups[T](
+    items: Iterable[T], size_of: Callable[[T], int], bytes_max: int, count_max: int = sys.maxsize
+) -> list[list[T]]:
     """Split ``items`` in order into groups within both limits. An item above ``bytes_max`` gets a group of its own."""
-    groups: list[list[_T]] = []
+    groups: list[list[T]] = []
     free_bytes = -1  # the first item starts a group
     for item in items:
         size_bytes = size_of(item)

@@ -13,7 +13,7 @@ from replog.apply.change_feed import FIRST_PAGE, Position
 from replog.client.arguments import timeout_checked
 from replog.client.options import ClientOptions
 from replog.client.request_steps import run_steps_blocking
-from replog.client.watch import K_co, V_co, Watch, WatchBatch, WatchSource, slot_checked
+from replog.client.watch import Watch, WatchBatch, WatchSource, slot_checked
 from replog.paxos.ballot import Slot
 from replog.recipes.clients.sandbox_activity import LOCK, Activity
 from replog.wire.watch_messages import WatchChanges
@@ -22,7 +22,7 @@ HISTORY_BYTES: Final = 64 * 2**20
 """A watcher that is further behind gets a new snapshot."""
 
 
-class SandboxWatch(Watch[K_co, V_co]):
+class SandboxWatch[K, V](Watch[K, V]):
     """An async watch of a sandbox. ``applier`` returns the current one, which a restart replaces."""
 
     def __init__(
@@ -104,14 +104,14 @@ class SandboxWatch(Watch[K_co, V_co]):
         """Do nothing, because no node has to be told."""
 
 
-class BlockingSandboxWatch(blocking.Watch[K_co, V_co]):
+class BlockingSandboxWatch[K, V](blocking.Watch[K, V]):
     """A blocking watch of a sandbox."""
 
-    def __init__(self, watch: SandboxWatch[K_co, V_co], query: Callable[[bytes], bytes]) -> None:
+    def __init__(self, watch: SandboxWatch[K, V], query: Callable[[bytes], bytes]) -> None:
         self._watch = watch
         self._query = query
 
-    def __next__(self) -> WatchBatch[K_co, V_co]:
+    def __next__(self) -> WatchBatch[K, V]:
         watch = self._watch
         with watch._stepping():
             watch._activity.wait(watch._has_news)

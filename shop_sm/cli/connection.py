@@ -3,7 +3,6 @@
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
-from typing import TypeVar
 
 import anyio
 
@@ -13,7 +12,6 @@ from shop_sm.client import ShopClient, UnexpectedAnswer
 from shop_sm.replicas import other_machine
 from shop_sm.tools.replica_audit import FULL_AUDIT
 
-Outcome = TypeVar("Outcome")
 PROBE_INTERVAL_S = 0.5
 
 
@@ -33,7 +31,9 @@ async def open_shop(endpoints: Sequence[str], timeout_s: float) -> AsyncIterator
             raise
 
 
-def with_shop(endpoints: Sequence[str], timeout_s: float, act: Callable[[ShopClient], Awaitable[Outcome]]) -> Outcome:
+def with_shop[Outcome](
+    endpoints: Sequence[str], timeout_s: float, act: Callable[[ShopClient], Awaitable[Outcome]]
+) -> Outcome:
     """Connect to the shop, run ``act`` in a new event loop and return its result."""
 
     async def run() -> Outcome:
@@ -43,7 +43,7 @@ def with_shop(endpoints: Sequence[str], timeout_s: float, act: Callable[[ShopCli
     return anyio.run(run, backend="trio")
 
 
-async def collect(items: AsyncGenerator[Outcome], limit: int) -> tuple[list[Outcome], bool]:
+async def collect[Outcome](items: AsyncGenerator[Outcome], limit: int) -> tuple[list[Outcome], bool]:
     """Return the first ``limit`` items of a paged listing, and whether there are more.
 
     Raises ``ConfigError`` if ``limit`` is less than 1 or the shop rejects the query.

@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from random import Random
-from typing import TypeVar
 
 import anyio
 
@@ -12,8 +11,6 @@ from shop_sm.client import ShopClient
 from shop_sm.commands import SingleCommand
 from shop_sm.limits import BATCH_COMMANDS_MAX
 from shop_sm.results import SingleResult
-
-Item = TypeVar("Item")
 
 RETRY_TIMEOUT_S = 60.0
 BATCHES_IN_FLIGHT = 4
@@ -49,7 +46,7 @@ class Sender:
             trips_s.append(anyio.current_time() - began_s)
         return min(BATCHES_IN_FLIGHT + int(min(trips_s) / SMALL_BATCH_S), SMALL_BATCHES_IN_FLIGHT_MAX)
 
-    async def retried(self, call: Callable[[], Awaitable[Item]]) -> Item:
+    async def retried[Item](self, call: Callable[[], Awaitable[Item]]) -> Item:
         """Await ``call()``, and retry it on temporary cluster errors for up to ``RETRY_TIMEOUT_S`` seconds.
 
         Nothing is retried until some call has succeeded, so that a wrong endpoint fails at once.
@@ -68,7 +65,7 @@ class Sender:
             await anyio.sleep(_random.uniform(0.02, 0.2))
 
 
-async def for_each(
+async def for_each[Item](
     items: Iterable[Item], act: Callable[[Item], Awaitable[None]], in_flight: int = BATCHES_IN_FLIGHT
 ) -> None:
     """Await ``act`` for each item, starting them in order, with up to ``in_flight`` at a time."""
@@ -83,7 +80,7 @@ async def for_each(
             tasks.start_soon(work)
 
 
-def batches(items: Iterable[Item], weight: Callable[[Item], int] = lambda _item: 1) -> Iterator[list[Item]]:
+def batches[Item](items: Iterable[Item], weight: Callable[[Item], int] = lambda _item: 1) -> Iterator[list[Item]]:
     """Group items into lists that each fit into one ``Batch``. An item of weight 2 counts as two commands."""
     group: list[Item] = []
     size = 0

@@ -13,14 +13,12 @@ import threading
 import time
 from collections.abc import Callable
 from contextvars import Context
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from replog.process.fork import end_child
 
 from . import fixed_stack
 from .fixed_stack import get_limit, set_limit, start_fixed_stack_thread
-
-_T = TypeVar("_T")
 
 OWNER_POLL_S: Final = 0.05
 """How often a suspended call looks at its owner. The limits count polls, so a stopped process does not use them up."""
@@ -41,10 +39,10 @@ class Interrupted(BaseException):
     """Unwinds a call whose result is no longer wanted. An ``except Exception`` in user code does not catch it."""
 
 
-class SuspendableCall(Generic[_T]):
+class SuspendableCall[T]:
     """Runs ``call`` in steps, in an empty ``contextvars`` context. The owner must finally ``cancel`` it."""
 
-    def __init__(self, name: str, call: Callable[[], _T]) -> None:
+    def __init__(self, name: str, call: Callable[[], T]) -> None:
         self._name = name
         self._call = call
         self._resumed = threading.Lock()
@@ -55,10 +53,10 @@ class SuspendableCall(Generic[_T]):
         self._owner_limit = get_limit()
         """The recursion limit to restore for the owner, which a lower one could crash."""
         self._has_thread = self._is_cancelled = self._is_overdue = False
-        self._result: _T | None = None
+        self._result: T | None = None
         self._error: BaseException | None = None
 
-    def resume(self) -> _T | None:
+    def resume(self) -> T | None:
         """Run the call until it suspends itself or ends. Return its result, or None if it is suspended.
 
         Raises the call's exception, or ``RuntimeError`` if the process cannot start a thread or the call is overdue.

@@ -1,7 +1,7 @@
 """``replog table list``, ``get`` and ``scan``: read rows without the service's code."""
 
 from collections.abc import Awaitable, Callable
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import trio
 from cyclopts import Parameter
@@ -14,17 +14,16 @@ from replog.client import connect
 from replog.client.data.data_reader import DataReader, Row, RowFilter, TableInfo
 from replog.errors import Refused
 
-_T = TypeVar("_T")
 TableName = Annotated[str, Parameter(metavar="TABLE", show_default=False)]
 _Stale = Annotated[
     bool, Parameter(negative=(), show_default=False, help="Let any node answer from its own state, without a leader.")
 ]
 
 
-def _read(
-    ask: Callable[[DataReader], Awaitable[_T]], endpoints: tuple[str, ...], timeout_s: float, is_stale: bool
-) -> _T:
-    async def run() -> _T:
+def _read[T](
+    ask: Callable[[DataReader], Awaitable[T]], endpoints: tuple[str, ...], timeout_s: float, is_stale: bool
+) -> T:
+    async def run() -> T:
         async with connect(endpoints, name="replog table") as client:
             return await ask(
                 DataReader(client, consistency="stale" if is_stale else "linearizable", timeout_s=timeout_s)

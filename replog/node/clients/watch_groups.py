@@ -4,17 +4,14 @@ A group advances as a whole, so a write costs nothing for the watchers of other 
 """
 
 from bisect import bisect_left, insort
-from typing import Generic, TypeVar
 
 import attrs
 
 from replog.apply.change_feed import Position
 
-_W = TypeVar("_W")
-
 
 @attrs.define(eq=False)
-class WatchGroup(Generic[_W]):
+class WatchGroup[W]:
     """The watchers that have been sent all changes up to ``position``.
 
     Attributes:
@@ -24,19 +21,19 @@ class WatchGroup(Generic[_W]):
 
     position: Position
     prefixes: list[bytes] = attrs.Factory(list)
-    by_prefix: dict[bytes, dict[_W, None]] = attrs.Factory(dict)
+    by_prefix: dict[bytes, dict[W, None]] = attrs.Factory(dict)
     count: int = 0
 
 
-class WatchGroups(Generic[_W]):
+class WatchGroups[W]:
     """One group for each position at which a watcher waits. No group is empty."""
 
     def __init__(self) -> None:
-        self.at: dict[Position, WatchGroup[_W]] = {}
+        self.at: dict[Position, WatchGroup[W]] = {}
         """The groups, starting with the one that has waited longest at its position."""
-        self._group_of: dict[_W, WatchGroup[_W]] = {}
+        self._group_of: dict[W, WatchGroup[W]] = {}
 
-    def add(self, watcher: _W, prefix: bytes, position: Position) -> None:
+    def add(self, watcher: W, prefix: bytes, position: Position) -> None:
         """Add a watcher to the group at ``position``."""
         group = self.at.get(position)
         if group is None:
@@ -48,7 +45,7 @@ class WatchGroups(Generic[_W]):
         group.count += 1
         self._group_of[watcher] = group
 
-    def remove(self, watcher: _W, prefix: bytes) -> Position:
+    def remove(self, watcher: W, prefix: bytes) -> Position:
         """Remove a watcher from its group, and return the position that it has reached."""
         group = self._group_of.pop(watcher)
         del group.by_prefix[prefix][watcher]
@@ -59,10 +56,10 @@ class WatchGroups(Generic[_W]):
             del self.at[group.position]
         return group.position
 
-    def position_of(self, watcher: _W) -> Position:
+    def position_of(self, watcher: W) -> Position:
         return self._group_of[watcher].position
 
-    def advance(self, group: WatchGroup[_W], position: Position) -> None:
+    def advance(self, group: WatchGroup[W], position: Position) -> None:
         """Move a group to a later position. If another group is there, the smaller one joins the larger."""
         del self.at[group.position]
         group.position = position

@@ -12,7 +12,7 @@ import errno
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import attrs
 import msgspec
@@ -58,7 +58,6 @@ from .tape import WatchedValue, unchanged
 
 log = Logger(__name__)
 
-_T = TypeVar("_T")
 
 RECORD_BYTES_MIN = 2**20
 OLDER = ".older"
@@ -188,7 +187,7 @@ class Recorder:
     def is_driver_asking(self) -> bool:
         return self._is_inside and not self._is_calling
 
-    def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = unchanged) -> _T:
+    def call[T](self, line: str, kind: Any, act: Callable[[], T], hide: Callable[[T], Any] = unchanged) -> T:
         """Perform one of the driver's outgoing calls, and record the call and its result.
 
         A call outside a driver iteration, or inside another call, is only performed. Replay does not need it.
@@ -208,7 +207,7 @@ class Recorder:
         self._entries.append(Call(line, msgspec.Raw(_encode(hidden))))
         return answer
 
-    def seen(self, watched: WatchedValue, read: Callable[[], _T]) -> _T:
+    def seen[T](self, watched: WatchedValue, read: Callable[[], T]) -> T:
         """Read an external value, and record it if it has changed."""
         value = read()
         if not self.is_driver_asking:
@@ -216,7 +215,7 @@ class Recorder:
         if value != watched.value:
             watched.value = value
             self._entries.append(Seen(watched.name, msgspec.Raw(_encode(value))))
-        return cast(_T, watched.value)
+        return cast(T, watched.value)
 
     def reading(self, clock: Callable[[], float]) -> float:
         """Read the clock for the driver, and record the reading.

@@ -1,7 +1,7 @@
 """``Tape``, the interface that the recorder and the replay both implement."""
 
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import attrs
 import msgspec
@@ -10,8 +10,6 @@ from replog.apply.execution.command_loop import Outcome
 from replog.paxos.ballot import NodeId
 
 from .redactor import Redactor
-
-_T = TypeVar("_T")
 
 
 @attrs.define
@@ -23,7 +21,7 @@ class WatchedValue:
     value: Any = msgspec.UNSET
 
 
-def unchanged(result: _T) -> _T:
+def unchanged[T](result: T) -> T:
     """Return a result that needs no redaction."""
     return result
 
@@ -41,7 +39,7 @@ class Tape(Protocol):
         This is true during a driver iteration, except inside an intercepted call.
         """
 
-    def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = ...) -> _T:
+    def call[T](self, line: str, kind: Any, act: Callable[[], T], hide: Callable[[T], Any] = ...) -> T:
         """Perform or replay a call, and return its result.
 
         Args:
@@ -51,7 +49,7 @@ class Tape(Protocol):
             hide: Redacts the result for the recording.
         """
 
-    def seen(self, watched: WatchedValue, read: Callable[[], _T]) -> _T:
+    def seen[T](self, watched: WatchedValue, read: Callable[[], T]) -> T:
         """Return a value that the driver polls. Recording calls ``read`` and stores a changed result for the replay.
 
         An equal value is returned as the same object each time, because the driver detects changes with ``is``.

@@ -8,11 +8,9 @@ import functools
 import inspect
 import types
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple, Protocol, TypeVar, get_type_hints
+from typing import Any, NamedTuple, Protocol, get_type_hints
 
 from .tape import Tape, WatchedValue, unchanged
-
-_T = TypeVar("_T")
 
 
 class Redaction(NamedTuple):
@@ -22,12 +20,12 @@ class Redaction(NamedTuple):
     hide: Callable[[Any], Any]
 
 
-def redaction(member: Callable[..., _T], hide: Callable[[_T], _T]) -> Redaction:
+def redaction[T](member: Callable[..., T], hide: Callable[[T], T]) -> Redaction:
     """Pair a method or property of an interface with a function that fits its result."""
     return Redaction(member, hide)
 
 
-def taped(tape: Tape, name: str, interface: Callable[..., _T], inner: _T | None, rules: Iterable[Redaction] = ()) -> _T:
+def taped[T](tape: Tape, name: str, interface: Callable[..., T], inner: T | None, rules: Iterable[Redaction] = ()) -> T:
     """Return an implementation of ``interface`` that routes every member through ``tape``.
 
     A redacted method returns its real result. A redacted attribute gives the driver the redacted value, because the
@@ -51,7 +49,7 @@ def taped(tape: Tape, name: str, interface: Callable[..., _T], inner: _T | None,
             members[member] = taped(tape, label, kind, part, rules)
         else:
             members[member] = _attribute(tape, label, kind, functools.partial(getattr, inner, member), hide)
-    implementation: Callable[[], _T] = types.new_class(name, (interface,), None, lambda body: body.update(members))
+    implementation: Callable[[], T] = types.new_class(name, (interface,), None, lambda body: body.update(members))
     return implementation()
 
 

@@ -8,7 +8,7 @@ Rounds overlap, so that a read does not wait a round trip for its round to begin
 
 import math
 from collections import deque
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from replog.paxos.effects import Refusal
 
@@ -16,10 +16,8 @@ ROUND_SPACING_S: Final = 0.0005
 """The pause before the next round, for each round in flight. A round trip of 100 ms thus holds 14 rounds, 7 ms apart.
 """
 
-NoteT = TypeVar("NoteT")
 
-
-class ReadRounds(Generic[NoteT]):
+class ReadRounds[NoteT]:
     """The reads that wait for a round, and the unanswered rounds. Each round has a note of the caller's."""
 
     def __init__(self, reads_max: int) -> None:

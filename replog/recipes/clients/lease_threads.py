@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Final, TypeVar, assert_never
+from typing import Any, Final, assert_never
 
 import attrs
 
@@ -23,8 +23,6 @@ from replog.process.thread_start import start_thread
 
 from .lease_machine import LeaseMachine, Outcome, Pause, Send, Step, Steps, Wait, WatchRow
 from .lease_stop import Stop
-
-_T = TypeVar("_T")
 
 CALL_S: Final = 2.0
 """The timeout of one blocking call. The driver notices a stop only between calls.
@@ -96,7 +94,7 @@ class ThreadDriver:
         _timers.add(timer)
         return lambda: _timers.remove(timer)
 
-    def _run(self, steps: Steps[_T], stop: Stop | None = None) -> _T | None:
+    def _run[T](self, steps: Steps[T], stop: Stop | None = None) -> T | None:
         """Perform the steps and return their result, or return None after a stop."""
         try:
             step = next(steps)

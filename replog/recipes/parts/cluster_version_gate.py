@@ -7,13 +7,11 @@ nodes must fail it too, or the replicas would diverge.
 import functools
 import inspect
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from replog.apply.execution.traceback_log import EXPECTED_ATTRIBUTE
 from replog.service.calls.methods import ADDED_ATTRIBUTE
 from replog.service.context import current_frame, has_cluster_version
-
-_F = TypeVar("_F", bound=Callable[..., Any])
 
 
 def not_finalized(what: str) -> str:
@@ -22,7 +20,7 @@ def not_finalized(what: str) -> str:
     return f"{what} is not available until the upgrade is finalized: {advice}"
 
 
-def added_in(cluster_version: int, keyword: str = "") -> Callable[[_F], _F]:
+def added_in[F: Callable[..., Any]](cluster_version: int, keyword: str = "") -> Callable[[F], F]:
     """Return a decorator for a method that needs ``cluster_version``. Put it below ``command`` or ``query``.
 
     With ``keyword``, only the calls that pass this keyword-only argument fail, whatever its value. The exception has
@@ -31,7 +29,7 @@ def added_in(cluster_version: int, keyword: str = "") -> Callable[[_F], _F]:
     Workers try a private method to learn whether the cluster has it. That refusal is neither logged nor counted.
     """
 
-    def decorate(function: _F) -> _F:
+    def decorate(function: F) -> F:
         assert not keyword or inspect.signature(function).parameters[keyword].kind is inspect.Parameter.KEYWORD_ONLY
         what = f"{function.__qualname__}({keyword}=...)" if keyword else function.__qualname__
 
@@ -48,6 +46,6 @@ def added_in(cluster_version: int, keyword: str = "") -> Callable[[_F], _F]:
 
         if not keyword:
             vars(gated)[ADDED_ATTRIBUTE] = cluster_version
-        return cast("_F", gated)
+        return cast("F", gated)
 
     return decorate

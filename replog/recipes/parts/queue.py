@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, ClassVar, Final, Generic, Literal, TypeVar, cast, overload
+from typing import Any, ClassVar, Final, Literal, cast, overload
 
 import attrs
 import msgspec
@@ -63,9 +63,7 @@ from replog.recipes.job import (
     TIMED_OUT,
     Grant,
     LeasePeriod,
-    R,
     ResultNeeded,
-    T,
 )
 from replog.recipes.job import Job as Job
 from replog.recipes.job import JobState as JobState
@@ -118,11 +116,10 @@ _EARLIER_RESULT: Final = 1
 _ACTIVE_RESULT: Final = 2
 """The extension type of a result in the active version's type. Cluster version 12 did not record the type."""
 
-_F = TypeVar("_F", bound=Callable[..., object])
 _Event = Literal["on_done", "on_dead"]
 
 
-class Queue(Schedules[T], ValuePart, Generic[T, R]):
+class Queue[T = Any, R = None](Schedules[T], ValuePart):
     """A queue whose jobs are delivered at least once, oldest first. ``Queue[T]()`` declares the type of the jobs.
 
     ``Queue[T, R]()`` also declares the type of the result that a worker delivers to the ``on_done`` handler.
@@ -193,9 +190,9 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         self._time_limit = None if time_limit is None else min(time_limit, DURATION_MAX)
 
     @overload
-    def on_done(self, function: _F, /) -> _F: ...
+    def on_done[F: Callable[..., object]](self, function: F, /) -> F: ...
     @overload
-    def on_done(self, /, *, since: int = 1) -> Callable[[_F], _F]: ...
+    def on_done[F: Callable[..., object]](self, /, *, since: int = 1) -> Callable[[F], F]: ...
     def on_done(self, function: Any = None, /, *, since: int = 1) -> Any:
         """Mark a method of the queue's class to run in the command that acknowledges a job: ``@charges.on_done``.
 
@@ -210,9 +207,9 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         return mark if function is None else mark(function)
 
     @overload
-    def on_dead(self, function: _F, /) -> _F: ...
+    def on_dead[F: Callable[..., object]](self, function: F, /) -> F: ...
     @overload
-    def on_dead(self, /, *, since: int = 1) -> Callable[[_F], _F]: ...
+    def on_dead[F: Callable[..., object]](self, /, *, since: int = 1) -> Callable[[F], F]: ...
     def on_dead(self, function: Any = None, /, *, since: int = 1) -> Any:
         """Mark a method of the queue's class to run in the command or timer in which a job dies: ``@charges.on_dead``.
 
@@ -1189,7 +1186,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
                 self._idle.stop_waking()
 
 
-def _decoded(job: Job[T]) -> Job[T]:
+def _decoded[T](job: Job[T]) -> Job[T]:
     """Return a job for a reply. Raise ``ValueError`` with its id if its value cannot be decoded."""
     if type(job.value) is Undecodable:
         raise ValueError(

@@ -2,13 +2,11 @@
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from replog.apply.deploys.versions import UNCUT_SCANS
 from replog.errors import Rejected
 from replog.service.context import follows_rule
-
-_T = TypeVar("_T")
 
 SCAN_ROWS_MAX: Final = 10_000
 
@@ -17,7 +15,7 @@ class DefaultLimit(int):
     """The default of a parameter ``limit``. Its class tells it from the same number that a caller has passed."""
 
 
-def first_rows(rows: Iterator[_T], limit: int) -> list[_T]:
+def first_rows[T](rows: Iterator[T], limit: int) -> list[T]:
     """Return the first ``limit`` rows. Raise ``Rejected`` if more follow a ``DefaultLimit``."""
     first = list(islice(rows, limit))
     if isinstance(limit, DefaultLimit) and follows_rule(UNCUT_SCANS) and next(rows, None) is not None:

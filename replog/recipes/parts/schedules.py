@@ -7,13 +7,12 @@ one job. The next time is the first one after the current log time, so all times
 from abc import ABC, abstractmethod
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import partial
-from typing import Annotated, ClassVar, Final, Generic
+from typing import Annotated, Any, ClassVar, Final
 
 import attrs
 
 from replog.apply.deploys.versions import ISOLATED_RECIPE_TIMERS, SCHEDULE_OVERLAP, SCHEDULES
 from replog.errors import Rejected
-from replog.recipes.job import T
 from replog.service.calls.methods import command, query
 from replog.service.context import allow_on_full_disk, has_cluster_version
 from replog.service.service import Part
@@ -32,7 +31,7 @@ CronExpression = Annotated[str, Parsed("cron expression", Cron, examples=("@year
 
 
 @attrs.frozen
-class Schedule(Generic[T]):
+class Schedule[T = Any]:
     """A cron schedule of a ``Queue``.
 
     Attributes:
@@ -55,7 +54,7 @@ class Schedule(Generic[T]):
 
 
 @attrs.frozen
-class _Row(Generic[T]):
+class _Row[T = Any]:
     _replog_added_fields: ClassVar = ("overlap", "last_job")
 
     cron: str
@@ -66,7 +65,7 @@ class _Row(Generic[T]):
     last_job: int = 0
 
 
-class Schedules(Part, Generic[T], ABC):
+class Schedules[T = Any](Part, ABC):
     """A part that calls its ``push`` at the times of cron expressions."""
 
     _replog_repair_with: ClassVar[tuple[str, ...]] = ("schedule", "unschedule")

@@ -14,7 +14,7 @@ import attrs
 from replog.apply.deploys.versions import FEWER_JOB_DECODINGS, UNDECODABLE_JOBS
 from replog.service.context import Frame, current_frame, has_cluster_version
 from replog.service.tables.down_check import checks_writes, round_trip
-from replog.service.tables.table import K, Table, V
+from replog.service.tables.table import Table
 from replog.service.values.codec_rules import Mode, in_mode, mode
 from replog.service.values.record_codecs import LOCAL_ERRORS
 from replog.service.values.value_codecs import Shape, pack, unpack
@@ -28,7 +28,7 @@ class Undecodable:
     row_version: int
 
 
-class ValueTable(Table[K, V]):
+class ValueTable[K, V](Table[K, V]):
     """A table whose row class is generic in its field ``value``. A row that is read may have an ``Undecodable``."""
 
     @cached_property

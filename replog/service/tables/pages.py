@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, compress, islice
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from replog.apply.deploys.versions import CURSORS_IN_RANGE
 from replog.errors import Rejected
@@ -27,8 +27,6 @@ from .row_batches import StoredRow
 if TYPE_CHECKING:
     from replog.apply.execution.state_access import Reader
 
-K = TypeVar("K")
-V = TypeVar("V")
 
 KeyRange = tuple[bytes, bytes | None, bytes | None]
 """The prefix, the inclusive start and the exclusive stop of stored keys."""
@@ -107,7 +105,7 @@ class _PageRecord(Record):
 
 
 @dataclass(frozen=True)
-class Page(Generic[K, V]):
+class Page[K, V]:
     """Some rows of a table or index, from their ``page`` method. A query can return it as ``Page[Key, Row]``.
 
     A query that returns the page without reading its ``rows`` is fastest, because the node then decodes no row.
@@ -171,7 +169,7 @@ class PageRequest:
         self.ranges = ranges
         self._is_reverse = bool(is_reverse)
 
-    def decoded_page(self, found: Iterator[tuple[K, V]], position_of: Callable[[K, V], bytes]) -> Page[K, V]:
+    def decoded_page[K, V](self, found: Iterator[tuple[K, V]], position_of: Callable[[K, V], bytes]) -> Page[K, V]:
         """Take the page from a scan of ``ranges``."""
         if (where := self._where) is not None:
             found = (pair for pair in found if where(pair[1]))

@@ -8,12 +8,10 @@ stored log replays to the same results. Clients always follow the newest rules.
 import enum
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from replog.apply.deploys.versions import CODECS_OF_RELEASE_0_3, CODECS_OF_RELEASE_0_4
 from replog.service.context import running
-
-_T = TypeVar("_T")
 
 NEEDS_VERSION_12: Final = "(this call needs `replog upgrade finalize`)"
 """The name of an extra argument, which older callers add if cluster version 11 would misread the others.
@@ -43,7 +41,7 @@ is_field_default: Final[ContextVar[bool]] = ContextVar("replog.service.is_field_
 """Whether a field's default is being encoded. The result makes the field optional in every cluster version."""
 
 
-def in_mode(wanted: Mode, convert: Callable[[Any], _T], value: Any) -> _T:
+def in_mode[T](wanted: Mode, convert: Callable[[Any], T], value: Any) -> T:
     """Return ``convert(value)``, with the codecs in the mode ``wanted``."""
     token = mode.set(wanted)
     try:

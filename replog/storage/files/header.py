@@ -8,15 +8,13 @@ a change to any byte of the page, including the padding.
 import hashlib
 import os
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from replog.errors import Damaged, Refused
 
 PAGE_BYTES: Final = 16_384
-
-_T = TypeVar("_T", bound=msgspec.Struct)
 
 
 def beginning_of(kind: str) -> bytes:
@@ -32,7 +30,7 @@ def encode_page(kind: str, version: int, facts: msgspec.Struct) -> bytes:
     return page.ljust(PAGE_BYTES)
 
 
-def read_page(descriptor: int, path: Path, kind: str, version: int, facts: type[_T]) -> tuple[_T, str]:
+def read_page[T: msgspec.Struct](descriptor: int, path: Path, kind: str, version: int, facts: type[T]) -> tuple[T, str]:
     """Read and verify a file's header page. Return its decoded JSON and its SHA-256 in hex.
 
     Raises:

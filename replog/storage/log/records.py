@@ -8,7 +8,7 @@ Records that every transaction writes have fixed big-endian layouts; the rest us
 """
 
 import struct
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 import msgspec
@@ -52,8 +52,6 @@ CHUNK_BYTES: Final = 2020
 Larger entries would need contiguous overflow pages, which LMDB is slow to find.
 """
 _FIRST_CHUNK_BYTES: Final = CHUNK_BYTES - SLOT_HEADER_BYTES
-
-_T = TypeVar("_T")
 
 
 # --- slots -----------------------------------------------------------------------------------------------
@@ -309,7 +307,7 @@ def format_of(identity: bytes | memoryview | None) -> int | None:
         return None
 
 
-def _decode(key: bytes, data: bytes | memoryview | None, type_: type[_T]) -> _T:
+def _decode[T](key: bytes, data: bytes | memoryview | None, type_: type[T]) -> T:
     content = unseal(key, data)
     try:
         return msgspec.msgpack.decode(content, type=type_)

@@ -7,7 +7,6 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from functools import partial
-from typing import TypeVar
 
 import anyio
 
@@ -32,11 +31,10 @@ SEARCHES_AT_ONCE = 2
 """A node runs four long queries for one connection. The other two places stay free for the reads of payments."""
 _SEARCHES = (queries.OrdersQuery, queries.ProductSearchQuery, queries.LowStockQuery, queries.RefundsDueQuery)
 """The queries that can read far more records than they return."""
-_T = TypeVar("_T")
 _is_after_change = ContextVar("is_after_change", default=False)
 
 
-async def after_change(rest: Awaitable[_T]) -> _T:
+async def after_change[T](rest: Awaitable[T]) -> T:
     """Await the rest of a request that has already changed the shop, and so must not report that nothing was done.
 
     Its calls wait for their turn during an overload, and raise ``OutcomeUnknown`` instead of ``Unavailable``.
@@ -48,7 +46,7 @@ async def after_change(rest: Awaitable[_T]) -> _T:
         _is_after_change.reset(token)
 
 
-async def _despite_overload(call: Callable[..., Awaitable[_T]], payload: bytes, *, timeout: float) -> _T:  # noqa: ASYNC109
+async def _despite_overload[T](call: Callable[..., Awaitable[T]], payload: bytes, *, timeout: float) -> T:  # noqa: ASYNC109
     with anyio.move_on_after(timeout):
         return await call(payload, timeout=math.inf)  # a call without a deadline is never shed
     raise OutcomeUnknown("the cluster did not answer in time.")

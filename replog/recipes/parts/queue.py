@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, ClassVar, Final, Literal, cast, overload
+from typing import Any, Final, Literal, cast, overload
 
 import attrs
 import msgspec
@@ -116,7 +116,7 @@ _EARLIER_RESULT: Final = 1
 _ACTIVE_RESULT: Final = 2
 """The extension type of a result in the active version's type. Cluster version 12 did not record the type."""
 
-_Event = Literal["on_done", "on_dead"]
+type _Event = Literal["on_done", "on_dead"]
 
 
 class Queue[T = Any, R = None](Schedules[T], ValuePart):
@@ -138,7 +138,7 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
         row_version: The version of the queue's last migration, once you have deleted its ``migrate`` line.
     """
 
-    _replog_value_variable: ClassVar = T  # type: ignore[misc]
+    _replog_value_variables = (T, *Schedules.__type_params__)  # type: ignore[misc]
     _replog_value_tables = ("_jobs", "_cron_schedules")
     _replog_value_methods = ("push", "take", "get", "dead", "scan", "schedule", "schedules")
     _replog_result_table = "_unhandled_results"

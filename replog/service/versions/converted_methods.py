@@ -30,12 +30,12 @@ class _Conversion(NamedTuple):
     """The migrations of one type.
 
     Attributes:
-        hint: The class or type variable that stands for the type in annotations.
-        part: The part in whose methods the type variable has this meaning. None for a class.
+        hints: The class, or the type variables, that stand for the type in annotations.
+        part: The part in whose methods the type variables have this meaning. None for a class.
         tables: The tables that store the type.
     """
 
-    hint: Any
+    hints: Sequence[Any]
     shape: Shape
     migrations: Sequence[RowMigration]
     part: Attachable | None
@@ -149,7 +149,8 @@ class ConvertedMethod(Method):
             return old_shape(conversion.migrations[0], is_strict)
 
         def arguments(replacement_of: Callable[[_Conversion], Replacement]) -> tuple[Any, ...]:
-            resolver = newest._resolver.replacing({one.hint: replacement_of(one) for one in conversions})
+            replacements = {hint: replacement_of(one) for one in conversions for hint in one.hints}
+            resolver = newest._resolver.replacing(replacements)
             marker = Marker(newest.kind, newest.since, until, "", newest.internal)
             return newest.name, newest.function, marker, resolver, newest.part
 
@@ -285,9 +286,9 @@ def _conversions(layout: Layout, until: int) -> list[_Conversion]:
         if later := [migration for migration in one.migrations if migration.to >= until]:
             found += [one._replace(migrations=later)] if one.part is not None else []
             if (cls := _new_class(one.shape, old_shape(later[0]))) is not None:
-                classes.append(one._replace(hint=cls, migrations=later, part=None))
-    for cls in dict.fromkeys(one.hint for one in classes):
-        same = [one for one in classes if one.hint is cls]
+                classes.append(one._replace(hints=(cls,), migrations=later, part=None))
+    for hints in dict.fromkeys(one.hints for one in classes):
+        same = [one for one in classes if one.hints == hints]
         # If a class replaces different types in two tables, nothing says which of them a method had.
         if all(one.migrations[0].old == same[0].migrations[0].old for one in same):
             found.append(same[0]._replace(tables=[table for one in same for table in one.tables]))
@@ -300,11 +301,12 @@ def _migrated_types(layout: Layout) -> Iterator[_Conversion]:
     for part in layout.parts:
         if part._replog_migrations:
             tables = [others.pop(getattr(part, name).name) for name in part._replog_value_tables]
-            shape = tables[0]._resolver.shape(part._replog_value_variable, f"the values of {part._replog_path[:-1]}")
-            yield _Conversion(part._replog_value_variable, shape, part._replog_migrations, part, tables)
+            variables = part._replog_value_variables
+            shape = tables[0]._resolver.shape(variables[0], f"the values of {part._replog_path[:-1]}")
+            yield _Conversion(variables, shape, part._replog_migrations, part, tables)
     for table in others.values():
         if migrations := [one._replace(resolver=one.resolver or table._resolver) for one in table._migrations]:
-            yield _Conversion(None, table._codec.row, migrations, None, [table])
+            yield _Conversion((), table._codec.row, migrations, None, [table])
 
 
 def _new_class(new: Shape, old: Shape) -> type | None:

@@ -55,7 +55,7 @@ def test_a_huge_or_non_finite_duration_is_refused(kind: type, value: float) -> N
 
 def test_defining_a_field_whose_type_has_no_validator_fails() -> None:
     """Defining a field whose type has no check fails, so the developer who adds the field must add the check."""
-    with pytest.raises(AssertionError, match="name has no kind that is checked: str"):
+    with pytest.raises(AssertionError, match="name has no kind that is checked: <class 'str'>"):
 
         @attrs.frozen(field_transformer=with_type_checks)
         class Options:

@@ -8,10 +8,10 @@ import pytest
 
 import replog
 from replog.recipes import KV
-from replog.recipes.parts.kv import ValueT
 from replog.testing import Sandbox
 from tests.unit.service.cluster_versions import finalize, unfinalized
 
+(ValueT,) = KV.__type_params__
 BERLIN = ZoneInfo("Europe/Berlin")
 REPEATED = [datetime(2030, 10, 27, hour, 30, tzinfo=UTC) for hour in (0, 1)]
 CHANGES = {

@@ -233,8 +233,8 @@ MUTANTS = (
     _mutant(
         KINDS,
         "a bool is accepted as a numeric option",
-        "if not isinstance(value, types) or (isinstance(value, bool) and bool not in types):",
-        "if not isinstance(value, types):",
+        "if not isinstance(value, accepted) or (isinstance(value, bool) and not accepts_bool):",
+        "if not isinstance(value, accepted):",
     ),
     _mutant(
         PATIENCE,

@@ -17,7 +17,7 @@ from .systems import LOOPBACK, Cluster, Host, System
 
 _POLL_INTERVAL_S = 0.1
 
-Prepare = Callable[[Cluster], Awaitable[None]]
+type Prepare = Callable[[Cluster], Awaitable[None]]
 
 
 async def nothing(_cluster: Cluster) -> None:

@@ -18,10 +18,10 @@ from .load.window_results import Measurement
 
 CONFIDENCE = 0.95
 
-Metric = Callable[[Sequence[Measurement]], float]
+type Metric = Callable[[Sequence[Measurement]], float]
 """Computes one figure from several slices of one system."""
-Pair = tuple[Measurement, Measurement]
-Verdict = Literal["higher", "lower", "inconclusive", "no interval"]
+type Pair = tuple[Measurement, Measurement]
+type Verdict = Literal["higher", "lower", "inconclusive", "no interval"]
 
 
 @attrs.frozen

@@ -42,7 +42,7 @@ _SUSTAINED_RAMP_S = 3.0
 _SUSTAINED_SLICE_S_MIN = 6.0
 _OPEN_LOOP_SHARE = 0.25
 
-_RunSlice = Callable[[], Awaitable[Measurement]]
+type _RunSlice = Callable[[], Awaitable[Measurement]]
 
 
 @attrs.frozen(kw_only=True)

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 from replog.cli_kit import print_note, stderr_console
 
-Step = Callable[[str], None]
+type Step = Callable[[str], None]
 """A progress callback, called with a description before each measurement starts."""
 
 

@@ -8,7 +8,7 @@ import msgspec
 from .commands import ImportDatedProduct, ImportDetailedOrder, Wanted
 from .order_status import Status
 
-IdKind = Literal["order", "customer", "sku"]
+type IdKind = Literal["order", "customer", "sku"]
 NUMERIC_ID = re.compile(r"[0-9]{1,64}(\.[0-9]{1,64})?")
 """An ID that a spreadsheet takes for a number."""
 

@@ -7,9 +7,9 @@ from typing import Any, Protocol
 from .order_ledger import Basket, ShopTotals
 from .service import User
 
-Transfer = Callable[[int, int, int], object]
+type Transfer = Callable[[int, int, int], object]
 """Moves an amount between two accounts and blocks until that is durable. It takes the source, target and amount."""
-ConnectBlocking = Callable[[Sequence[str]], AbstractContextManager[Transfer]]
+type ConnectBlocking = Callable[[Sequence[str]], AbstractContextManager[Transfer]]
 """Connects a blocking client to the given endpoints."""
 
 

@@ -19,7 +19,7 @@ from bench.load.slices import read_command_line
 from .generator import serve_workload
 from .workloads import Workload
 
-OnRecord = Callable[[int, bytes], None]
+type OnRecord = Callable[[int, bytes], None]
 """Receives a record's position and value."""
 
 _AS_READERS = "--as-readers"
@@ -43,7 +43,7 @@ class LogBackend(Protocol):
         """Deliver the records behind the position ``after``, until cancelled."""
 
 
-ConnectLog = Callable[[Sequence[str]], AbstractAsyncContextManager[LogBackend]]
+type ConnectLog = Callable[[Sequence[str]], AbstractAsyncContextManager[LogBackend]]
 
 
 def record_value(plan: LoadPlan) -> bytes:

@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from .order_ledger import Basket
 
-Order = tuple[str, Basket]
-_Waiting = tuple[Order, asyncio.Future[int]]
+type Order = tuple[str, Basket]
+type _Waiting = tuple[Order, asyncio.Future[int]]
 
 BATCH_ORDERS_MAX = 128
 """Half of the 256 callers, so that the client prepares one batch while the server runs the other."""

@@ -66,7 +66,7 @@ _ORDERS_PER_S = 100
 _POLL_INTERVAL_S = 0.1
 _TIMEOUT_S = 600.0
 
-_Fact = dict[str, Any]
+type _Fact = dict[str, Any]
 
 
 @with_own_defaults

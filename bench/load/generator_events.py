@@ -20,7 +20,7 @@ from .window_results import Measurement
 STARTING_S_MAX = 30.0
 """The extra time that a load generator gets for connecting, creating keys and reporting its result."""
 
-During = Callable[[], Awaitable[None]]
+type During = Callable[[], Awaitable[None]]
 """An action to run during the measurement window, such as killing the leader."""
 
 

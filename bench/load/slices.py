@@ -16,7 +16,7 @@ import attrs
 from .plan import APP_WORKS, LOG_WORKS, WORKS, LoadPlan
 from .reply_log import ReplyLog, emit
 
-Call = Callable[[], Awaitable[object]]
+type Call = Callable[[], Awaitable[object]]
 """A function that starts one operation and returns a new awaitable on each call."""
 
 FAILURE_PAUSE_S = 0.002

@@ -39,7 +39,7 @@ _APPLY_BATCHES = 8
 _PRODUCTS = 100
 _encoder = msgspec.msgpack.Encoder()
 
-Work = Callable[[], object]
+type Work = Callable[[], object]
 
 
 @attrs.frozen

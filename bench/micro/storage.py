@@ -37,7 +37,7 @@ _MAP_BYTES = 8 * 2**30
 _VALUE = b"v" * RECORD_BYTES
 _STOP_S = 30.0
 
-Commit = Callable[[int], Callable[[], None]]
+type Commit = Callable[[int], Callable[[], None]]
 """Prepares a number of records and returns a function that commits them. Only the returned function is timed."""
 
 

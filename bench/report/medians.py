@@ -4,7 +4,7 @@ import statistics
 from collections.abc import Sequence
 from typing import Any
 
-Row = dict[str, Any]
+type Row = dict[str, Any]
 
 
 def median_rows(rows: Sequence[Row], keys: Sequence[str], *, ranged: str) -> list[Row]:

@@ -9,9 +9,9 @@ from bench.commands.quick import TITLES
 
 from .tables import milliseconds, number
 
-Result = Mapping[str, Any]
+type Result = Mapping[str, Any]
 """The content of a result file, or one of its rows."""
-Rows = Iterator[Sequence[str]]
+type Rows = Iterator[Sequence[str]]
 """The headings of a table, and then its rows."""
 
 _ONE_BY_ONE = "PostgreSQL, one transaction for each order"

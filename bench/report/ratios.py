@@ -7,7 +7,7 @@ from replog.cli_kit import new_table, print_line, print_table
 
 from .tables import number
 
-RatioRow = tuple[Sequence[str], Mapping[str, Ratio]]
+type RatioRow = tuple[Sequence[str], Mapping[str, Ratio]]
 """The cells that name a comparison, and its ratios by the name of their metric."""
 
 _INTERVAL = f"{CONFIDENCE * 100:.0f} % INTERVAL"

@@ -12,7 +12,7 @@ from .result_file import finite
 if TYPE_CHECKING:
     from rich.table import Table
 
-Column = tuple[str, Callable[[Series], str]]
+type Column = tuple[str, Callable[[Series], str]]
 
 _FIGURES = ("OPS/S", "RANGE", "P50 MS", "P99 MS", "P99.9 MS", "MAX MS", "ERRORS", "CPU/OP", "SERVERS", "CLIENT")
 

@@ -38,7 +38,7 @@ _HTTP_STATUS = {
     Code.INTERNAL: 500,
     Code.UNAVAILABLE: 503,
 }
-_Handler = Callable[[Request], Awaitable[Response]]
+type _Handler = Callable[[Request], Awaitable[Response]]
 
 
 class Gateway:

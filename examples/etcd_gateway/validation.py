@@ -11,7 +11,7 @@ OPERATIONS_MAX = 128
 NESTED_OPERATIONS_MAX = 512
 """The limit on all operations of a request together, which keeps its command short."""
 
-Operation = RangeRequest | PutRequest | DeleteRequest | TxnRequest
+type Operation = RangeRequest | PutRequest | DeleteRequest | TxnRequest
 
 
 def operation_of(op: RequestOp) -> Operation:

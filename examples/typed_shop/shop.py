@@ -19,7 +19,7 @@ ATTEMPTS = 50  # with the default backoff, which grows to ten minutes, they outl
 Name = Annotated[str, Meta(min_length=1, max_length=100)]
 Cents = Annotated[int, Meta(ge=0, le=10**9)]
 Units = Annotated[int, Meta(gt=0, le=10**6)]
-State = Literal["placed", "cancelled", "expired", "paying", "paid", "shipped", "refunding", "refunded"]
+type State = Literal["placed", "cancelled", "expired", "paying", "paid", "shipped", "refunding", "refunded"]
 
 
 @dataclass(frozen=True)

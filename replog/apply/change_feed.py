@@ -26,7 +26,7 @@ from .execution.state_access import scan_range
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value, which is None if the key was deleted."""
-Prefixes = bytes | tuple[bytes, ...]
+type Prefixes = bytes | tuple[bytes, ...]
 """One key prefix, or several that are sorted and do not overlap."""
 
 DIGEST_BYTES: Final = 8

@@ -26,7 +26,7 @@ from replog.storage.state.interface import StateStore
 
 from .replay_source import ReplaySource
 
-Kind = Literal["call", "timer", "migration", "repair", "activation"]
+type Kind = Literal["call", "timer", "migration", "repair", "activation"]
 _KINDS: Final[dict[tuple[bool, bool], Kind]] = {
     (True, False): "call",
     (False, False): "timer",

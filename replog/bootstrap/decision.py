@@ -74,7 +74,7 @@ class NoAnswer:
     problem: str
 
 
-Answer = Candidate | Running | NoAnswer
+type Answer = Candidate | Running | NoAnswer
 
 
 @attrs.frozen

@@ -25,7 +25,7 @@ from .printing import flush_or_discard, print_note
 if TYPE_CHECKING:
     import trio
 
-Handler = Callable[[int, FrameType | None], object]
+type Handler = Callable[[int, FrameType | None], object]
 
 DEBOUNCE_S = 0.5
 """Signals that arrive within this time of the first one count as the same shutdown request."""

@@ -12,7 +12,7 @@ from replog.paxos.membership import Membership
 from replog.paxos.values import Batch, MalformedValue, NoOp, decode_value
 from replog.wire.client_messages import LogEntry
 
-EntryKind = Literal["commands", "no-op", "membership", "malformed"]
+type EntryKind = Literal["commands", "no-op", "membership", "malformed"]
 
 
 @attrs.frozen(kw_only=True)

@@ -26,7 +26,7 @@ from .keys import REMOVED_KEYS, TABLES
 
 _BOUNDS: Final = {">": "above", ">=": "at least"}
 
-Structure = Callable[[Any, Any], Any]
+type Structure = Callable[[Any, Any], Any]
 
 
 @functools.cache

@@ -39,7 +39,7 @@ class Caller:
             raise ValueError('roles must be a list of "read" and "write", as in ["read"]')
 
 
-Authenticate = Callable[[Request], Caller | Awaitable[Caller | None] | None]
+type Authenticate = Callable[[Request], Caller | Awaitable[Caller | None] | None]
 
 
 async def identify(authenticate: Authenticate, request: Request) -> Caller:

@@ -57,7 +57,7 @@ class LogEvents:
         return "".join(f"id: {one['cursor']}\ndata: {json_form.dumps(one)}\n\n" for one in records).encode()
 
 
-Events = TableEvents | LogEvents
+type Events = TableEvents | LogEvents
 
 
 async def open_events(connection: ClusterConnection, name: str, wanted: Mapping[str, str], after: str | None) -> Events:

@@ -23,7 +23,7 @@ import trio
 
 from replog.process.fork import own
 
-Callback = Callable[[], None]
+type Callback = Callable[[], None]
 """A function that the reactor calls. It must not block or raise."""
 
 

@@ -9,7 +9,7 @@ from replog.service.values.value_codecs import Shape
 
 from .job import Job
 
-_Command = Callable[..., object]
+type _Command = Callable[..., object]
 
 
 @attrs.frozen(kw_only=True, eq=False)

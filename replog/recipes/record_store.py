@@ -9,7 +9,7 @@ from typing import IO, Any, Final, Protocol, cast
 from replog.recipes.record import LogRecord
 
 STORE_METHODS: Final = ("apply", "snapshot", "restore")
-CallStore = Callable[..., Awaitable[Any]]
+type CallStore = Callable[..., Awaitable[Any]]
 """Calls a function that uses the store, with the given arguments, and returns its result."""
 
 

@@ -10,7 +10,7 @@ from replog.state_machine import StateMachine
 from .registers import SharedRegister, VaryingRegister, WideRegister
 from .workload import RegisterWorkload, Workload
 
-Behaviour = Callable[[], StateMachine]
+type Behaviour = Callable[[], StateMachine]
 
 
 class Code(NamedTuple):

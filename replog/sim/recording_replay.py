@@ -36,7 +36,7 @@ from replog.paxos.options import PaxosOptions
 from replog.storage.state.interface import CompactionProgress
 from replog.support.file_status import exists
 
-Say = Callable[[str], None]
+type Say = Callable[[str], None]
 
 _ERRORS: dict[str, type[Exception]] = {
     error.__name__: error for error in (AddressSpaceFull, Damaged, Lacking, Refused, StorageError, StorageFull)

@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-Trace = Callable[[str], None]
+type Trace = Callable[[str], None]
 
 
 class Scheduler:

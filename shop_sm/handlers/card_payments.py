@@ -18,7 +18,7 @@ from shop_sm.results import NothingOwed, PaymentRecorded, SingleResult, Transiti
 from . import orders
 from .cancellations import add_refund_due, mark_refunded, owed_part
 
-Tracked = TrackedOrder | TrackedImport
+type Tracked = TrackedOrder | TrackedImport
 
 
 def record_payment(state: State, command: RecordPayment, context: CommandContext) -> SingleResult:

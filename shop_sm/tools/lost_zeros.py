@@ -12,7 +12,7 @@ from shop_sm.queries import NUMERIC_ID, IdKind, SpellingsQuery
 from .concurrent_requests import Sender
 from .csv_files.import_diagnostics import LineMessages
 
-FileId = tuple[IdKind, str, int]
+type FileId = tuple[IdKind, str, int]
 """An ID with its kind and its line."""
 
 

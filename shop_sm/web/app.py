@@ -36,7 +36,7 @@ from .services.payments import PaymentProvider
 from .services.retrying_client import RetryingShop
 from .urls import SegmentRoute, path_of
 
-Answers = Callable[[Request], Awaitable[Response]]
+type Answers = Callable[[Request], Awaitable[Response]]
 CACHED = {"cache-control": "public, max-age=3600", "x-content-type-options": "nosniff"}
 FILES = {"/static/shop.css": "shop.css", "/static/shop.js": "shop.js", "/static/leaf.svg": "leaf.svg"}
 PAGES = (

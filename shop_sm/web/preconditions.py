@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from .problems import Problem
 
-Headers = Mapping[bytes, bytes]
+type Headers = Mapping[bytes, bytes]
 
 ETAG = re.compile(rb'(?:W/)?"[^"]*"')
 REVISED = re.compile(rb'"([0-9]{1,16})\.[0-9]+"')

@@ -7,7 +7,7 @@ from bench.report.system_info import one_line
 
 from .style import SYSTEM_TITLES
 
-Result = dict[str, Any]
+type Result = dict[str, Any]
 
 
 def machine_line(result: Result) -> str:

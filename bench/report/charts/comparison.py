@@ -26,7 +26,7 @@ _TICKS = {50: "50 %", 90: "90 %", 99: "99 %", 99.9: "99.9 %", 99.99: "99.99 %"}
 _LABELS_MAX = 24
 """The largest number of points in a chart for which every point gets a label."""
 
-Line = tuple[str, int, str]
+type Line = tuple[str, int, str]
 """One line of a chart, as (system name, number of connections, legend title)."""
 
 

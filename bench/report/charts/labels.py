@@ -16,7 +16,7 @@ _LINE_STEPS = 40
 _MARK = 3.5
 """Half the size of a data point's marker, in typographic points."""
 
-Place = tuple[float, float]
+type Place = tuple[float, float]
 
 
 @attrs.frozen

@@ -78,7 +78,7 @@ SYSTEM_TITLES = {
     "rabbitmq": "RabbitMQ", "pysyncobj": "PySyncObj",
 }  # fmt: skip
 
-Draw = Callable[[Theme], Figure]
+type Draw = Callable[[Theme], Figure]
 
 
 @attrs.frozen

@@ -20,7 +20,7 @@ from replog.apply.sessions.session_table import SessionOptions
 
 from .versions import BASE_CLUSTER_VERSION
 
-Terms = tuple[tuple[str, str], ...]
+type Terms = tuple[tuple[str, str], ...]
 
 CLUSTER_VERSION_LABEL: Final = "the replicated machine's version"
 PYTHON_LABEL: Final = "Python"

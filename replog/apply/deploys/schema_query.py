@@ -19,7 +19,7 @@ from .versions import Versions, read_versions
 SCHEMA_QUERY: Final = b"\xc1replog?schema"
 """Precedes a ``SchemaRequest``. Neither UTF-8 nor MessagePack uses the first byte."""
 PAGE_ITEMS_MAX: Final = 1_000
-_EndsPage = Callable[[int, int], bool]
+type _EndsPage = Callable[[int, int], bool]
 """Returns whether a page ends after so many items and bytes."""
 
 

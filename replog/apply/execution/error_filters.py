@@ -11,7 +11,7 @@ import warnings
 from contextlib import suppress
 from typing import Any
 
-_Filter = tuple[Any, ...]
+type _Filter = tuple[Any, ...]
 """An entry of ``warnings.filters``: action, message, category, module and line."""
 
 

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from functools import partial
 from types import FrameType
 
-_Handler = Callable[[int, FrameType | None], object]
+type _Handler = Callable[[int, FrameType | None], object]
 
 
 @contextmanager

@@ -19,7 +19,7 @@ from replog.storage.state.interface import StateStore
 from .fixed_stack import call_with_moved_limit, in_place
 from .state_access import StagedState
 
-_Apply = Callable[[StagedState, Command], bytes]
+type _Apply = Callable[[StagedState, Command], bytes]
 
 
 class SpaceEstimate(NamedTuple):
@@ -36,7 +36,7 @@ class SpaceEstimate(NamedTuple):
     leads_to_space: bool = False
 
 
-_Steps = Iterator[SpaceEstimate | None]
+type _Steps = Iterator[SpaceEstimate | None]
 """Yields None between two commands, and then the result. Raises ``StorageError``."""
 
 

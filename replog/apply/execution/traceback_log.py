@@ -37,9 +37,9 @@ _suppresses_context: Final = vars(BaseException)["__suppress_context__"].__get__
 _members_of: Final = vars(BaseExceptionGroup)["exceptions"].__get__
 _name_of: Final = vars(type)["__qualname__"].__get__
 
-_Frame = tuple[str, int, str]
+type _Frame = tuple[str, int, str]
 """File, line and function."""
-Trace = tuple[tuple[str, tuple[_Frame, ...], str], ...]
+type Trace = tuple[tuple[str, tuple[_Frame, ...], str], ...]
 """An exception and then its causes. Each has its type name, its frames, and the sentence that links it to its cause."""
 
 

@@ -15,7 +15,7 @@ import trio
 from replog.errors import Overloaded, ReplogError
 from replog.support.histogram import Histogram
 
-Caller = Callable[[], Awaitable[tuple[int, str]]]
+type Caller = Callable[[], Awaitable[tuple[int, str]]]
 """Makes one call. Returns the command's slot, or 0 for a query, and the name of the rejection, or "" for a success."""
 
 _ERROR_PAUSE_S = 0.01

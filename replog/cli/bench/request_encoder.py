@@ -14,7 +14,7 @@ from uuid import UUID
 
 import msgspec
 
-_Convert = Callable[[Any], Any]
+type _Convert = Callable[[Any], Any]
 
 _CONVERSIONS: tuple[_Convert, ...] = (lambda value: value, int, float, str, str.encode, lambda text: UUID(text).bytes)
 _MISFITS = (AttributeError, LookupError, OverflowError, TypeError, ValueError)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from replog.errors import ConfigError
 
-Draw = Callable[[int, int], int]
+type Draw = Callable[[int, int], int]
 """Chooses a number between two bounds, both included."""
 draw_random: Draw = random.Random().randint
 

@@ -13,7 +13,7 @@ from replog.service.tools.json.csv_cells import Spelling, spelled
 from replog.service.tools.json.json_form import dumps
 from replog.support.spreadsheet_cells import FORMULA_START
 
-Format = Literal["jsonl", "csv"]
+type Format = Literal["jsonl", "csv"]
 
 _FORMULA: Final = re.compile(rf"'*(?:[\t\r\n]|\s*{FORMULA_START.pattern})")
 """Starts text that a spreadsheet would run (CSV injection), or that looks as if it had been escaped."""

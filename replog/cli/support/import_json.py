@@ -39,7 +39,7 @@ _NEXT_STATE: Final = {
 """The grammar outside the objects."""
 _RECORDS: Final = "write one object for each row, as pandas does with orient='records'"
 
-Members = list[tuple[str, str]]
+type Members = list[tuple[str, str]]
 """The names of an object's members, with their values as JSON text."""
 
 

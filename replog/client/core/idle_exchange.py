@@ -17,7 +17,7 @@ from replog.wire.client_messages import ClientMessage, NodeMessage, Query, Query
 from .reads import Answer, Read
 from .session_identity import Identity
 
-Request = Call | Read
+type Request = Call | Read
 """A ``submit`` call with one command, or a query."""
 
 

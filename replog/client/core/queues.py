@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from replog.apply.outcomes import Replies
 from replog.client.pending_submits import Call, CallGroup, Receipt, Timing
 
-CommandPosition = tuple[int, int]
+type CommandPosition = tuple[int, int]
 """A command's position among all commands of a client: (session generation, sequence number)."""
 
 _RESENT_RUN_COMMANDS = 128

@@ -25,7 +25,7 @@ from .data_reader import DataReader, TableInfo
 LOG_MARK: Final = ".trim_point"
 """The tools recognise a ``Log`` by an internal table whose name ends like this."""
 READ_RECORDS_MAX: Final = 2_000
-JsonRecord = dict[str, Any]
+type JsonRecord = dict[str, Any]
 """A ``LogRecord`` in its JSON form."""
 
 

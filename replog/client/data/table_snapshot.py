@@ -24,7 +24,7 @@ _QUERY_ROWS_MAX: Final = 250
 _QUERY_BYTES: Final = 64 * 1024
 """One query converts at most this many rows and about this many bytes, which takes a node a few milliseconds."""
 
-_Stored = tuple[bytes, bytes]
+type _Stored = tuple[bytes, bytes]
 
 
 @attrs.frozen(kw_only=True)

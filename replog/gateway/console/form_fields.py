@@ -8,7 +8,7 @@ import attrs
 
 from replog.service.tools.queries.gateway_queries import SCHEMA_PATH
 
-Schema = Mapping[str, Any]
+type Schema = Mapping[str, Any]
 _EXAMPLE_DEPTH_MAX: Final = 4
 _CHOICES_MAX: Final = 50
 _TEXT_EXAMPLES: Final = {"date": "2030-01-31", "date-time": "2030-01-31T12:00:00Z", "time": "12:00:00"}

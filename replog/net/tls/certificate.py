@@ -65,7 +65,7 @@ class X509Certificate:
         return f"{self.principal} of {self.cluster}"
 
 
-Name = tuple[tuple[bytes, str], ...]
+type Name = tuple[tuple[bytes, str], ...]
 """A distinguished name: each attribute's object identifier, and its value with case and spacing folded."""
 
 

@@ -17,8 +17,8 @@ from .fair_queue import FairQueue
 from .quotas import MemoryQuota
 from .reads import size_of_requests
 
-ClientEvent = ClientOpened | ClientMessages | ClientClosed
-_Waiting = tuple[ClientEvent, Hashable, int]
+type ClientEvent = ClientOpened | ClientMessages | ClientClosed
+type _Waiting = tuple[ClientEvent, Hashable, int]
 """An event, its tenant and the bytes charged to the tenant's quota."""
 
 _PIECE_MESSAGES = 256

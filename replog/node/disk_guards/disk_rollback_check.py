@@ -27,7 +27,7 @@ ASKED_WITHIN_S: Final = 10.0
 """The request timeout. It is generous because the network may be slow and waiting is safe."""
 TOLD_EACH_S: Final = 60.0
 
-Ask = Callable[[str], Awaitable[RpcResult[Status]]]
+type Ask = Callable[[str], Awaitable[RpcResult[Status]]]
 """Requests, from the node at an address, the watermarks that it has recorded for its peers."""
 
 

@@ -31,7 +31,7 @@ class ClientLink(Protocol):
     def close(self) -> None: ...
 
 
-SendToClient = Callable[[ClientLink, NodeMessage, int], None]
+type SendToClient = Callable[[ClientLink, NodeMessage, int], None]
 """Queues a message for a client. The last argument is the size of the payload in bytes, or 0 if it is small."""
-Attempt = Callable[..., int | None]
+type Attempt = Callable[..., int | None]
 """``attempt(link, function, *arguments)`` calls the function. If that raises, it closes ``link`` and returns None."""

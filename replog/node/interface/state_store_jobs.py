@@ -19,7 +19,7 @@ class SendPiece(msgspec.Struct, frozen=True, gc=False):
     position: int
 
 
-Asked = SendChunk | SendPiece
+type Asked = SendChunk | SendPiece
 
 
 def requester_name(target: NodeId | ClientLink) -> str:
@@ -107,4 +107,4 @@ class CompactState:
         return store.compact_step()
 
 
-Job = Flush | Scrub | CompactState | OpenSnapshot | ReadChunk | BeginInstall | StoreChunk | PrepareInstall
+type Job = Flush | Scrub | CompactState | OpenSnapshot | ReadChunk | BeginInstall | StoreChunk | PrepareInstall

@@ -12,7 +12,7 @@ RECENT_SPANS: Final = 30
 METHODS_REPORTED_MAX: Final = 100
 """The number of methods in a status report. It prefers those that failed, and then those that took the most time."""
 
-_Counts = defaultdict[tuple[str, str], MethodCounts]
+type _Counts = defaultdict[tuple[str, str], MethodCounts]
 
 
 class MethodStatistics:

@@ -11,8 +11,8 @@ BOUNDS_US: Final = [bound for power in range(6, 25) for bound in (1 << power, 3 
 """The histogram bucket bounds: 64 us to 25 s, two per power of two."""
 _BOUNDS: Final = [f"{bound / 1e6:g}" for bound in BOUNDS_US]
 
-Kind = Literal["counter", "gauge", "histogram"]
-One = float | Quantiles
+type Kind = Literal["counter", "gauge", "histogram"]
+type One = float | Quantiles
 """One metric value: a number, or a histogram in microseconds."""
 
 

@@ -22,7 +22,7 @@ from .node_view import NodeView
 from .prometheus import exposition
 from .status import heard
 
-AskAll = Callable[[Sequence[str]], Awaitable[dict[str, Any]]]
+type AskAll = Callable[[Sequence[str]], Awaitable[dict[str, Any]]]
 """Queries the nodes at the given addresses, and returns a JSON-serializable result."""
 
 

@@ -40,7 +40,7 @@ class JobDone(msgspec.Struct, array_like=True, frozen=True, tag=True):
     error: str = ""
 
 
-RecordedEvent = PlainEvent | JobDone
+type RecordedEvent = PlainEvent | JobDone
 
 
 class Call(msgspec.Struct, array_like=True, frozen=True, tag=True):
@@ -67,7 +67,7 @@ class Put(msgspec.Struct, array_like=True, frozen=True, tag=True):
     event: RecordedEvent
 
 
-Entry = Call | Seen | Put
+type Entry = Call | Seen | Put
 
 
 class Beginning(msgspec.Struct, array_like=True, frozen=True, tag=True):

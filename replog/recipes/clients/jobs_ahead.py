@@ -14,7 +14,7 @@ from .lease_requests import JobRequests
 HELD_FOR: Final = 0.1
 """The share of its lease after which a job that has not started is given back. Its time limit runs meanwhile."""
 
-JobLease = tuple[JobRequests, LeaseMachine]
+type JobLease = tuple[JobRequests, LeaseMachine]
 
 
 class JobsAhead:

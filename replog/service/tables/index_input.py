@@ -22,7 +22,7 @@ from replog.service.values.value_codecs import Shape
 from .index import Index
 from .row_contents import is_fully_listed
 
-_Decode = Callable[[bytes], Any]
+type _Decode = Callable[[bytes], Any]
 
 WHOLE_ROW: Final = "*"
 """Stands for any use of a row other than reading one attribute."""

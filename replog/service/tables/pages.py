@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from replog.apply.execution.state_access import Reader
 
 
-KeyRange = tuple[bytes, bytes | None, bytes | None]
+type KeyRange = tuple[bytes, bytes | None, bytes | None]
 """The prefix, the inclusive start and the exclusive stop of stored keys."""
-_Found = tuple[bytes, StoredRow]
+type _Found = tuple[bytes, StoredRow]
 """A row after its position, which is its own key or that of its index entry."""
 _CHECKSUM_BYTES: Final = 4
 _ROWS_MAX: Final = 2**62

@@ -15,7 +15,7 @@ from replog.service.values import keys
 
 from .pages import KeyRange
 
-HasKeys = Callable[[bytes, bytes], bool]
+type HasKeys = Callable[[bytes, bytes], bool]
 """Returns whether any encoded key, or indexed value, is at least the first argument and below the second."""
 
 _NONE: Final = keys.encode(None)

@@ -21,7 +21,7 @@ from replog.service.values import keys
 from replog.service.values.batch_decoding import plan_of, tagged_decoder
 from replog.service.values.value_codecs import Shape, pack
 
-StoredRow = tuple[bytes, bytes]
+type StoredRow = tuple[bytes, bytes]
 """A row's key and value in the state."""
 
 BATCH_ROWS_MIN: Final = 16

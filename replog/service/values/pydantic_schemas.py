@@ -16,7 +16,7 @@ from replog.service.context import raise_if_interrupted
 
 from .lazy_annotations import signature_of
 
-Schema = dict[str, Any]
+type Schema = dict[str, Any]
 Validate = Callable[..., Any]
 
 _WRONG_TYPE: Final = (TypeError, AttributeError)

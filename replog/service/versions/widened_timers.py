@@ -19,7 +19,7 @@ from replog.service.values.value_codecs import INT, Float, Shape, pack, unpack
 COMBINED_PLACES_MAX: Final = 4
 """With whole numbers in more places, only each place alone and all together are tried. Each try is one lookup."""
 
-_Place = tuple[str | int | Record, ...]
+type _Place = tuple[str | int | Record, ...]
 """A parameter, and the records, fields or positions that lead to a value in it.
 
 All items of a collection have one place, and so have all levels of a recursive record.

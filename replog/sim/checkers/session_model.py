@@ -29,8 +29,8 @@ from replog.state_machine import Command
 
 from .violations import Violation
 
-Place = tuple[int, int]
-SessionOutput = tuple[object, ...]
+type Place = tuple[int, int]
+type SessionOutput = tuple[object, ...]
 """A session key followed by one message, or by one command's reply, sent to that session's client."""
 
 

@@ -30,7 +30,7 @@ _MAGIC: Final = 0xBEEFC0DE
 _DATA_VERSION: Final = 1
 _META_PAGE: Final = 0x08
 
-Read = Callable[[int, int], bytes]
+type Read = Callable[[int, int], bytes]
 """``read(offset, length)`` returns that range of a file, or fewer bytes at the end of the file."""
 
 

@@ -46,9 +46,9 @@ _RECORDS_MAX: Final = 65_536
 
 _LEAF_NODE = struct.Struct("<IHH")  # value size, flags, key size
 
-_Fields = tuple[Any, ...]
+type _Fields = tuple[Any, ...]
 """The unpacked fields of a leaf: its page number, then each record's header and key in physical order."""
-_Shape = tuple[Callable[[bytes, int], _Fields], _Fields, Callable[[_Fields], tuple[bytes, ...]]]
+type _Shape = tuple[Callable[[bytes, int], _Fields], _Fields, Callable[[_Fields], tuple[bytes, ...]]]
 """A cached leaf shape: a function that unpacks a page, the expected record headers, and a key extractor."""
 
 
@@ -102,7 +102,7 @@ class LeafShapes:
         self._shapes[page[_SHAPE_AT:lower]] = shape
 
 
-RecordProgress = Callable[[str, int, int], None]
+type RecordProgress = Callable[[str, int, int], None]
 """Receives the description of a pass over a file, the number of records that it has read, and their total."""
 
 

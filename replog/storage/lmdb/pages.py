@@ -43,13 +43,13 @@ _FLAGS_AT: Final = 4
 _NODE = struct.Struct("<HHHH")  # size or page number, its upper half, flags (a branch: more page number), key size
 PAGE_NUMBER = struct.Struct("<Q")
 
-_Records = list[tuple[bytes, int, bytes]]
+type _Records = list[tuple[bytes, int, bytes]]
 """The (key, flags, data) of each record of one page, in key order."""
-_Bounds = Sequence[bytes | None]
+type _Bounds = Sequence[bytes | None]
 """The key bounds of a branch page's children: ``bounds[i] <= key < bounds[i + 1]``. None means unbounded."""
 _Extent = tuple[bytes, range]
 """The lowest key that needs some consecutive pages, and their numbers."""
-Expect = Callable[[int, int], None]
+type Expect = Callable[[int, int], None]
 """Receives the offset and the length of a read that will follow soon."""
 
 

@@ -26,7 +26,7 @@ from .pages import NODE_HEADER_BYTES, PageReader, TreeWalk
 _BYTES_PER_FAULT_CHECK: Final = 8 * 1024
 _READS_PER_FAULT: Final = 1024
 """Prefetching ends after this many reads, because the rest may be cached. Otherwise the next fault starts it again."""
-_Row = tuple[bytes, bytes]
+type _Row = tuple[bytes, bytes]
 
 
 @attrs.frozen

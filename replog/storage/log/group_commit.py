@@ -119,8 +119,8 @@ class ShrinkFile(msgspec.Struct, frozen=True, gc=False):
     """The replacement of the log's file with a dense copy (``LogStore.shrink_file``)."""
 
 
-Job = Submitted | InstallFloor | Abstention | Wakeup | Shutdown
-Work = Group | InstallFloor | Abstention | CompactionStep | Checkpoint | ShrinkFile | Wakeup | Shutdown
+type Job = Submitted | InstallFloor | Abstention | Wakeup | Shutdown
+type Work = Group | InstallFloor | Abstention | CompactionStep | Checkpoint | ShrinkFile | Wakeup | Shutdown
 
 
 class GroupCommit:

@@ -16,7 +16,7 @@ from replog.paxos.messages import AcceptedSlot
 
 from .records import SLOT_HEADER_BYTES, Position, check_slot, decode_slot, slot_checksum, slot_key, slot_of_key
 
-Record = bytes | memoryview
+type Record = bytes | memoryview
 """A slot's stored bytes. A single-chunk record is a view into LMDB, valid only during the cursor's transaction."""
 
 

@@ -15,8 +15,8 @@ from types import EllipsisType, NoneType
 from typing import Final
 from weakref import ref
 
-Row = tuple[bytes, bytes]
-Changes = dict[bytes, bytes | None]
+type Row = tuple[bytes, bytes]
+type Changes = dict[bytes, bytes | None]
 NO_CHANGES: Final[Changes] = {}
 
 _BUFFER_BYTES_MIN: Final = 12 * 2**20
@@ -40,9 +40,9 @@ _WINDOW_MIN: Final = 8
 _WINDOW_MAX: Final = 512
 _WINDOW_GROWTH: Final = 4
 
-Window = tuple[list[Row], bytes | None]
+type Window = tuple[list[Row], bytes | None]
 """The first rows of a key range, and the key through which they are complete (None for the whole range)."""
-Read = Callable[[bytes, bytes | None, int, bool, Changes], Window]
+type Read = Callable[[bytes, bytes | None, int, bool, Changes], Window]
 """``read(start, stop, count, is_reverse, covered)`` returns a ``Window`` of about ``count`` rows or fewer.
 
 Keys in ``covered`` may have any value, because a buffered change overrides them.

@@ -19,7 +19,7 @@ from .order_formats import (
 from .reader import Reader
 from .table import Row, Table, column_option
 
-OrderRows = Sequence[tuple[int, Row]]
+type OrderRows = Sequence[tuple[int, Row]]
 """The rows of one order, each with its line number."""
 
 

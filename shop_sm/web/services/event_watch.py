@@ -16,7 +16,7 @@ EVENT_POLL_INTERVAL_S = 0.25
 WAKEUP_PAUSE_S = 0.02
 """The least time between two wake-ups, so that a busy shop's events are read in pages."""
 
-WaitForEvents = Callable[[], Awaitable[None]]
+type WaitForEvents = Callable[[], Awaitable[None]]
 """Returns when there may be new events. It is safe to cancel."""
 
 

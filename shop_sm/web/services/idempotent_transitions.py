@@ -8,7 +8,7 @@ from shop_sm.commands import CancelOrder, DeliverOrder, ShipOrder
 from shop_sm.order_status import Status
 from shop_sm.results import Refusal, SingleResult, TransitionRefused
 
-Step = ShipOrder | DeliverOrder | CancelOrder
+type Step = ShipOrder | DeliverOrder | CancelOrder
 
 REACHED: dict[type[Step], tuple[Status, ...]] = {
     ShipOrder: (Status.SHIPPED, Status.DELIVERED),

@@ -14,8 +14,8 @@ from replog.service.schema.facts import Facts, Type, differences, outermost, typ
 
 from .code_writer import CodeWriter, imports_for, qualified
 
-Verdict = Literal["safe", "warning", "missing"]
-Action = Literal["add above", "add", "add keywords", "replace"]
+type Verdict = Literal["safe", "warning", "missing"]
+type Action = Literal["add above", "add", "add keywords", "replace"]
 
 
 @attrs.frozen

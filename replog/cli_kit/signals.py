@@ -15,15 +15,13 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
-from typing import TYPE_CHECKING
+
+lazy import trio
 
 from replog.command_start import exit_on_signal
 from replog.process.operating_system import SIGHUP, block_signals, register_at_fork
 
 from .printing import flush_or_discard, print_note
-
-if TYPE_CHECKING:
-    import trio
 
 type Handler = Callable[[int, FrameType | None], object]
 
@@ -117,6 +115,59 @@ def _sigint_handled() -> Iterator[None]:
         unblock()
 
 
+class _StopHandlers:
+    """The signal handlers of one ``stopped_by_signals`` block, which describes the arguments.
+
+    Python calls a handler between two bytecodes, so it runs even while the event loop is stuck. It therefore leaves the
+    callbacks and the cancellation to the event loop.
+    """
+
+    def __init__(
+        self, on_stop: Callable[[str], None] | None, next_one: Handler | None, on_hangup: Callable[[], None] | None
+    ) -> None:
+        self._on_stop = on_stop
+        self._next_one = next_one
+        self._token = trio.lowlevel.current_trio_token()
+        self.scope = trio.CancelScope()
+        self._previous = {number: signal.getsignal(number) for number in _STOP_SIGNALS}
+        """The handlers that ``uninstall`` restores. After a stop signal, SIGHUP stays ignored."""
+        self._is_hangup_an_end = self._previous[SIGHUP] is signal.SIG_DFL
+        self._on_hangup = on_hangup
+        self._first_signal_s = 0.0
+        """When the first stop signal arrived. It is set before ``_on_later_signal`` becomes a handler."""
+
+    def install(self) -> None:
+        for number in _STOP_SIGNALS:
+            if number != SIGHUP or self._is_hangup_an_end or self._on_hangup is not None:
+                signal.signal(number, self._on_first_signal)
+
+    def uninstall(self) -> None:
+        for number, handler in self._previous.items():
+            signal.signal(number, handler)
+
+    def _on_first_signal(self, number: int, _frame: FrameType | None) -> None:
+        if number == SIGHUP and self._on_hangup is not None and not self._is_hangup_an_end:
+            self._token.run_sync_soon(self._on_hangup)
+            return
+        self._previous[SIGHUP] = signal.SIG_IGN
+        signal.signal(SIGHUP, signal.SIG_IGN)
+        self._first_signal_s = time.monotonic()
+        for forcing in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(forcing, self._on_later_signal)
+        self._token.run_sync_soon(self._stop, number)
+
+    def _on_later_signal(self, number: int, _frame: FrameType | None) -> None:
+        """Force the exit by passing the signal on, unless it is part of the first shutdown request."""
+        if time.monotonic() - self._first_signal_s >= DEBOUNCE_S:
+            signal.signal(number, self._next_one or self._previous[signal.Signals(number)])
+            signal.raise_signal(number)
+
+    def _stop(self, number: int) -> None:
+        if self._on_stop is not None:
+            self._on_stop(signal.Signals(number).name)
+        self.scope.cancel()
+
+
 @contextmanager
 def stopped_by_signals(
     *,
@@ -131,39 +182,9 @@ def stopped_by_signals(
         next_one: The handler for a later SIGINT or SIGTERM. None selects the previous handler.
         on_hangup: Called for a SIGHUP that does not stop the command, as when there is no terminal.
     """
-    import trio
-
-    token = trio.lowlevel.current_trio_token()
-    scope = trio.CancelScope()
-
-    def stop(number: int) -> None:
-        if on_stop is not None:
-            on_stop(signal.Signals(number).name)
-        scope.cancel()
-
-    def on_signal(number: int, _frame: FrameType | None) -> None:
-        """Handle a signal. Python calls this between bytecodes, so it runs even while the event loop is stuck."""
-        if number == SIGHUP and on_hangup is not None and not is_hangup_an_end:
-            token.run_sync_soon(on_hangup)
-            return
-        before[SIGHUP] = signal.SIG_IGN
-        signal.signal(SIGHUP, signal.SIG_IGN)
-        first_s = time.monotonic()
-
-        def force_exit(number: int, _frame: FrameType | None) -> None:
-            if time.monotonic() - first_s >= DEBOUNCE_S:
-                signal.signal(number, next_one or before[signal.Signals(number)])
-                signal.raise_signal(number)
-
-        for forcing in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(forcing, force_exit)
-        token.run_sync_soon(stop, number)
-
-    before = {number: signal.getsignal(number) for number in _STOP_SIGNALS}
-    is_hangup_an_end = before[SIGHUP] is signal.SIG_DFL
-    for number in _STOP_SIGNALS:
-        if number != SIGHUP or is_hangup_an_end or on_hangup is not None:
-            signal.signal(number, on_signal)
+    handlers = _StopHandlers(on_stop, next_one, on_hangup)
+    handlers.install()
+    scope = handlers.scope
     _scopes.append(scope)
     try:
         with scope:
@@ -171,5 +192,4 @@ def stopped_by_signals(
     finally:
         if scope in _scopes:
             _scopes.remove(scope)
-        for number, handler in before.items():
-            signal.signal(number, handler)
+        handlers.uninstall()

@@ -11,6 +11,7 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +21,15 @@ from replog.process.operating_system import lacks_locks, lock_file, naming, requ
 
 LOCK_FILE: Final = "lock"
 _PROCESSES: Final = Path("/proc")
+
+
+class _Unidentified(StrEnum):
+    """The holder of a directory's lock, if no replog process is found to be it."""
+
+    WRAPPER = "wrapper"
+    """Another program, as in ``flock DIRECTORY replog serve``. Its lock is ignored."""
+    UNKNOWN = "unknown"
+    """A process that ``/proc`` does not show. It may be a node, so its lock counts."""
 
 
 class DirectoryLock:
@@ -73,7 +83,10 @@ class DirectoryLock:
     def _lock_directory(self, path: Path) -> None:
         self._directory_descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         with suppress(OSError):  # some network file systems lock only regular files
-            if not _try_lock(self._directory_descriptor, path) and (holder := _directory_holder(path)):
+            if _try_lock(self._directory_descriptor, path):
+                return
+            holder = _directory_holder(path)
+            if holder is not _Unidentified.WRAPPER:
                 raise Refused(
                     f"{path} is locked by another process (id {holder}); only one process can use the directory at a "
                     "time. If that process is a node whose lock file was deleted, stop it. If it is a wrapper such as "
@@ -106,11 +119,14 @@ def _holder(descriptor: int) -> tuple[str, str]:
     return (taker if taker in holders or not holders else holders[0]), taker
 
 
-def _directory_holder(path: Path) -> str:
-    """Return the pid of the holder of a locked directory whose lock file is free, or "" if it is only a wrapper.
+def _directory_holder(path: Path) -> int | _Unidentified:
+    """Return the pid of the replog process that has locked a directory whose lock file is free, or who else has.
 
-    Such a holder has the directory open and has locked an earlier lock file. If ``/proc`` shows no lock on the
-    directory, the present lock file decides. Only a holder writes it, so it is empty if it replaces a deleted one.
+    Say that node 41 runs, and its lock file is deleted. The next process creates an empty one and locks it, but cannot
+    lock the directory. It finds that 41 has the directory open, and has locked another file that contains a pid.
+
+    If ``/proc`` shows no lock on the directory, the present lock file decides. Only a holder writes it, so it is empty
+    if it replaces a deleted one. A lock file with a pid was thus not deleted, and the holder is a wrapper.
     """
     directory = path.stat()
     is_wrapped = False
@@ -126,8 +142,9 @@ def _directory_holder(path: Path) -> str:
             elif process == own_process and descriptor.resolve().parent != path.resolve():
                 continue  # this process also uses another directory
             elif not (present and _is_same(descriptor, present)) and _has_pid(descriptor):
-                return process
-    return "" if is_wrapped or (present and present.st_size) else "unknown"
+                return int(process)
+    is_lock_file_written = present is not None and present.st_size > 0
+    return _Unidentified.WRAPPER if is_wrapped or is_lock_file_written else _Unidentified.UNKNOWN
 
 
 def _locked_descriptors(process: Path) -> Iterator[Path]:
@@ -170,13 +187,19 @@ def _is_same(descriptor: Path, file: os.stat_result) -> bool:
 
 
 def holder_of(path: Path) -> str:
-    """Return the id of the process that has locked the directory, or ``""``. Briefly takes a shared lock."""
-    if holder := _file_holder(path):
-        return holder
+    """Return the id of the process that has locked the directory, for a message. Briefly takes a shared lock.
+
+    The result is ``""`` if the directory is free, and ``"unknown"`` if its holder cannot be identified.
+    """
+    if file_holder := _file_holder(path):
+        return file_holder
     with suppress(OSError):
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            return "" if lock_file(descriptor, path, is_shared=True) else _directory_holder(path)
+            if lock_file(descriptor, path, is_shared=True):
+                return ""
+            holder = _directory_holder(path)
+            return "" if holder is _Unidentified.WRAPPER else str(holder)
         finally:
             os.close(descriptor)
     return ""

@@ -31,6 +31,14 @@ Shedding prevents the cancellations, so only a longer queue can show whether tho
 """
 
 
+def _growth(age_s: float) -> float:
+    """Return the factor by which the estimate has grown, ``age_s`` after it was measured."""
+    if age_s >= _FORGOTTEN_S:
+        return inf
+    doublings = max(0, (age_s - _KEPT_S) / _DOUBLING_S)
+    return 2**doublings
+
+
 class CallerPatience:
     """Tracks the cancellations in one queue of calls, until that queue drains."""
 
@@ -60,20 +68,25 @@ class CallerPatience:
         return timeout_s if timeout_s > _TIMEOUT_MARGIN * self._timeout_s_max else min(timeout_s, self.patience_s)
 
     def update(self, now_s: float, replies: int, *, is_shedding: bool) -> None:
-        """Count the replies since the last update, and revise the estimate at the end of a window."""
+        """Count the replies since the last update, and revise the estimate at the end of a window.
+
+        The estimate is the mean time after which the callers of the last wasteful window cancelled. Say that four
+        windows in a row each have 100 replies and 60 cancellations, and that those of the fourth came after 0.3 s on
+        average. The patience is then 0.3 s. Without another wasteful window it is still 0.3 s after 20 s, 0.6 s after
+        25 s, 1.2 s after 30 s, and infinite after 40 s.
+        """
         self._window_replies += replies
         if now_s < self._window_start_s + _WINDOW_S:
             return
-        if len(self.waits_s) > _WASTE * self._window_replies:
+        is_wasteful = len(self.waits_s) > _WASTE * self._window_replies
+        if is_wasteful:
             self._wasteful_windows += 1
             if self._wasteful_windows >= _WINDOWS_MIN or self.patience_s < inf:
                 self._measured_s = sum(self.waits_s) / len(self.waits_s)
                 self._measured_at_s = now_s
         elif not is_shedding:  # shed callers have nothing to cancel, so such a window does not show that they have left
             self._wasteful_windows = 0
-        age_s = now_s - self._measured_at_s
-        growth = 2 ** max(0, (age_s - _KEPT_S) / _DOUBLING_S) if age_s < _FORGOTTEN_S else inf
-        self.patience_s = growth * self._measured_s
+        self.patience_s = self._measured_s * _growth(age_s=now_s - self._measured_at_s)
         self._window_start_s = now_s
         self._window_replies = 0
         self.waits_s = []

@@ -42,8 +42,8 @@ MUTANTS = (
     _shedding_mutant(
         "shedding counts the reads of a lost connection",
         "reads",
-        "self.cancelled = []\n        self._answered_below = self._sent_below",
-        "self.cancelled = []",
+        "        self.answered_below = self._sent_below\n",
+        "",
     ),
     _polling_mutant("an idle client keeps polling", "await self._wait_while_idle()", "pass"),
     _polling_mutant("a connected client never polls again", "if self._poller.waiter is not None:\n", "if False:\n"),

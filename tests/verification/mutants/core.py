@@ -1127,11 +1127,7 @@ MUTANTS = (
     Mutant(
         "reads are answered before their slot is applied",
         17,
-        (
-            Change(
-                CLIENT_READS, "            if ready.slot > self._position.applied_through:\n", "            if False:\n"
-            ),
-        ),
+        (Change(CLIENT_READS, "if ready.slot > applied_through:", "if False:"),),
     ),
     Mutant(
         "the rest of a client's frame is lost when the iteration runs out of time",
@@ -1225,7 +1221,7 @@ MUTANTS = (
     Mutant(
         "the id of a pending read is reused",
         0,
-        (Change(CLIENT_READS, "        self._next_id += 1\n", "        self._next_id = len(self._pending)\n"),),
+        (Change(CLIENT_READS, "self._last_id += 1", "self._last_id = len(self.reads)"),),
     ),
     Mutant(
         "handled client requests are never subtracted from the inbox quota",
@@ -1369,8 +1365,8 @@ MUTANTS = (
         (
             Change(
                 "client/core/reads.py",
-                "        for read in reversed(sent.values()):\n            self._put_back(read)\n",
-                "",
+                "        for read in reversed(self._sent.take_all()):\n            self._put_back(read)\n",
+                "        self._sent.take_all()\n",
             ),
         ),
     ),

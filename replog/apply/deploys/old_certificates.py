@@ -17,6 +17,7 @@ from replog.storage.state.interface import StateStore
 from .versions import Records
 
 LEDGER_KEY: Final = b"ledger"
+_PRESUMED_KEY: Final = b"presumed slot"
 
 
 class CodeState(msgspec.Struct, array_like=True, frozen=True):
@@ -62,6 +63,7 @@ class OldCertificates:
         self._digests = dict([self._last])
         """The digests after the effective slots that no certificate has passed, ascending."""
         self._accepted_through = self._stored_slot
+        self._presumed_through = int.from_bytes(records.get_record(_PRESUMED_KEY) or b"")
         self.refutation: Refutation | None = None
 
     def add_digest(self, slot: Slot, digest: bytes) -> None:
@@ -74,9 +76,15 @@ class OldCertificates:
         first = next((slot for slot in self._digests if slot > self._accepted_through), applied_through + 1)
         return Slot(first - 1)
 
-    def accept_all(self) -> None:
-        """Take this node's own results as the cluster's."""
-        self._accepted_through = self._last[0]
+    def presume_all(self) -> None:
+        """Accept this node's own results, so that it can flush them and then propose them as the cluster's."""
+        if self._accepted_through < self._last[0]:
+            self._accepted_through = self._presumed_through = self._last[0]
+
+    @property
+    def is_presumed(self) -> bool:
+        """Whether the state has presumed results that no certificate covers. Another leader may still replace them."""
+        return self._presumed_through > self.state.certified_slot
 
     def apply(self, entry: VerificationEntry, slot: Slot) -> None:
         """Apply an entry of ``slot``."""
@@ -108,3 +116,5 @@ class OldCertificates:
     def write(self, store: StateStore) -> None:
         """Write the record from which a restart goes on. It becomes durable with the next flush."""
         store.put_record(LEDGER_KEY, msgspec.msgpack.encode((self.state, *self._last)))
+        if self._presumed_through:
+            store.put_record(_PRESUMED_KEY, self._presumed_through.to_bytes(8))

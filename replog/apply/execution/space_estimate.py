@@ -16,6 +16,7 @@ from replog.apply.timers.timer_table import Timer, TimerTable
 from replog.state_machine import Command
 from replog.storage.state.interface import StateStore
 
+from .activity import Activity
 from .fixed_stack import call_with_moved_limit, in_place
 from .state_access import StagedState
 
@@ -56,31 +57,30 @@ class SlicedEstimate:
         return estimate
 
 
-def estimate_space(apply: _Apply, store: StateStore, timers: TimerTable, commands: Iterable[Command]) -> _Steps:
+def estimate_space(trial: Trial, commands: Iterable[Command]) -> _Steps:
     """Run ``commands`` on trial, up to the limit of one slot's writes."""
-    trial = _Trial(apply, store, timers)
     each = yield from trial.run_all(commands)
     other_growth_bytes = sum(one.growth_bytes for one in each if not one.leads_to_space)
     yield trial.total(leads_to_space=other_growth_bytes <= 0 and any(one.leads_to_space for one in each))
 
 
-def estimate_timer_space(apply: _Apply, store: StateStore, timers: TimerTable, template: Command) -> _Steps:
+def estimate_timer_space(trial: Trial, timers: TimerTable, template: Command) -> _Steps:
     """Estimate the effect of the timers that are due at the log time of ``template``.
 
     Timers fire in order, so a timer that helps to free space can run only after the earlier ones. The result therefore
     has ``leads_to_space`` if any timer has it, or if further timers may be waiting for the next slot.
     """
-    trial = _Trial(apply, store, timers)
     due = enumerate(timers.due(template.time_ms, TIMERS_PER_SLOT_MAX))
     each = yield from trial.run_all(replace(template, payload=timer.payload, offset=offset) for offset, timer in due)
     frees_space = any(one.leads_to_space or one.growth_bytes < 0 for one in each)
     yield trial.total(leads_to_space=frees_space or len(each) == TIMERS_PER_SLOT_MAX)
 
 
-class _Trial:
+class Trial:
     """Runs commands without effect, and adds up their writes."""
 
-    def __init__(self, apply: _Apply, store: StateStore, timers: TimerTable) -> None:
+    def __init__(self, apply: _Apply, store: StateStore, timers: TimerTable, activity: Activity) -> None:
+        self._activity = activity
         self._apply = apply
         self._store = store
         self._timers = timers
@@ -110,7 +110,9 @@ class _Trial:
         growth_before = self._growth_bytes
         state = StagedState(self._store, self._timers)
         state.begin()
-        if call_with_moved_limit(_succeeds, self._apply, state, command):
+        with self._activity.trying():
+            has_succeeded = call_with_moved_limit(try_command, self._apply, state, command)
+        if has_succeeded:
             for key, value in state.staged.items():
                 self._count(self._row_sizes, key, _row_bytes(key, self._store.get(key)), _row_bytes(key, value))
             for name, timer in state.timer_writes.items():
@@ -136,7 +138,8 @@ class _Trial:
         sizes[key] = new_bytes
 
 
-def _succeeds(apply: _Apply, state: StagedState, command: Command) -> bool:
+def try_command(apply: _Apply, state: StagedState, command: Command) -> bool:
+    """Run a command, and return whether it has succeeded."""
     try:
         apply(state, command)
     except BaseException:  # a failed command writes nothing

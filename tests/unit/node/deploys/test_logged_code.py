@@ -176,3 +176,22 @@ def test_a_node_that_lacks_the_logged_class_stops_before_its_commands(monkeypatc
     monkeypatch.delattr(f"{Shop.__module__}.Shop")
     with pytest.raises(UnsupportedVersion, match="Shop"):
         Node(Lottery(), log)
+
+
+def test_old_code_that_gets_a_snapshot_with_a_new_field_votes_and_answers_no_query():
+    cluster = Drivers(3, lambda _clock: Notes(), flush_interval_s=0.1)
+    cluster.leader()
+    cluster.stop(1)
+    for number in (2, 3):
+        deploy(cluster, number, WithField).is_compacting = True
+    leader = cluster.leader()
+    commit(cluster, leader, call("write", text="starred"))
+    cluster.until(lambda: leader.driver.replica.compacted_through > cluster[1].log.last_slot)
+    old = cluster.start(1, Notes())
+    old.is_compacting = True
+    cluster.until(lambda: old.snapshots_installed)
+    cluster.stop(5 - leader.number)
+    commit(cluster, leader, call("write", text="needs the vote of n1"))
+    old.request(Query(1, True, [call("count")]))
+    wait(cluster, 0.5)
+    assert not old.received(QueryAnswers)

@@ -8,8 +8,8 @@ import pytest
 
 from replog.wire.version_negotiation import RELEASE
 
-from .cluster import WAIT_S_MAX, Cluster
-from .datasets import Expected, check_replicas_agree, check_state, dump_state
+from .cluster import MACHINES, WAIT_S_MAX, Cluster
+from .datasets import Expected, archive_log, check_replicas_agree, check_state, dump_state
 from .load import REPLIES_PER_STEP, finish_upgrade, restart, start, under_load
 from .releases import PREVIOUS, PROGRAMS, RELEASES, TODAY, Release, Tree
 
@@ -144,6 +144,32 @@ def test_the_upgrade_frees_a_cluster_that_has_halted_on_a_random_result(previous
         check_state("ledger", dump_state(TODAY, cluster), expected)
         check_replicas_agree(cluster)
         cluster.stop()
+
+
+@pytest.mark.timeout(900)
+def test_an_archive_of_the_previous_release_goes_on_and_restores_to_both_sides_of_the_switch(
+    previous: Tree, tmp_path: Path
+) -> None:
+    backup, points = tmp_path / "saved.backup", {}
+    with Cluster(tmp_path, "ledger", 1) as cluster:
+        start(cluster, previous)
+        previous.replog("backup", "create", backup, "--endpoints", cluster.endpoints)
+        for name, node, archiver in (("old", previous, previous), ("mixed", previous, TODAY), ("new", TODAY, TODAY)):
+            if name == "new":
+                cluster.stop()
+                cluster.start(TODAY)
+            node.run(*cluster.workload("step", name, REPLIES_PER_STEP))
+            points[name] = cluster.status(node)["members"][0]["chosen_through"], dump_state(node, cluster)
+            archive_log(archiver, cluster)
+        cluster.stop()
+    for name in ("mixed", "new"):
+        slot, state = points[name]
+        with Cluster(tmp_path / name, "ledger", 1) as cluster:
+            source = ["--archive", tmp_path / "archive", "--slot", slot, "--state-machine", MACHINES["ledger"]]
+            TODAY.replog("restore", backup, cluster.folder / "n1", "--node", "n1", *cluster.member_flags, *source)
+            cluster.start(TODAY)
+            assert dump_state(TODAY, cluster) == state
+            cluster.stop()
 
 
 @pytest.mark.timeout(900)

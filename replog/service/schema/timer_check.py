@@ -169,58 +169,102 @@ class _Meaning(NamedTuple):
     detail: object = None
 
 
+class _Value(NamedTuple):
+    """One value in a timer's arguments, as msgpack decodes it, with the type that reads it."""
+
+    path: str
+    own: Type
+    plain: Any
+
+
 def _meanings(root: Type, arguments: Any, is_strict: bool) -> dict[str, _Meaning]:
     """Return how a type reads each value in a timer's arguments, by path. Raise ``ValueError`` if it cannot."""
     found = {}
-    values = [("arguments", root, arguments)]
-    for path, own, plain in values:
-        kind = own.kind
-        parts = own.parts
-        cls = type(plain)
+    values = [_Value("arguments", root, arguments)]
+    for value in values:  # a breadth-first walk: the list grows by the values that each one contains
+        path, own, plain = value
         if own.default is not None and ascii(plain) == own.default:
             found[path] = _Meaning("equal to its default, so that cancel would miss the timer")
             continue
-        if kind == OPTIONAL:
-            values += [] if plain is None else [(path, parts["[0]"], plain)]
+        if own.kind == OPTIONAL:
             found[path] = _Meaning("None")
-        elif kind == RECORD and cls is dict:
-            if any(f".{name}" not in parts for name in plain):
-                raise ValueError(f"{path}.{min(str(name) for name in plain if f'.{name}' not in parts)} was removed")
-            for step, part in parts.items():
-                if step[1:] in plain:
-                    values.append((path + step, part, plain[step[1:]]))
+            if plain is not None:
+                values.append(_Value(path, own.parts["[0]"], plain))
+        elif own.kind == RECORD and type(plain) is dict:
+            _check_field_names(value)
+            for step, part in own.parts.items():
+                name = step[1:]
+                if name in plain:
+                    values.append(_Value(path + step, part, plain[name]))
                 elif part.is_required:
                     raise ValueError(f"{path}{step} is required, and the timers lack it")
                 else:
                     found[path + step] = _Meaning(f"the default {part.default}")
-                    values += _default_of(f"{path}{step}'s default", part) if is_strict else []
-        elif kind == UNION and cls is list and len(plain) == 2 and f"({plain[0]})" in parts:
-            values.append((path, parts[f"({plain[0]})"], plain[1]))
-        elif kind in SEQUENCES and cls is list:
-            values += [(f"{path}[{at}]", parts["[0]"], item) for at, item in enumerate(plain)]
-        elif kind.startswith(TUPLE) and cls is list and len(plain) == len(parts):
-            values += [(f"{path}[{at}]", parts[f"[{at}]"], item) for at, item in enumerate(plain)]
-        elif kind in MAPPINGS and cls is list and all(type(pair) is list and len(pair) == 2 for pair in plain):
-            values += [
-                (f"{path}[{at}][{i}]", parts[f"[{i}]"], pair[i]) for at, pair in enumerate(plain) for i in (0, 1)
-            ]
-        elif kind == CHOICE and f" == {plain!a}" in parts:
-            found[path] = _Meaning("a number" if cls is int else cls.__name__)
-        elif cls in _STORED_AS.get(kind, ()):
-            found[path] = _Meaning("a number" if kind in ("int", "float") else kind)
-        elif kind in (RECORD, UNION, CHOICE, *MAPPINGS, *SEQUENCES, *_STORED_AS) or kind.startswith(TUPLE):
-            raise ValueError(f"{path} has a value that is not {own.annotation}")
+                    if is_strict:
+                        values += _default_of(f"{path}{step}'s default", part)
+        elif (items := _items_of(value)) is not None:
+            values += items
         else:
-            found[path] = _Meaning(kind)
+            found[path] = _scalar_meaning(value)
         if is_strict and (meaning := _strict_meaning(own, plain)):
             found[path] = meaning
     return found
 
 
-def _default_of(path: str, field: Type) -> list[tuple[str, Type, Any]]:
+def _check_field_names(record: _Value) -> None:
+    """Raise ``ValueError`` if a stored record has a field that its type lacks."""
+    removed = [str(name) for name in record.plain if f".{name}" not in record.own.parts]
+    if removed:
+        raise ValueError(f"{record.path}.{min(removed)} was removed")
+
+
+def _items_of(value: _Value) -> list[_Value] | None:
+    """Return what a union, sequence, tuple or mapping contains. Return None for another type, or if it does not fit."""
+    path, own, plain = value
+    kind = own.kind
+    parts = own.parts
+    if type(plain) is not list:
+        return None
+    if kind == UNION and len(plain) == 2:
+        tag, content = plain
+        member = parts.get(f"({tag})")
+        return None if member is None else [_Value(path, member, content)]
+    if kind in SEQUENCES:
+        return [_Value(f"{path}[{at}]", parts["[0]"], item) for at, item in enumerate(plain)]
+    if kind.startswith(TUPLE) and len(plain) == len(parts):
+        return [_Value(f"{path}[{at}]", parts[f"[{at}]"], item) for at, item in enumerate(plain)]
+    if kind in MAPPINGS and all(map(_is_pair, plain)):
+        items = []
+        for at, (key, item) in enumerate(plain):
+            items.append(_Value(f"{path}[{at}][0]", parts["[0]"], key))
+            items.append(_Value(f"{path}[{at}][1]", parts["[1]"], item))
+        return items
+    return None
+
+
+def _is_pair(plain: Any) -> bool:
+    return type(plain) is list and len(plain) == 2
+
+
+def _scalar_meaning(value: _Value) -> _Meaning:
+    """Return how a type reads a value that has no parts to compare. Raise ``ValueError`` if the value does not fit."""
+    path, own, plain = value
+    kind = own.kind
+    cls = type(plain)
+    if kind == CHOICE and f" == {plain!a}" in own.parts:
+        return _Meaning("a number" if cls is int else cls.__name__)
+    if cls in _STORED_AS.get(kind, ()):
+        return _Meaning("a number" if kind in ("int", "float") else kind)
+    if kind in (RECORD, UNION, CHOICE, *MAPPINGS, *SEQUENCES, *_STORED_AS) or kind.startswith(TUPLE):
+        raise ValueError(f"{path} has a value that is not {own.annotation}")
+    return _Meaning(kind)
+
+
+def _default_of(path: str, field: Type) -> list[_Value]:
     """Return a field's stored default as one more value to compare, since 1 may be an int or a ``timedelta``."""
     with suppress(ValueError):  # no default is stored, or it contains a float that is not finite
-        return [(path, attrs.evolve(field, default=None), ast.literal_eval(field.default or "unknown"))]
+        default = ast.literal_eval(field.default or "unknown")
+        return [_Value(path, attrs.evolve(field, default=None), default)]
     return []
 
 

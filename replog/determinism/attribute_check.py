@@ -94,7 +94,10 @@ def _attributes(value: object) -> dict[str, Any]:
     cls = type(value)
     if _is_opaque(cls):
         return {}
-    cached = {name for base in cls.__mro__ for name, one in vars(base).copy().items() if type(one) is cached_property}
+    cached: set[str] = set()
+    for base in cls.__mro__:
+        members = vars(base).copy()
+        cached.update(name for name, member in members.items() if type(member) is cached_property)
     return {name: one for name, one in stored_attributes(value).items() if name not in cached}
 
 

@@ -59,7 +59,8 @@ def is_changed(folder: Path) -> bool:
 
 def _formatted(folder: Path) -> list[NodeId]:
     directories = [path for path in children(folder) if re.fullmatch(r"n\d+", path.name)]
-    return sorted(NodeId(int(path.name[1:])) for path in directories if exists(path / IDENTITY_FILE))
+    names = [path.name for path in directories if exists(path / IDENTITY_FILE)]
+    return sorted(NodeId(int(name.removeprefix("n"))) for name in names)
 
 
 def cluster_in(folder: Path) -> bytes:

@@ -38,4 +38,7 @@ def _is_application(module_name: str, own_package: str) -> bool:
     package = module_name.partition(".")[0]
     if module_name not in sys.modules or package == "replog" or package in sys.stdlib_module_names:
         return False
-    return package == own_package or "site-packages" not in str(vars(sys.modules[module_name]).get("__file__"))
+    if package == own_package:
+        return True
+    file = vars(sys.modules[module_name]).get("__file__")
+    return "site-packages" not in str(file)

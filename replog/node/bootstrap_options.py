@@ -78,6 +78,7 @@ class BootstrapOptions:
         self._check_own()
 
     def _check_own(self) -> None:
+        """Raise ``ValueError`` if this node's label or address is invalid, or if only one of them is a founder's."""
         with value_errors_about(f"label {'is invalid' if self.label else 'defaults to the host name'}"):
             label = check_label(self.own_label)
         if not self.own_address:

@@ -80,7 +80,7 @@ class DiskRollbackCheck:
             if remembered is not None:
                 self._deliver(remembered)
                 suspected = self._suspected.get(peer)
-                # cleared, or confirmed and the node is stopping
+                # The driver has cleared the claim, or the answer confirms it and this node is stopping.
                 if suspected is None or suspected.had.lack_of(remembered.watermark):
                     return
             problem = "another node answers" if remembered is None else "the peer has restarted since its claim"

@@ -148,20 +148,25 @@ class WipedDiskDetector:
             return
         evidence = self._evidence(event)
         if evidence and self._is_about_this_history(event, inquiry, now_s):
-            # An unauthenticated address proves nothing, so it must not permanently stop a node with data from voting.
+            # This node was reformatted. But an unauthenticated address proves nothing, so it must not permanently stop
+            # a node with data from voting.
             is_permanent = inquiry.is_address_known or event.is_authenticated or not self._genesis()
             self._abstain(f"{REFORMATTED}: {evidence}", is_permanent=is_permanent)
         elif evidence and self._is_sole_founder and event.has_leader:
+            # This sole founder has begun a second log beside a running cluster. Its operator may have wanted that.
             self._abstain(f"{REFORMATTED}: {evidence}, {OTHER_CLUSTER_LEADS}", is_permanent=False)
         elif event.is_omitted and inquiry.is_address_known and self._is_new_founder:
-            # The responder may be the mistaken one, so nothing is stored and the next start asks again.
+            # This node was formatted as a founder of a cluster that does not list it. The responder may be the mistaken
+            # one, so nothing is stored and the next start asks again.
             reason = f"{NEVER_JOINED}, according to {node_name(event.responder)}"
             self._stop_voting(reason)
             self._log.warning("founding_refused", reason=reason, next=JOIN_ADVICE)
         elif event.responder == event.peer:
+            # The peer has no trusted objection.
             del self.inquiries[event.peer]
             self._update_vote()
         else:
+            # Another node has answered at the peer's address, so the peer itself counts as unreachable.
             self.on_unanswered(IdentityUnanswered(event.peer, is_listening=False), now_s)
 
     @property

@@ -93,6 +93,7 @@ class WipedDiskProbe:
         )
 
     def _decode(self, peer: NodeId, answer: RpcResult[Status]) -> IdentityAnswered | None:
+        """Convert a peer's status to an event. Return None if it is missing, malformed or from this node's id."""
         if answer.reply is None or answer.welcome is None or answer.welcome.node == self._identity.node:
             return None
         own = node_name(self._identity.node)

@@ -68,10 +68,16 @@ def _newest(statuses: dict[str, NodeStatus]) -> tuple[str, NodeStatus]:
     ]
     if not sound:
         raise Unavailable("no node that answers has a state to compare the replay with.")
-    return max(sound, key=lambda one: (one[1].applied_through, one[1].role == "leader"))
+
+    def progress(candidate: tuple[str, NodeStatus]) -> tuple[int, bool]:
+        _, status = candidate
+        return status.applied_through, status.role == "leader"
+
+    return max(sound, key=progress)
 
 
 async def _copy(endpoints: Sequence[str], node: NodeStatus, first: Slot, last: Slot, folder: Path) -> list[Segment]:
+    """Download the slots from ``first`` to ``last`` into segment files in ``folder``."""
     segments: list[Segment] = []
     writer = SegmentWriter(folder, node.cluster_id, None)
     try:

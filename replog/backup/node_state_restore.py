@@ -124,6 +124,7 @@ def _check_same_log(facts: BackupFacts, log: PinnedLog, genesis: bytes, path: Pa
 
 
 def _replace_state(backup: BackupFile, folder: Path, progress: Progress) -> None:
+    """Load a backup beside the current state, and then replace the state's data file atomically."""
     fresh = folder / FRESH_FOLDER
     remove_directory(fresh)  # left by a call that was killed
     try:

@@ -150,7 +150,7 @@ class JobBatcher:
                 yield Send(method_of(self._queue.withdraw).encode_call((call.takers[0],), {}), until_s)
             except ReplogError:
                 raise _unanswered() from None  # the worker may still have the job
-            return BatchReply(False, [])
+            return BatchReply(is_ended=False, grants=[])
         return call.outcome or (yield Send(call.encode(), until_s))
 
     def _wait_for_turn(self, call: JobCall, until_s: float) -> Steps[bool]:
@@ -213,9 +213,10 @@ class JobBatcher:
         self._note_reply(self._now_s() - sent_at_s, may_run_handlers=call.finished is not None)
         if call.finished is not None or is_rejection(reply):
             return reply
-        grants = [grant] if (grant := method_of(self._queue.next).decode_reply(reply)) else []
+        grant = method_of(self._queue.next).decode_reply(reply)
+        grants = [grant] if grant else []
         self._quarantine_suspect(grants, [call])
-        call.outcome = BatchReply(False, grants)
+        call.outcome = BatchReply(is_ended=False, grants=grants)
         return None
 
     def _send_batch(self, batch: list[JobCall], until_s: float) -> Steps[None]:

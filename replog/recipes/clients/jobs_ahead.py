@@ -46,8 +46,9 @@ class JobsAhead:
         once, and not once for each job.
         """
         while (lease := self._pop()) is not None:
-            lease[1].end(Outcome.UNUSED)
-            self._unused.append(lease[1])
+            _, unused = lease
+            unused.end(Outcome.UNUSED)
+            self._unused.append(unused)
         for machine in self._unused:
             if machine.is_owed:
                 yield machine

@@ -113,6 +113,7 @@ class ThreadDriver:
 
     @never_shed()
     def _perform(self, step: Step, stop: Stop | None) -> Any:
+        """Do the I/O that a ``LeaseMachine`` asks for, in the calling thread, and return the result for the machine."""
         left_s = max(0.0, step.until_s - time.monotonic())
         match step:
             case Send(request) if stop is None:
@@ -213,6 +214,7 @@ class _Timers:
             bell.ring()
 
     def _serve(self, bell: _Bell) -> None:
+        """Start a thread for each timer that is due. Return once no timer is left."""
         while True:
             bell.wait(self._wake_at_s - time.monotonic())
             with self._lock:

@@ -15,7 +15,7 @@ MUTANTS = (
     _mutant(
         "a lease counts from the reply to its renewal",
         MACHINE,
-        "self._extend(sent[0], granted)",
+        "self._extend(sent_s, granted)",
         "self._extend(self._now_s(), granted)",
     ),
     _mutant(

@@ -84,7 +84,8 @@ class MembershipChecker:
         """Check that a leader proposes nothing after its own membership change at the same ballot (M1)."""
         ballot = message.ballot
         slot = message.slot
-        highest = self._highest[ballot] = max(self._highest.get(ballot, BEFORE_LOG), slot)
+        highest = max(self._highest.get(ballot, BEFORE_LOG), slot)
+        self._highest[ballot] = highest
         membership = decode_membership(message.value)
         if membership is not None and _follows(membership, self.of(ballot)):
             self._stops[ballot] = slot

@@ -67,7 +67,8 @@ class Run:
 
 def hash_of_rows(store: MemoryStateStore) -> int:
     """Return a hash that holds within this process. Python caches the hash of each value, so large rows are cheap."""
-    return hash(tuple(store.window(b"", None, 2**31, False)[0]))
+    rows, *_ = store.window(b"", None, 2**31, is_reverse=False)
+    return hash(tuple(rows))
 
 
 class RecordingMachine(MachineWrapper):
@@ -94,6 +95,11 @@ class RecordingMachine(MachineWrapper):
         step.timer_writes = dict(state.timer_writes)
 
     def apply(self, state: StagedState, command: Command) -> bytes:
+        """Run a command and record it as a ``Step``.
+
+        A command that lacks memory or stack runs once more at the same offset, and its second step replaces the first.
+        A reply that is not bytes, or is too large, makes the command fail, so its step gets no reply and no writes.
+        """
         is_retry = command.offset in (self.steps or ())
         step = self._begin(state, command)
         try:

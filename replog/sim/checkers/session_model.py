@@ -118,8 +118,9 @@ class SessionModel:
                 yield key, message.session, message.first_sequence + position, answer
 
     def _expected(self, slot: Slot, batch: Batch, actual: list[SessionOutput]) -> Iterator[SessionOutput]:
-        time_ms = self._time_ms = max(self._time_ms, batch.time_ms)
-        since_ms = time_ms - 1000 * self._idle_max_s
+        """Advance the model through a batch, and yield the outputs that the real session table must have given."""
+        self._time_ms = max(self._time_ms, batch.time_ms)
+        since_ms = self._time_ms - 1000 * self._idle_max_s
         self._open = {number: session for number, session in self._open.items() if session.used_ms >= since_ms}
         self._offset = 0
         for data in batch.submissions:

@@ -49,17 +49,15 @@ PENDING_PAYMENT = (
     "Pending payment|Zahlung ausstehend|Ausstehende Zahlung|Attente paiement|En attente de paiement|Pendiente de pago"
     "|In attesa di pagamento|In afwachting van betaling|Wachtend op betaling|Pagamento pendente"
 )
-FAILED_OR_DRAFT = (
-    "Failed|Draft|Checkout draft|Auto draft|Fehlgeschlagen|Entwurf|Échouée|Échoué|Brouillon|Fallido|Borrador|Fallito"
-    "|Bozza|Mislukt|Concept|Malsucedido|Rascunho"
-)
+DRAFT = "Draft|Checkout draft|Auto draft|Entwurf|Brouillon|Borrador|Bozza|Concept|Rascunho"
+FAILED = "Failed|Fehlgeschlagen|Échouée|Échoué|Fallido|Fallito|Mislukt|Malsucedido"
 ORDER_STATUSES = {
     Status.PLACED: f"{PENDING_PAYMENT}|On hold|In Wartestellung|Wartend|En attente|En espera|In sospeso|In de wacht"
     "|Aguardando",
     Status.PAID: "Processing|In Bearbeitung|En cours|Procesando|In lavorazione|In behandeling|Processando",
     Status.DELIVERED: "Completed|Abgeschlossen|Fertiggestellt|Terminée|Terminé|Completado|Completato|Afgerond|Voltooid"
     "|Concluído",
-    Status.CANCELLED: f"{FAILED_OR_DRAFT}|Storniert|Abgebrochen|Annulée|Annulé|Cancelado|Annullato|Geannuleerd",
+    Status.CANCELLED: f"{DRAFT}|{FAILED}|Storniert|Abgebrochen|Annulée|Annulé|Cancelado|Annullato|Geannuleerd",
     Status.REFUNDED: "Rückerstattet|Erstattet|Remboursée|Remboursé|Reembolsado|Rimborsato|Terugbetaald",
 }
 

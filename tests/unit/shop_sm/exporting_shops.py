@@ -4,7 +4,7 @@ import csv
 import datetime
 import io
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from zoneinfo import ZoneInfo
 
 import attrs
@@ -39,6 +39,7 @@ class Order:
     state: str
     paid_ms: int = 0
     closed_ms: int = 0
+    modified_ms: int = 0
     refunded_minor: int = 0
 
     @property
@@ -88,6 +89,7 @@ class OldShop:
         self.rng = rng
         self.zone = ZoneInfo(zone)
         self.oddness = oddness
+        self.lines_max = 2
         self.shelves = dict.fromkeys(PRICES_MINOR, 400)
         self.orders: list[Order] = []
 
@@ -106,20 +108,28 @@ class OldShop:
         """Take an order, and work on some of the last month's."""
         for order in self.orders:
             if now_ms - order.placed_ms < 30 * DAY_MS and self.rng.random() < 0.3:
+                before = attrs.astuple(order)
                 self._advance(order, now_ms)
+                if attrs.astuple(order) != before:
+                    order.modified_ms = now_ms
         self.place(now_ms)
+
+    def pay(self, order: Order, now_ms: int) -> None:
+        order.state = "paid"
+        order.paid_ms = now_ms
+        order.modified_ms = now_ms
 
     def place(self, now_ms: int, *, is_odd: bool = False) -> None:
         rng = self.rng
         lines = []
-        for sku in rng.sample(sorted(PRICES_MINOR), rng.randint(1, 2)):
+        for sku in rng.sample(sorted(PRICES_MINOR), rng.randint(1, self.lines_max)):
             written_sku = rng.choice([sku.upper(), ""]) if self.is_odd() else sku
             lines.append(Line(sku, written_sku, rng.randint(1, 3), PRICES_MINOR[sku]))
         if self.is_odd():
             lines.append(Line(CUSTOM, "", 1, 300))
         coupons = ["spring", "friend"][: rng.choice([0, 0, 0, 1, 2])]
         state = rng.choice(["pending", "on hold", "failed"]) if is_odd or self.is_odd() or self.is_odd() else "paid"
-        order = Order(1_001 + len(self.orders), now_ms, lines, coupons, state)
+        order = Order(1_001 + len(self.orders), now_ms, lines, coupons, state, modified_ms=now_ms)
         order.paid_ms = now_ms if state == "paid" else 0
         order.closed_ms = now_ms if state == "failed" else 0
         self.orders.append(order)
@@ -127,10 +137,11 @@ class OldShop:
     def _advance(self, order: Order, now_ms: int) -> None:
         is_untouched = order.waiting == order.lines and not order.refunded_minor
         if order.state in ("pending", "on hold") and self.rng.random() < 0.6:
-            order.state = "paid"
-            order.paid_ms = now_ms
+            self.pay(order, now_ms)
+        elif order.state == "pending" and self.rng.random() < 0.3:
+            order.state = "on hold"
         elif order.state in ("pending", "on hold"):
-            order.state = "cancelled"
+            order.state = self.rng.choice(["cancelled", "failed"])
             order.closed_ms = now_ms
         elif order.state != "paid":
             return
@@ -254,9 +265,10 @@ class Shopify(OldShop):
 
 
 class WooCommerce(OldShop):
-    """Subtracts no pending order, and writes local minutes. Its orders have no date of shipment by default."""
+    """Subtracts no pending order, and writes local minutes. By default, its orders have none of the ``DATES``."""
 
-    has_completed_date = False
+    DATES = ("Paid Date", "Completed Date", "Modification Date")
+    date_columns: Sequence[str] = ()
 
     def export_products(self) -> str:
         rows: list[dict[str, object]] = [
@@ -288,15 +300,14 @@ class WooCommerce(OldShop):
     def rows_of(self, order: Order) -> Iterator[dict[str, object]]:
         form = "%Y-%m-%d %H:%M"
         statuses = {"pending": "Pending payment", "paid": "Completed" if order.left_ms else "Processing"}
-        completed = {"Completed Date": self.time_text(order.left_ms, form)} if self.has_completed_date else {}
+        times_ms = dict(zip(self.DATES, (order.paid_ms, order.left_ms, order.modified_ms), strict=True))
         for item, line in enumerate(order.lines, 1):
             for coupon in order.coupons or [""]:
                 yield {
                     "Order Number": order.number,
                     "Order Status": statuses.get(order.state, order.state.capitalize()),
                     "Order Date": self.time_text(order.placed_ms, form),
-                    "Paid Date": self.time_text(order.paid_ms, form),
-                    **completed,
+                    **{header: self.time_text(times_ms[header], form) for header in self.date_columns},
                     "Customer Note": "",
                     "Postcode (Billing)": 10_115,
                     "Email (Billing)": f"buyer{order.number % 7}@example.test",

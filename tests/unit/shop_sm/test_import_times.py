@@ -51,6 +51,7 @@ class Migration:
         self.log = log
         self.old = Warehouse(random.Random(0), zone_hours=0)
         self.style = EXACT
+        self.lines_max = 2
         self.saved_ms: dict[Path, int] = {}
         self.shop = shop
         self._folder = folder
@@ -528,7 +529,17 @@ def work(move: Migration, rng: random.Random) -> None:
             move.wait(rng.choice([MINUTE_MS, 5 * HOUR_MS, 35 * DAY_MS]))
             if waiting := [name for name, order in move.old.orders.items() if order.waiting]:
                 rng.choice([move.ship, move.cancel])(rng.choice(waiting))
-        move.place(*(Line(sku, rng.randint(1, 3)) for sku in rng.sample(SKUS, rng.randint(1, 2))))
+        move.place(*(Line(sku, rng.randint(1, 3)) for sku in rng.sample(SKUS, rng.randint(1, move.lines_max))))
+
+
+def test_a_first_parcel_may_have_left_before_a_count_that_precedes_the_last_one(move: Migration) -> None:
+    name = move.place(Line("mug", 2), Line("cup", 1))
+    move.accept("product", move.export_products())
+    move.old.shelves["mug"] -= 2
+    move.count()
+    move.old.shelves["mug"] += 2  # ``ship`` takes both lines
+    move.ship(name)
+    move.marks_until_a_count(move.export_orders())
 
 
 @pytest.mark.parametrize("seed", range(24))
@@ -537,7 +548,9 @@ def test_an_import_gives_the_warehouses_stock_or_marks_the_product(move: Migrati
     rng = random.Random(seed)
     move.old.zone = datetime.timezone(datetime.timedelta(hours=rng.choice([-12, -5, 0, 1, 14])))
     is_unambiguous = seed % 4 == 0
-    if not is_unambiguous:
+    if is_unambiguous:
+        move.lines_max = 1  # the file dates only the last parcel of an order
+    else:
         move.style = Style(rng.choice([10, 19, 25]), rng.random() < 0.5, rng.random() < 0.5)
     move.place()
     work(move, rng)

@@ -80,6 +80,9 @@ class Merchant:
 
     def import_products(self) -> None:
         self._run("product", self.old.export_products(), "--currency=EUR", days_later=self._rng.randint(0, 1))
+        for order in self.old.orders:
+            if order.state == "pending" and self._rng.random() < 0.5:  # possibly minutes before the orders' export
+                self.old.pay(order, self._new.now_ms)
         self._do(c.RegisterCustomer("ann", "Ann"))
         self._has_products = True
 
@@ -153,7 +156,7 @@ def log() -> MemoryLog:
 def test_a_month_with_odd_orders(log: MemoryLog, shop: Shop, tmp_path: Path, kind: type[OldShop], seed: int) -> None:
     rng = random.Random(seed)
     old = kind(rng, rng.choice(ZONES), oddness=rng.choice([0.01, 0.04, 0.15]))
-    old.has_completed_date = rng.random() < 0.5
+    old.date_columns = [header for header in WooCommerce.DATES if rng.random() < 0.5]
     merchant = Merchant(log, shop, tmp_path, old, names_zone=rng.random() < 0.5)
     merchant.live_a_month(rng.choice([["product"], ["product", "order"], ["order", "product"]]))
     merchant.check_books(merchant.count())
@@ -166,6 +169,8 @@ def test_a_month_with_exact_times_and_plain_orders_marks_nothing(
 ) -> None:
     rng = random.Random(seed)
     old = kind(rng, rng.choice(ZONES), oddness=0)
-    old.has_completed_date = True
+    old.date_columns = ["Paid Date", "Completed Date"]
+    if kind is Shopify:
+        old.lines_max = 1  # it dates only the last parcel of an order
     merchant = Merchant(log, shop, tmp_path, old, names_zone=True)
     assert merchant.live_a_month(rng.choice([["product"], ["product", "order"]])) == []

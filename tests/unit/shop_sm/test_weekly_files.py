@@ -11,7 +11,7 @@ from replog.errors import Unavailable
 from shop_sm.queries import OrderQuery
 from shop_sm.tools.concurrent_requests import Sender
 
-from .conftest import Shop
+from .conftest import CommandResult, Shop
 from .memory_log import MemoryLog
 from .shop_under_test import HOUR_MS, MONDAY_MS, ShopUnderTest
 from .test_import_commands import Import, exported, run_import
@@ -65,7 +65,7 @@ def test_a_file_that_was_moved_or_copied_keeps_its_time(
 def test_as_of_states_the_time_of_a_figure(log: MemoryLog, run_import: Import, options: list[str], free: int) -> None:
     log.shop = empty_shop()
     assert run_import("product", MUGS, *options).code == 0
-    run_import("order", woo_order("Processing", "2024-01-01T12:00Z"))
+    run_import("order", woo_order("paid", "2024-01-01T12:00Z"))
     assert marked_mugs(log) == (free, False)
 
 
@@ -124,10 +124,13 @@ def test_a_time_in_the_repeated_hour_of_autumn_may_be_either(
 @pytest.mark.parametrize(
     ("status", "date", "stock"),
     [
-        ("Failed", "2023-12-29 10:00", (9, False)),
+        ("Draft", "2023-12-29 10:00", (9, False)),
+        ("Failed", "2022-12-29 10:00", (9, False)),
+        ("Failed", "2023-12-29 10:00", (9, True)),  # it may have been on hold
         ("Cancelled", "2022-12-29 10:00", (9, False)),
         ("Cancelled", "2023-12-29 10:00", (9, True)),
-        ("Processing", "2023-12-31T22:30Z", (9, False)),
+        ("paid", "2023-12-31T22:30Z", (9, False)),
+        ("Processing", "2023-12-31T22:30Z", (7, True)),
         ("Processing", "2023-12-31T23:30Z", (7, True)),
     ],
 )
@@ -136,6 +139,116 @@ def test_an_earlier_order_marks_only_if_it_may_have_changed_since_the_figure(
 ) -> None:
     done = run_import("order", woo_order(status, date))
     assert (done.code, marked_mugs(log), "to count" in done.out) == (0, stock, stock[1])
+
+
+BEFORE = "2024-01-01T10:00Z"
+AFTER = "2024-01-02T00:02Z"
+MINUTES_LATER = "2024-01-02T00:05Z"
+A_DAY_LATER = "2024-01-02T23:00Z"
+
+
+def dated_order(status: str, dates: dict[str, str], placed: str = "2023-12-29T10:00Z") -> str:
+    cells = {"Order Number": "501", "Order Status": status, "Order Date": placed, **dates}
+    cells |= {"SKU": "mug", "Quantity (- Refund)": "2", "Item Cost": "10"}
+    return f"{','.join(cells)}\n{','.join(cells.values())}\n"
+
+
+def import_after_products(log: MemoryLog, run_import: Import, orders: str, *options: str) -> CommandResult:
+    log.shop = empty_shop()
+    assert run_import("product", WOO_MUGS, "--as-of=2024-01-02T00:00Z", "--currency=EUR").code == 0
+    done = run_import("order", orders, *options)
+    assert done.code == 0, done.err
+    return done
+
+
+@pytest.mark.parametrize(
+    ("status", "dates", "saved", "stock"),
+    [
+        ("Processing", {}, "2024-01-01T23:55Z", (20, False)),
+        ("Processing", {}, MINUTES_LATER, (18, True)),
+        ("Processing", {"Paid Date": BEFORE}, A_DAY_LATER, (20, False)),
+        ("Processing", {"Paid Date": AFTER}, MINUTES_LATER, (18, True)),
+        ("Processing", {"Modification Date": BEFORE}, A_DAY_LATER, (20, False)),
+        ("Processing", {"Date of first refund": BEFORE}, A_DAY_LATER, (20, False)),
+        ("On hold", {"Paid Date": ""}, A_DAY_LATER, (18, True)),
+        ("On hold", {"Paid Date": "", "Modification Date": BEFORE}, A_DAY_LATER, (20, False)),
+        ("Packed", {}, A_DAY_LATER, (18, True)),
+        ("Refunded", {}, A_DAY_LATER, (18, True)),
+        ("Completed", {}, MINUTES_LATER, (20, False)),
+        ("Completed", {}, A_DAY_LATER, (18, True)),
+        ("Completed", {"Completed Date": BEFORE, "Modification Date": AFTER}, A_DAY_LATER, (20, False)),
+        ("Completed", {"Completed Date": AFTER}, MINUTES_LATER, (18, True)),
+        ("Completed", {"Completed Date": AFTER, "Paid Date": BEFORE}, A_DAY_LATER, (20, False)),
+        ("Pending payment", {"Shipped": BEFORE}, A_DAY_LATER, (18, True)),
+    ],
+)
+def test_an_order_takes_its_goods_if_it_may_have_been_pending_at_the_products_export(
+    log: MemoryLog, run_import: Import, status: str, dates: dict[str, str], saved: str, stock: tuple[int, bool]
+) -> None:
+    import_after_products(log, run_import, dated_order(status, dates), f"--as-of={saved}", "--status=Packed=paid")
+    assert marked_mugs(log) == stock
+
+
+@pytest.mark.parametrize(
+    ("status", "dates", "stock"),
+    [
+        ("Completed", {"Completed Date": "2021-03-04T10:00Z"}, (20, False)),
+        ("Completed", {}, (20, False)),
+        ("Completed", {"Completed Date": AFTER}, (18, True)),
+        ("Processing", {}, (18, True)),
+    ],
+)
+def test_an_order_of_years_ago_takes_no_goods_unless_it_was_still_open(
+    log: MemoryLog, run_import: Import, status: str, dates: dict[str, str], stock: tuple[int, bool]
+) -> None:
+    import_after_products(log, run_import, dated_order(status, dates, placed="2021-03-01T10:00Z"))
+    assert marked_mugs(log) == stock
+
+
+def test_an_order_of_a_minute_before_the_products_export_may_have_been_completed_after_it(
+    log: MemoryLog, run_import: Import
+) -> None:
+    orders = dated_order("Completed", {}, placed="2024-01-01T23:59Z")
+    import_after_products(log, run_import, orders, f"--as-of={MINUTES_LATER}")
+    assert marked_mugs(log) == (18, True)
+
+
+@pytest.mark.parametrize("dates", [{}, {"Completed Date": AFTER}, {"Paid Date": BEFORE}])
+def test_a_file_without_dates_of_payment_is_advised_to_have_them(
+    log: MemoryLog, run_import: Import, dates: dict[str, str]
+) -> None:
+    done = import_after_products(log, run_import, dated_order("Completed", dates), "--dry-run")
+    assert ("export the column Paid Date" in done.err) == ("Paid Date" not in dates)
+
+
+def test_a_date_of_payment_counts_although_its_empty_cells_are_declared_harmless(
+    log: MemoryLog, run_import: Import
+) -> None:
+    """An order with cash on delivery is processing, and has no such date."""
+    orders = dated_order("Processing", {"Paid Date": BEFORE}) + f"502,Processing,{AFTER},,mug,1,10\n"
+    import_after_products(log, run_import, orders, "--column=ignore=Paid Date")
+    assert marked_mugs(log) == (19, False)
+
+
+@pytest.mark.parametrize(
+    ("dates", "is_outdated"), [({}, True), ({"Paid Date": AFTER}, True), ({"Paid Date": BEFORE}, False)]
+)
+def test_a_figure_is_outdated_if_an_imported_order_may_have_been_paid_after_it(
+    log: MemoryLog, run_import: Import, dates: dict[str, str], is_outdated: bool
+) -> None:
+    log.shop = empty_shop()
+    assert run_import("order", dated_order("Processing", dates), "--currency=EUR").code == 0
+    done = run_import("product", WOO_MUGS, "--as-of=2024-01-02T00:00Z", "--currency=EUR")
+    assert done.code == (ExitCode.REFUSED if is_outdated else 0)
+
+
+def test_a_cancellation_marks_a_product_that_the_open_order_did_not_find(log: MemoryLog, run_import: Import) -> None:
+    orders = "order,date,sku,product_name,quantity,price,status\n1,2023-12-29,,Mug,2,10,paid\n"
+    log.shop = empty_shop()
+    assert run_import("order", orders, "--currency=EUR", "--as-of=2024-01-01T23:55Z").code == 0
+    assert run_import("product", MUGS, "--as-of=2024-01-02T00:00Z").code == 0
+    assert run_import("order", orders.replace("paid", "cancelled"), "--update").code == 0
+    assert marked_mugs(log) == (20, True)
 
 
 WOO_ORDERS = """\

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+# pytest reads every attribute of a plugin, which would perform a lazy import at once.
 if TYPE_CHECKING:
     from anyio.from_thread import BlockingPortal
 

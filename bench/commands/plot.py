@@ -6,6 +6,8 @@ from bench.errors import BenchError
 from bench.report.result_file import latest_results, read_result
 from bench.run_options import DEFAULT_RESULTS
 from replog.cli_kit import print_json, print_line, print_note
+lazy from bench.report.charts import comparison, failover, quick, scale_recovery_latency, soak
+lazy from bench.report.charts.style import save
 
 _DRAWN = ("compare", "failover", "scale", "recovery", "latency", "throughput", "steady")
 
@@ -26,9 +28,6 @@ def plot(
         figures: Directory for the charts; defaults to `figures` in --results.
         json: Print the charts' paths as one JSON object.
     """
-    from bench.report.charts import comparison, failover, quick, scale_recovery_latency, soak
-    from bench.report.charts.style import save
-
     contents = [read_result(path) for path in files] or list(latest_results(results).values())
     makers = {
         "quick": quick.charts,

@@ -2,15 +2,14 @@
 
 import math
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from rich.table import Table
 
 from bench.load.window_results import Series
 from replog.cli_kit import new_table, print_json, print_note, print_table
 
 from .result_file import finite
-
-if TYPE_CHECKING:
-    from rich.table import Table
 
 type Column = tuple[str, Callable[[Series], str]]
 

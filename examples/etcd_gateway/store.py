@@ -290,7 +290,7 @@ def _getter(target: m.SortTarget | m.CompareTarget) -> operator.attrgetter[int |
 
 def sim_workload() -> ServiceWorkload:
     """Choose the simulator's arguments, so that most requests are valid and meet on the same keys and leases."""
-    from replog.sim import ServiceWorkload
+    from replog.sim import ServiceWorkload  # replog performs a service's lazy imports when it looks for a rejection
 
     keys = [b"a", b"b", b"c", b"d"]
     puts = [m.RequestOp(request_put=m.PutRequest(key, b"v", lease)) for key in keys for lease in (0, 1)]

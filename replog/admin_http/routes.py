@@ -10,6 +10,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import attrs
 import h11
+lazy import trio
 
 FOLDER: Final = Path(__file__).parent / "page"
 FILES: Final = {
@@ -86,8 +87,6 @@ class CachedResponse:
     """Caches a response that queries other nodes for ``CACHE_S``. Concurrent requests share one query."""
 
     def __init__(self, ask: Callable[[], Awaitable[bytes]]) -> None:
-        import trio
-
         self._ask = ask
         self._lock = trio.Lock()
         self._body = b""

@@ -8,23 +8,20 @@ The entry's own delta names the records that it deletes, so the erasure includes
 """
 
 from collections.abc import Container, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from replog.paxos.values import Batch, MalformedValue, decode_value
+lazy from replog.storage.state.interface import StateStore
 
 from .limits import IDEMPOTENCY_EXPIRIES_PER_SLOT_MAX
+from .sessions.session_table import SessionTable
 from .submission_format import Erase
-
-if TYPE_CHECKING:  # a client imports this module, and must not load the stores
-    from replog.storage.state.interface import StateStore
-
-    from .deploys.versions import Records
-    from .execution.time_slice import TimeSlice
-    from .idempotency_table import IdempotencyTable
-    from .sessions.session_table import SessionTable
+lazy from .deploys.versions import Records
+lazy from .execution.time_slice import TimeSlice
+lazy from .idempotency_table import IdempotencyTable
 
 ERASE_ENTRY: Final = msgspec.msgpack.encode(Erase())
 _MARK_KEY: Final = b"erasure"

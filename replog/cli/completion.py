@@ -2,6 +2,8 @@
 
 from replog.cli_kit.completion import Shell, print_completion
 
+from .app import build_app
+
 
 def completion(shell: Shell, /) -> None:
     """Print a shell's completion script to stdout, and installation instructions to stderr.
@@ -11,6 +13,4 @@ def completion(shell: Shell, /) -> None:
     Args:
         shell: The shell to generate the script for.
     """
-    from .app import build_app
-
     print_completion(build_app(), shell)

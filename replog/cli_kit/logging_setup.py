@@ -8,12 +8,12 @@ otherwise. Tracebacks omit local variables, which may contain client commands th
 import logging
 import os
 import sys
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
+
+lazy import structlog
+lazy from structlog.typing import Processor
 
 from .log_sink import LogSink
-
-if TYPE_CHECKING:
-    from structlog.typing import Processor
 
 LogLevel = Literal["debug", "info", "warning", "error"]
 LogFormat = Literal["auto", "pretty", "json"]
@@ -42,8 +42,6 @@ def configure_logging(level: LogLevel = "info", log_format: LogFormat = "auto", 
         log_format: ``auto`` selects ``pretty`` if stderr is a terminal and ``json`` otherwise.
         facts: Fields to add to every line, such as ``node="n1"``.
     """
-    import structlog
-
     is_pretty = log_format == "pretty" or (log_format == "auto" and sys.stderr.isatty())
     structlog.configure(
         processors=_pretty() if is_pretty else _machine(),
@@ -59,8 +57,6 @@ def configure_logging(level: LogLevel = "info", log_format: LogFormat = "auto", 
 
 
 def _pretty() -> list[Processor]:
-    import structlog
-
     has_colours = sys.stderr.isatty() and not os.environ.get("NO_COLOR")
     return [
         structlog.contextvars.merge_contextvars,
@@ -73,8 +69,6 @@ def _pretty() -> list[Processor]:
 
 
 def _machine() -> list[Processor]:
-    import structlog
-
     return [
         structlog.contextvars.merge_contextvars,
         structlog.processors.add_log_level,

@@ -2,16 +2,14 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Concatenate, Literal, overload
+from typing import Any, Concatenate, Literal, overload
 
 from replog.service.calls.method_lookup import method_of
+lazy from replog.service.service import Service
 
 from .arguments import min_slot_checked, timeout_checked
 from .keyed_submits import key_checked, submit_once, submit_once_blocking
 from .request_steps import run_steps, run_steps_blocking
-
-if TYPE_CHECKING:
-    from replog.service.service import Service
 
 
 class AsyncCalls:

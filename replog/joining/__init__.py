@@ -1,16 +1,12 @@
 """Add, replace and remove nodes of a running cluster, and prepare the data directory of a new node."""
 
-from typing import TYPE_CHECKING
-
 from replog.errors import ConfigError
+lazy from replog.pki.ca import Authority
 
 from .join import Rejoined as Rejoined
 from .join import check_cluster as check_cluster
 from .join import join_directory as join_directory
 from .join import rejoin_directory as rejoin_directory
-
-if TYPE_CHECKING:
-    from replog.pki.ca import Authority
 
 
 def load_authority_class() -> type[Authority]:

@@ -1,7 +1,6 @@
 """Run a cluster of real processes on loopback, for development, demonstrations, benchmarks and tests."""
 
 import sys
-from contextlib import AbstractAsyncContextManager
 from types import ModuleType
 from typing import Any
 
@@ -13,14 +12,12 @@ from .cluster import local_cluster as local_cluster
 from .subprocesses import start_child as start_child
 
 
-class _Callable(ModuleType):
-    """Makes this module callable, so that ``replog.local_cluster(...)`` still starts a cluster after the import.
+class _Parent(ModuleType):
+    """Keeps ``replog.local_cluster`` the function. Python would replace it with this subpackage after the import."""
 
-    Importing the subpackage replaces the function of the same name in the ``replog`` namespace.
-    """
-
-    def __call__(self, **arguments: Any) -> AbstractAsyncContextManager[LocalCluster]:
-        return local_cluster(**arguments)
+    def __setattr__(self, name: str, value: Any) -> None:
+        is_this_package = name == "local_cluster" and isinstance(value, ModuleType)
+        super().__setattr__(name, local_cluster if is_this_package else value)
 
 
-sys.modules[__name__].__class__ = _Callable
+sys.modules["replog"].__class__ = _Parent

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 
@@ -10,11 +10,9 @@ from replog.client import TlsOptions
 from replog.joining import load_authority_class
 from replog.pki.ca_directory import KEY_FILE
 from replog.support.file_status import exists
+lazy from replog.pki.ca import Authority
 
 from .workdir import CLUSTER_ID_FILE
-
-if TYPE_CHECKING:
-    from replog.pki.ca import Authority
 
 CLIENTS: Final = "admin"
 """The identity of this cluster's clients. It may add and remove nodes (``node.interface.authorization``)."""

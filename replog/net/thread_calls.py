@@ -4,6 +4,7 @@ import errno
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+lazy import asyncio
 
 import anyio
 import anyio.to_thread
@@ -48,8 +49,6 @@ def waker(event: anyio.Event) -> Callable[[], None]:
     if sniffio.current_async_library() == "trio":
         soon = trio.lowlevel.current_trio_token().run_sync_soon
     else:
-        import asyncio
-
         soon = asyncio.get_running_loop().call_soon_threadsafe
 
     def wake() -> None:

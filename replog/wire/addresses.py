@@ -2,6 +2,8 @@
 
 import ipaddress
 
+lazy import idna
+
 PORT_MAX = 2**16 - 1
 _WILDCARD_HOSTS = ("0.0.0.0", "::")
 _PORT_DIGITS_MAX = len(str(PORT_MAX))
@@ -80,8 +82,6 @@ def _ascii(host: str) -> str:
         return str(ipaddress.IPv4Address(host))
     if host.isascii():
         return host.encode("idna").decode()  # as Python's own lookup does: no empty label, none above 63 characters
-    import idna
-
     return idna.encode(host, uts46=True).decode()
 
 

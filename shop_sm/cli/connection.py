@@ -11,14 +11,13 @@ from replog.errors import CommandFailed, ConfigError, Refused
 from shop_sm.client import ShopClient, UnexpectedAnswer
 from shop_sm.replicas import other_machine
 from shop_sm.tools.replica_audit import FULL_AUDIT
+lazy from replog.client import ask_cluster, connect
 
 PROBE_INTERVAL_S = 0.5
 
 
 @asynccontextmanager
 async def open_shop(endpoints: Sequence[str], timeout_s: float) -> AsyncIterator[ShopClient]:
-    from replog.client import connect
-
     async with connect(endpoints, name="shop") as log:
         try:
             yield ShopClient(log, timeout_s=timeout_s)
@@ -101,8 +100,6 @@ async def all_replicas(endpoints: Sequence[str], timeout_s: float) -> tuple[list
 
     Witnesses (voters that run no state machine) are omitted. Raises ``Unavailable`` if no node responds.
     """
-    from replog.client import ask_cluster
-
     statuses = await ask_cluster(endpoints, timeout=timeout_s)
     newest = max(statuses.values(), key=lambda status: status.membership_version)
     found = {status.node: address for address, status in statuses.items()}

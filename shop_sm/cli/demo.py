@@ -11,11 +11,13 @@ pauses.
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import attrs
 import trio
 from cyclopts import Parameter
+lazy from rich.progress import BarColumn, MofNCompleteColumn, TaskID, TextColumn
+lazy from rich.progress import Progress as Bar
 
 from replog.cli_kit import (
     AsJson,
@@ -33,14 +35,9 @@ from shop_sm.client import Consistency, LogClient, Reply, ShopClient
 from shop_sm.model.money import format_money
 from shop_sm.tools.cdnow_dataset import Import, KnownTotals, totals_of
 from shop_sm.tools.cdnow_import import OUTSTANDING, Loader, Progress
+lazy from replog import LocalCluster, NodeStatus, connect, local_cluster
 
 from .load import read_import
-
-if TYPE_CHECKING:
-    from rich.progress import Progress as Bar
-    from rich.progress import TaskID
-
-    from replog import LocalCluster, NodeStatus
 
 REPLICAS = 3
 DOWN_S = 0.5
@@ -208,8 +205,6 @@ class Demo:
 
     async def run(self, data_dir: Path | None) -> Outcome:
         """Run the demo. Raises ``Unavailable`` if the replicas do not start or do not converge at the end."""
-        from replog import local_cluster
-
         async with local_cluster(replicas=REPLICAS, state_machine=_STATE_MACHINE, data_dir=data_dir) as cluster:
             self._leader = await cluster.leader()
             print_note(f"{REPLICAS} replicas at {', '.join(cluster.endpoints)}; {self._leader} leads")
@@ -254,8 +249,6 @@ class Demo:
 
     @contextmanager
     def _bar(self) -> Iterator[tuple[Bar, TaskID]]:
-        from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
-
         columns = (
             TextColumn("orders"),
             BarColumn(),
@@ -264,7 +257,7 @@ class Demo:
             TextColumn("{task.fields[leader]}"),
         )
         console = stderr_console()
-        with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
+        with Bar(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
             yield bar, bar.add_task("orders", total=self._total, rate="", leader="")
 
     # --- the faults ---
@@ -321,8 +314,6 @@ class Demo:
 
     async def _summarise_replica(self, cluster: LocalCluster, name: str) -> ReplicaSummary:
         """Read one replica's totals and digest. Retry if the client failed over or the slot changed meanwhile."""
-        from replog import connect
-
         while True:
             async with connect([cluster.endpoint(name)], name="shop demo", tls=cluster.tls) as log:
                 shop = ShopClient(log, timeout_s=_TIMEOUT_S, consistency="stale")

@@ -9,20 +9,32 @@ import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import attrs
 from cyclopts import Parameter
+lazy import trio
+lazy from argon2 import PasswordHasher
+lazy from rich.live import Live
+lazy from rich.table import Table
 
-from replog.cli_kit import WholeNumber, print_note, print_text, shell_command, stderr_console, stopped_by_signals
+from replog.cli_kit import (
+    WholeNumber,
+    new_table,
+    print_note,
+    print_text,
+    shell_command,
+    stderr_console,
+    stopped_by_signals,
+)
 from replog.errors import ConfigError, ReplogError, Unavailable
+from shop_sm.commands import SignUp
+lazy from replog import LocalCluster, ask_status, local_cluster
+lazy from replog.local_cluster import start_child
+lazy from shop_sm.web.services.demo_catalogue import load_demo_catalogue
+lazy from shop_sm.web.services.retrying_client import RetryingShop
 
 from .serve import new_secret_file
-
-if TYPE_CHECKING:
-    from rich.table import Table
-
-    from replog import LocalCluster
 
 RESTART_AFTER_S = 2.0
 POLL_INTERVAL_S = 0.5
@@ -50,8 +62,6 @@ def dev(
         data_dir: The directory that stores the shop between runs. Defaults to a temporary one that is deleted on exit.
         tls: Use TLS between the replicas, and between web processes and replicas.
     """
-    import trio
-
     if not 1 <= replicas <= 9 or not 1 <= web <= 16:
         raise ConfigError(f"--replicas {replicas} --web {web}: choose 1 to 9 replicas and 1 to 16 web processes")
     try:
@@ -75,8 +85,6 @@ class _Plan:
 
 
 async def _dev(plan: _Plan) -> None:
-    from replog import local_cluster
-
     print_note(f"starting {plan.replicas} replicas and {plan.web} web processes ...")
     with stopped_by_signals():
         async with local_cluster(
@@ -92,12 +100,6 @@ async def _dev(plan: _Plan) -> None:
 
 async def _open(cluster: LocalCluster) -> None:
     """Load the demo catalogue and create the merchant account."""
-    from argon2 import PasswordHasher
-
-    from shop_sm.commands import SignUp
-    from shop_sm.web.services.demo_catalogue import load_demo_catalogue
-    from shop_sm.web.services.retrying_client import RetryingShop
-
     async with cluster.client(name="shop dev") as log:
         shop = RetryingShop(log)
         await load_demo_catalogue(shop)
@@ -115,8 +117,6 @@ class _Shop:
         self._ended_at_s: dict[object, float] = {}
 
     def _start_web(self, number: int) -> subprocess.Popen[bytes]:
-        from replog.local_cluster import start_child
-
         command = [sys.executable, "-m", "shop_sm", "serve", "--shared-port", "--port", str(self._plan.port)]
         command += ["--secret-file", str(self._secret), "--payments", str(self._cluster.folder / "payments.jsonl")]
         with (self._cluster.folder / f"web{number + 1}.log").open("ab") as log:
@@ -139,9 +139,6 @@ class _Shop:
                 process.kill()
 
     async def run(self) -> None:
-        import trio
-        from rich.live import Live
-
         await self._wait_until_listening()
         print_text(("Leaf & Clay", "bold"), f" is open at http://127.0.0.1:{self._plan.port}/")
         print_text(f"the back office is at /desk; log in as {MERCHANT} with the password {PASSWORD}")
@@ -161,8 +158,6 @@ class _Shop:
 
     async def _wait_until_listening(self) -> None:
         """Wait until a web process accepts connections. Raises ``Unavailable`` if all of them exit first."""
-        import trio
-
         while any(process.poll() is None for process in self._web):
             with suppress(OSError):
                 async with await trio.open_tcp_stream("127.0.0.1", self._plan.port):
@@ -185,8 +180,6 @@ class _Shop:
                 self._web[number] = self._start_web(number)
 
     def _is_restart_due(self, ended: object) -> bool:
-        import trio
-
         now_s = trio.current_time()
         if now_s - self._ended_at_s.setdefault(ended, now_s) < RESTART_AFTER_S:
             return False
@@ -194,9 +187,6 @@ class _Shop:
         return True
 
     async def _table(self) -> Table:
-        from replog import ask_status
-        from replog.cli_kit import new_table
-
         table = new_table("PROCESS", "", "PID", "SLOT", right=("PID", "SLOT"))
         for name in self._cluster.nodes:
             pid = self._cluster.pids.get(name)

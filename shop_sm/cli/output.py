@@ -7,18 +7,16 @@ import datetime
 import enum
 from collections.abc import Iterable
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
+lazy from rich.table import Table
 
 from replog.cli_kit import ExitCode, new_table, print_json, print_note, print_table, print_text, reporting_result
 from shop_sm.answers import DayTotals, OrderAnswer, ProductAnswer, TermsAnswer
 from shop_sm.model.money import format_money, format_percent
 from shop_sm.order_status import Status
 from shop_sm.results import SingleResult
-
-if TYPE_CHECKING:
-    from rich.table import Table
 
 EPOCH = datetime.date(1970, 1, 1)
 LAST_MS = 253_402_300_799_999

@@ -10,6 +10,11 @@ from cyclopts import Parameter
 
 from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, print_line, print_note
 from replog.errors import ConfigError, Refused
+lazy from replog.client import connect
+lazy from shop_sm.web.services.event_watch import watch_events
+lazy from shop_sm.web.services.retrying_client import RetryingShop
+lazy from shop_sm.web.services.webhook_requests import EVENT_TYPES, signing_keys
+lazy from shop_sm.web.services.webhook_sender import DELIVERY_TRIES, WebhookSender
 
 from .serve import read_secret
 
@@ -41,12 +46,6 @@ def webhooks(
         events: The event types to send, separated by commas, such as `order.*,stock.adjusted`.
         replay: Send events again and exit: `failed` for those in FILE.dead, or numbers such as `17`, `17-20` or `17-`.
     """
-    from replog.client import connect
-    from shop_sm.web.services.event_watch import watch_events
-    from shop_sm.web.services.retrying_client import RetryingShop
-    from shop_sm.web.services.webhook_requests import EVENT_TYPES, signing_keys
-    from shop_sm.web.services.webhook_sender import DELIVERY_TRIES, WebhookSender
-
     if not re.fullmatch(r"https?://[^/\s]\S*", url):
         raise ConfigError(f"{url!r} is not an HTTP or HTTPS URL; write it like https://example.com/events")
     if tries is not None and tries < 1:

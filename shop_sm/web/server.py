@@ -4,6 +4,7 @@ import asyncio
 import socket
 import sys
 from contextlib import suppress
+lazy import resource
 
 import uvicorn
 
@@ -95,8 +96,6 @@ def listening(host: str, port: int, *, is_shared: bool = False) -> socket.socket
 def raise_open_files_limit(wanted: int) -> None:
     """Raise the soft limit of open files. At the usual 1,024, idle browsers would take them all before any eviction."""
     if sys.platform != "win32":
-        import resource
-
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         with suppress(OSError, ValueError):  # a sandbox may refuse
             resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(wanted, hard)), hard))

@@ -41,28 +41,16 @@ def _statements(node: ast.AST) -> Iterator[ast.AST]:
 
 
 @functools.cache
-def import_statements(path: Path) -> tuple[tuple[ast.Import | ast.ImportFrom, bool], ...]:
-    """Return each import statement of a file, and whether only the type checker sees it."""
-    statements = list(_statements(ast.parse(path.read_text())))
-    for_types = {
-        inner
-        for node in statements
-        if isinstance(node, ast.If) and isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING"
-        for statement in node.body
-        for inner in (statement, *_statements(statement))
-    }
-    return tuple((node, node in for_types) for node in statements if isinstance(node, ast.Import | ast.ImportFrom))
+def import_statements(path: Path) -> tuple[ast.Import | ast.ImportFrom, ...]:
+    """Return each import statement of a file, including the lazy and the indented ones."""
+    statements = _statements(ast.parse(path.read_text()))
+    return tuple(node for node in statements if isinstance(node, ast.Import | ast.ImportFrom))
 
 
-def imported_modules(path: Path, *, is_typing_left_out: bool = False) -> set[str]:
-    """Return the absolute names of all modules that ``path`` imports, including lazy imports.
-
-    With ``is_typing_left_out``, imports that only the type checker sees are omitted.
-    """
+def imported_modules(path: Path) -> set[str]:
+    """Return the absolute names of all modules that ``path`` imports, including lazy imports."""
     found: set[str] = set()
-    for node, is_for_types in import_statements(path):
-        if is_for_types and is_typing_left_out:
-            continue
+    for node in import_statements(path):
         if isinstance(node, ast.Import):
             found.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):

@@ -1,9 +1,11 @@
 """Charts for ``bench compare``."""
 
+import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter
@@ -14,9 +16,6 @@ from bench.replog_system import OURS
 from .captions import Result, asked_line, durability_line, machine_line, rounds_line
 from .labels import Label, place_labels
 from .style import SYSTEM_TITLES, Chart, Theme, label_ends, new_figure, plain_log_ticks
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
 
 _SHARES_ABOVE = [10 ** (-step / 10) for step in range(41)]
 _PERCENTS = tuple(100 * (1 - share) for share in _SHARES_ABOVE)
@@ -184,8 +183,6 @@ def _percentiles(result: Result, theme: Theme) -> Figure:
 
 def _nines(percent: float) -> float:
     """Convert a percentile to its number of nines: 90 gives 1, and 99 gives 2."""
-    import math
-
     return -math.log10(1 - percent / 100)
 
 

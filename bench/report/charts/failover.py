@@ -2,8 +2,9 @@
 
 import statistics
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
@@ -11,9 +12,6 @@ from bench.scenarios.failover import FAULT_KINDS, STEP_S
 
 from .captions import Result, machine_line
 from .style import SYSTEM_TITLES, Chart, Theme, new_figure
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
 
 _BIN_STEPS = 5
 _BEFORE_S = 0.5

@@ -2,12 +2,9 @@
 
 import itertools
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 import attrs
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
+from matplotlib.axes import Axes
 
 FONT_POINTS = 7.0
 _DISTANCES = (7.0, 12.0, 17.0, 24.0)

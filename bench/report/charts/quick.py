@@ -1,14 +1,13 @@
 """The chart of ``bench quick``: the rates of orders, what batching gains, and what a leader kill costs."""
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
 
 from .captions import Result, machine_line
 from .style import Chart, Theme, new_figure
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
 
 _BAR_WIDTH = 0.3
 

@@ -3,16 +3,14 @@
 import math
 import statistics
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
 from .captions import Result, machine_line
 from .style import Chart, Theme, label_ends, new_figure
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
 
 _HOUR_S = 3600.0
 _MINUTE_S = 60.0

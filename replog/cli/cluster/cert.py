@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Annotated, Any, Literal
 
 import attrs
+import trio
 from cyclopts import Parameter
 
 from replog.cli_kit.exit_codes import ExitCode
@@ -20,11 +21,14 @@ from replog.cli_kit.printing import (
     reporting_result,
     shell_command,
 )
+from replog.client import Members, connect
 from replog.errors import ConfigError, ReplogError
 from replog.joining import load_authority_class
+from replog.joining.membership_changes import labelled
 from replog.net.tls.certificate import ChainLink
 from replog.net.tls.chain import WARNING_MAX, Chain
 from replog.net.tls.credentials import FOLDER_FILES, FOLDER_VARIABLE
+from replog.paxos.member_labels import is_label
 from replog.pki.ca_directory import (
     AUTHORITY_DAYS,
     HOLDER_DAYS,
@@ -277,12 +281,6 @@ def _print(directory: Path, rows: Sequence[_Row], *, is_json: bool, remarks: Seq
 
 def _compare_with_members(rows: Sequence[_Row], endpoints: Sequence[str], *, is_whole: bool) -> list[str]:
     """Fetch the membership from any reachable node, and return the mismatches between it and the certificates."""
-    import trio
-
-    from replog.client import Members, connect
-    from replog.joining.membership_changes import labelled
-    from replog.paxos.member_labels import is_label
-
     shown = next((row.holder.folder for row in rows if not row.problem), None)
     if shown is None:
         return ["there is no valid certificate to connect to the cluster with"]

@@ -21,6 +21,8 @@ from replog.client.admin.file_compaction import CompactionResult, compact_node
 from replog.client.admin.requests import ask_cluster
 from replog.errors import ConfigError, Refused
 from replog.wire.status import NodeStatus
+lazy from replog.backup.offline_compaction import compact_directory
+lazy from replog.storage.datadir.ownership import ownership_warnings
 
 
 def compact(
@@ -62,9 +64,6 @@ def compact(
     elif node:
         raise ConfigError("specify either a data directory or --node, not both.")
     else:
-        from replog.backup.offline_compaction import compact_directory
-        from replog.storage.datadir.ownership import ownership_warnings
-
         warn(*ownership_warnings(directory))
         with bytes_progress("compacting") as progress:
             results = [compact_directory(directory, progress)]

@@ -1,8 +1,9 @@
 """``replog bisect``: replay the log, and find the command that broke an invariant."""
 
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
+import attrs
 from cyclopts import Parameter
 
 from replog.cli.support.machine_loader import load_machine
@@ -25,10 +26,9 @@ from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError, Refused
 from replog.paxos.ballot import Slot
-
-if TYPE_CHECKING:
-    from replog.backup.bisection import Culprit
-    from replog.service.tools.replay.stored_values import StoredValues
+lazy from replog.backup.bisection import Bisection, Culprit, invariant_names
+lazy from replog.backup.write_journal import journaled_replay
+lazy from replog.service.tools.replay.stored_values import StoredValues
 
 _SHOWN_MAX = 10
 
@@ -58,12 +58,6 @@ def bisect(
         good: A slot after which the invariant holds. By default, the search begins with the backup.
         bad: A slot after which it fails. By default, the last slot.
     """
-    import attrs
-
-    from replog.backup.bisection import Bisection, invariant_names
-    from replog.backup.write_journal import journaled_replay
-    from replog.service.tools.replay.stored_values import StoredValues
-
     machine = load_machine(state_machine)
     names = invariant_names(machine, invariant)
     with opened_source(backup, archive, endpoints) as source, ExitStack() as stack:

@@ -2,6 +2,9 @@
 
 from contextlib import ExitStack
 
+import attrs
+
+from replog.apply.deploys.versions import read_versions
 from replog.cli.support.machine_loader import load_machine
 from replog.cli.support.progress import bytes_progress
 from replog.cli.support.replay_view import (
@@ -22,6 +25,8 @@ from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson
 from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.cli_kit.signals import cleaning_up_on_termination
+lazy from replog.backup.write_journal import journaled_replay
+lazy from replog.service.tools.replay.stored_values import StoredValues
 
 
 @cleaning_up_on_termination()
@@ -47,12 +52,6 @@ def history(
         table: The table's name. For a plain state machine, the start of the key, as text or as 0x and hex digits.
         key: The row's key, as JSON; a string needs no quotes. For a plain state machine, the rest of the key, if any.
     """
-    import attrs
-
-    from replog.apply.deploys.versions import read_versions
-    from replog.backup.write_journal import journaled_replay
-    from replog.service.tools.replay.stored_values import StoredValues
-
     machine = load_machine(state_machine)
     values = StoredValues(machine, is_exact=True)
     stored_key = values.stored_key(table, key)

@@ -1,18 +1,25 @@
 """``replog log tail``: print or follow the records of a ``Log``, or the committed slots."""
 
-from typing import TYPE_CHECKING, Annotated
+from contextlib import aclosing
+from fnmatch import fnmatchcase
+from typing import Annotated
 
+import trio
 from cyclopts import Parameter
 
 from replog.cli.support.status_table import unavailable
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, WholeNumber
-from replog.cli_kit.printing import print_note
+from replog.cli_kit.printing import print_json, print_line, print_note
+from replog.client import Client, ClientOptions, connect
+from replog.client.admin.cluster_report import ClusterReport
+from replog.client.admin.requests import ask_acknowledged
+from replog.client.admin.status_poll import survey
+from replog.client.log_subscription import through_outages
 from replog.errors import Compacted, ConfigError
-
-if TYPE_CHECKING:
-    from replog.cli.support.logged_calls import ArgumentConverter, LoggedCall
-    from replog.client import Client
-    from replog.client.admin.cluster_report import ClusterReport
+lazy from replog.cli.support.entry_view import entry_fields, entry_line
+lazy from replog.cli.support.log_records import print_records
+lazy from replog.cli.support.logged_calls import ArgumentConverter, LoggedCall, calls_in
+lazy from replog.service.tools.json.cli_values import closest
 
 LINES = 10
 SEARCHED_SLOTS_MIN = 256
@@ -52,8 +59,6 @@ def tail(
         follow: Keep printing records or slots as they are committed, until Ctrl-C.
         timeout: Seconds to wait for an answer; 10 by default, or 2 without NAME.
     """
-    import trio
-
     if from_slot is not None and from_slot < 1:
         raise ConfigError(f"--from must be at least 1, not {from_slot}; slots count from 1.")
     if lines is not None and lines < 0:
@@ -79,9 +84,6 @@ async def _tail_records(
     timeout_s: float,
     is_json: bool,
 ) -> None:
-    from replog.cli.support.log_records import print_records
-    from replog.client import ClientOptions, connect
-
     async with connect(endpoints, name="replog log tail", options=ClientOptions(timeout_s=timeout_s)) as client:
         await print_records(client, name, after, count, is_endless=is_endless, is_json=is_json)
 
@@ -96,11 +98,6 @@ async def _tail(
     is_json: bool,
 ) -> None:
     """Print the slots from ``from_slot`` on, or the last ``lines`` slots. With ``method``, print only its calls."""
-    from replog.cli.support.logged_calls import ArgumentConverter
-    from replog.client import connect
-    from replog.client.admin.requests import ask_acknowledged
-    from replog.client.admin.status_poll import survey
-
     report = await survey(endpoints, timeout_s=timeout_s)
     acknowledged = await ask_acknowledged(endpoints, report.cluster_id) if report.leader else None
     first, last = bounds(report, from_slot, lines, acknowledged=acknowledged or 0)
@@ -128,10 +125,6 @@ async def _print_slots(
     client: Client, converter: ArgumentConverter, first: int, last: int | None, method: str | None, *, is_json: bool
 ) -> None:
     """Print the slots from ``first`` to ``last``. If ``last`` is None, follow the log, also through outages."""
-    from contextlib import aclosing
-
-    from replog.client.log_subscription import through_outages
-
     async with aclosing(client.follow(first)) as log:
         entries = through_outages(log, print_note) if last is None else log
         async for entry in entries:
@@ -144,17 +137,11 @@ async def _print_slots(
 
 
 def _calls(value: bytes, method: str | None) -> list[LoggedCall]:
-    from fnmatch import fnmatchcase
-
-    from replog.cli.support.logged_calls import calls_in
-
     return [call for call in calls_in(value) if method is None or fnmatchcase(call.method, method)]
 
 
 async def _last_matches(client: Client, method: str, oldest: int, last: int, count: int) -> list[int]:
     """Return the last ``count`` slots with a call of ``method``. It searches backwards, range by range."""
-    from contextlib import aclosing
-
     found: list[int] = []
     size = SEARCHED_SLOTS_MIN
     while len(found) < count and last >= oldest:
@@ -175,10 +162,6 @@ async def _last_matches(client: Client, method: str, oldest: int, last: int, cou
 
 def _check_method(method: str, names: list[str] | None) -> None:
     """Raise ``ConfigError`` if the service has no method that matches."""
-    from fnmatch import fnmatchcase
-
-    from replog.service.tools.json.cli_values import closest
-
     if names is not None and not any(fnmatchcase(name, method) for name in names):
         advice = closest(method, names) or "; `replog call` lists the methods."
         raise ConfigError(f"the service has no method {method:.100}{advice}")
@@ -212,9 +195,6 @@ def _oldest_slot(report: ClusterReport) -> int:
 
 
 def _print_entry(slot: int, value: bytes, calls: list[LoggedCall], *, is_json: bool) -> None:
-    from replog.cli.support.entry_view import entry_fields, entry_line
-    from replog.cli_kit.printing import print_json, print_line
-
     if is_json:
         decoded = {"calls": [call.fields() for call in calls]} if calls else {}
         print_json(entry_fields(slot, value) | decoded, is_line=True)

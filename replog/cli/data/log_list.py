@@ -1,7 +1,13 @@
 """``replog log list``: show the extent and the checkpoint of each ``Log``."""
 
+import attrs
+lazy import trio
+
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import new_table, print_json, print_note, print_table
+lazy from replog.client import connect
+lazy from replog.client.data.data_reader import DataReader
+lazy from replog.client.data.json_log import log_info, log_names
 
 
 def list_logs(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False) -> None:
@@ -9,18 +15,10 @@ def list_logs(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, 
 
     Example: `replog log list`
     """
-    import trio
-
     trio.run(_list, endpoints, timeout, json)
 
 
 async def _list(endpoints: tuple[str, ...], timeout_s: float, is_json: bool) -> None:
-    import attrs
-
-    from replog.client import connect
-    from replog.client.data.data_reader import DataReader
-    from replog.client.data.json_log import log_info, log_names
-
     async with connect(endpoints, name="replog log list") as client:
         reader = DataReader(client, timeout_s=timeout_s)
         logs = [await log_info(reader, name) for name in log_names(await reader.tables(count_max=0))]

@@ -1,17 +1,18 @@
 """``replog query``: send read-only queries to the cluster's state machine."""
 
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 from cyclopts import Parameter
+lazy import trio
 
-from replog.cli.support.payloads import Hex, Lines
+from replog.cli.support import payloads
+from replog.cli.support.payloads import Hex, Lines, fields, shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
+from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.errors import CommandFailed, ReplogError
-
-if TYPE_CHECKING:
-    from replog.client import Consistency
+lazy from replog.client import Consistency, connect
 
 
 def query(
@@ -39,10 +40,6 @@ def query(
         lines: Send each line of standard input as a query, and print one reply (or JSON object) per line. Queries that
             fail in the state machine are reported on stderr and do not stop the others.
     """
-    import trio
-
-    from replog.cli.support import payloads
-
     consistency: Consistency = "stale" if stale else "linearizable"
     printer = _Printer(is_hex=hex, is_json=json, is_many=lines)
     if lines:
@@ -63,17 +60,12 @@ class _Printer:
         self.failed_count = 0
 
     def print(self, reply: bytes, applied_through: int) -> None:
-        from replog.cli.support.payloads import fields, shown
-        from replog.cli_kit.printing import print_json, print_line
-
         if self._is_json:
             print_json({**fields(reply), "applied_through": applied_through}, is_line=self.is_many)
         else:
             print_line(shown(reply, is_hex=self.is_hex))
 
     def print_failed(self, error: CommandFailed) -> None:
-        from replog.cli_kit.printing import print_json, print_note
-
         self.failed_count += 1
         if self._is_json:
             print_json({"failed": error.text}, is_line=True)
@@ -84,9 +76,6 @@ async def _query(
     endpoints: tuple[str, ...], words: list[bytes] | None, consistency: Consistency, timeout_s: float, printer: _Printer
 ) -> None:
     """Send the queries in ``words``, or one query per line of standard input if ``words`` is None."""
-    from replog.cli.support import payloads
-    from replog.client import connect
-
     async with connect(endpoints, name="replog query") as client:
 
         async def ask(requests: list[bytes]) -> None:

@@ -1,8 +1,9 @@
 """``replog recover``: disaster recovery after a quorum of disks is lost. Write a plan, apply it and verify it."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
+import msgspec
 from cyclopts import Parameter
 
 from replog.cli.node.init import keep_addresses
@@ -22,10 +23,17 @@ from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.wire.status import format_moment
-
-if TYPE_CHECKING:
-    from replog.backup.disaster_recovery import RecoveryPlan
-    from replog.node.settings import ReplicaConfig
+lazy from replog.backup.disaster_recovery import (
+    RecoveryPlan,
+    make_plan,
+    read_plan,
+    recover,
+    verify_recovered,
+    write_plan,
+)
+lazy from replog.config import load_with_origins
+lazy from replog.node.settings import ReplicaConfig
+lazy from replog.storage.datadir.ownership import ownership_warnings
 
 PlanFile = Annotated[Path, Parameter(metavar="PLAN")]
 ConfigFile = Annotated[
@@ -63,10 +71,6 @@ def survey(
         backup: The cluster's newest backup. It is the starting point if no surviving state connects to the logs.
         plan: The file to write the plan to.
     """
-    import msgspec
-
-    from replog.backup.disaster_recovery import make_plan, write_plan
-
     made = make_plan([directory, *directories], backup=backup, tell=print_note)
     write_plan(plan, made)
     if json:
@@ -102,9 +106,6 @@ def apply(
         plan: The plan that `replog recover survey` wrote.
         directory: The new data directory. It must be empty or absent.
     """
-    from replog.backup.disaster_recovery import read_plan, recover
-    from replog.storage.datadir.ownership import ownership_warnings
-
     warn(*ownership_warnings(directory))
     planned = read_plan(plan)
     (loaded, machine) = _load(config)
@@ -168,8 +169,6 @@ def verify(
         plan: The plan that `replog recover survey` wrote.
         directory: The directory that `replog recover apply` created.
     """
-    from replog.backup.disaster_recovery import read_plan, verify_recovered
-
     planned = read_plan(plan)
     (_, machine) = _load(config)
     warnings = list(planned.warnings)
@@ -193,8 +192,6 @@ def verify(
 
 def _load(config: Path | None) -> tuple[ReplicaConfig, dict[str, Any]]:
     """Return the configuration, and the state machine factory and session settings that replaying the log requires."""
-    from replog.config import load_with_origins
-
     loaded, _ = load_with_origins(config)
     make_machine = machine_maker(loaded.state_machine)
     if make_machine is None:

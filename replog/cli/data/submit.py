@@ -3,17 +3,19 @@
 import itertools
 from collections.abc import Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 from cyclopts import Parameter
+lazy import trio
 
-from replog.cli.support.payloads import Hex, Lines
+from replog.cli.support import payloads
+from replog.cli.support.payloads import Hex, Lines, fields, shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
+from replog.cli_kit.printing import print_json, print_line, print_note, reporting_result
+from replog.cli_kit.runner import is_trouble, trouble_of
 from replog.errors import CommandFailed, Lacking, ReplogError
-
-if TYPE_CHECKING:
-    from replog.client import Client, Receipt
+lazy from replog.client import Client, Receipt, connect
 
 _NAME = "replog submit"
 
@@ -42,10 +44,6 @@ def submit(
         lines: Submit each line of standard input as a command, in order, and print one reply (or JSON object) per line.
             Commands that fail in the state machine are reported on stderr and do not stop the others.
     """
-    import trio
-
-    from replog.cli.support import payloads
-
     printer = _Printer(is_hex=hex, is_json=json, is_many=lines)
     if lines:
         payloads.check_no_word(command)
@@ -54,18 +52,12 @@ def submit(
 
 
 async def _submit(endpoints: tuple[str, ...], payload: bytes, timeout_s: float, printer: _Printer) -> int:
-    from replog.client import connect
-
     async with connect(endpoints, name=_NAME) as client:
         printer.print([await client.submit(payload, timeout=timeout_s)])
     return ExitCode.OK
 
 
 async def _submit_lines(endpoints: tuple[str, ...], timeout_s: float, printer: _Printer) -> int:
-    from replog.cli.support import payloads
-    from replog.cli_kit.runner import is_trouble, trouble_of
-    from replog.client import connect
-
     async with connect(endpoints, name=_NAME) as client, aclosing(payloads.lines(is_hex=printer.is_hex)) as groups:
         try:
             async for group in groups:
@@ -112,8 +104,6 @@ class _Printer:
 
     def print(self, results: Sequence[object]) -> None:
         """Print the commands' ``results`` in order, stopping at the first None (a command whose outcome is unknown)."""
-        from replog.cli_kit.printing import reporting_result
-
         for result in itertools.takewhile(lambda result: result is not None, results):
             self.count += 1
             if isinstance(result, CommandFailed):
@@ -125,9 +115,6 @@ class _Printer:
                     self._print_receipt(result)  # type: ignore[arg-type]
 
     def _print_receipt(self, receipt: Receipt) -> None:
-        from replog.cli.support.payloads import fields, shown
-        from replog.cli_kit.printing import print_json, print_line
-
         if self._is_json:
             place = {"slot": receipt.slot, "offset": receipt.offset}
             print_json({**place, **fields(receipt.reply)}, is_line=self.is_many)
@@ -135,8 +122,6 @@ class _Printer:
             print_line(shown(receipt.reply, is_hex=self.is_hex))
 
     def _print_failed(self, error: CommandFailed) -> None:
-        from replog.cli_kit.printing import print_json, print_note
-
         if self._is_json:
             print_json({"slot": error.slot, "offset": error.offset, "failed": error.text}, is_line=True)
         print_note(("failed:", "bold red"), f" line {self.count} (slot {error.slot}): {error.text}")

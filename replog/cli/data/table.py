@@ -13,6 +13,7 @@ from replog.cli_kit.printing import new_table, print_json, print_line, print_not
 from replog.client import connect
 from replog.client.data.data_reader import DataReader, Row, RowFilter, TableInfo
 from replog.errors import Refused
+lazy from replog.service.tools.replay.stored_values import only_key
 
 TableName = Annotated[str, Parameter(metavar="TABLE", show_default=False)]
 _Stale = Annotated[
@@ -98,7 +99,6 @@ def get(
         key: The key as JSON, except that strings, dates, UUIDs and enum members need no quotes. Put `--` before a key
             that starts with a dash.
     """
-    from replog.service.tools.replay.stored_values import only_key
 
     async def ask(reader: DataReader) -> Row | None:
         if key is None and await reader.is_service():

@@ -1,8 +1,11 @@
 """``replog watch``: print the keys with a prefix, and then every change to them."""
 
-from typing import TYPE_CHECKING, Annotated, Any, Final
+import json
+from typing import Annotated, Any, Final
 
+import msgspec
 from cyclopts import Parameter
+lazy import trio
 
 from replog.cli.support import payloads
 from replog.cli.support.arguments import as_usage_error
@@ -10,9 +13,9 @@ from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.errors import CommandFailed
 from replog.support.size_groups import change_groups
-
-if TYPE_CHECKING:
-    from replog.client import Client, WatchBatch
+lazy from replog.cli.support.log_records import print_records
+lazy from replog.client import Client, ClientOptions, WatchBatch, connect
+lazy from replog.client.data.json_log import LOG_MARK
 
 _DECODED_BYTES_MAX: Final = 64 * 1024
 """How many bytes of rows one query sends to a node for decoding. A larger row is sent alone."""
@@ -47,8 +50,6 @@ def watch(
         is_hex: Read the prefix, and print keys and values, in hexadecimal.
         timeout: Seconds for which no leader may be reachable.
     """
-    import trio
-
     trio.run(_watch, endpoints, payloads.single(prefix, is_hex=is_hex), after, once, is_hex, timeout, json)
 
 
@@ -61,10 +62,6 @@ async def _watch(
     timeout_s: float,
     is_json: bool,
 ) -> None:
-    from replog.cli.support.log_records import print_records
-    from replog.client import ClientOptions, connect
-    from replog.client.data.json_log import LOG_MARK
-
     async with connect(endpoints, name="replog watch", options=ClientOptions(timeout_s=timeout_s)) as client:
         name = prefix.decode(errors="replace")
         is_name = not is_hex and all(word.isidentifier() for word in name.split("."))
@@ -92,8 +89,6 @@ async def _watch(
 
 async def _table_names(client: Client) -> list[str]:
     """Return the names of the service's tables. A plain state machine has none."""
-    import msgspec
-
     try:
         return msgspec.json.decode(await client.query(msgspec.msgpack.encode(("?tables", {}))), type=list[str])
     except CommandFailed, msgspec.DecodeError, UnicodeDecodeError:
@@ -104,10 +99,6 @@ async def _decode(
     client: Client, table: str, batch: WatchBatch[bytes, bytes], timeout_s: float
 ) -> list[dict[str, Any]]:
     """Have a node, which has the service's classes, convert the changes of a batch to JSON values."""
-    import json
-
-    import msgspec
-
     rows = []
     for chunk in change_groups(batch.changes, _DECODED_BYTES_MAX):
         request = msgspec.msgpack.encode(("?rows", {"table": table, "changes": chunk}))
@@ -119,8 +110,6 @@ async def _decode(
 
 
 def _print_rows(batch: WatchBatch[bytes, bytes], changes: list[dict[str, Any]], *, is_json: bool) -> None:
-    import json
-
     if is_json:
         _print_json(batch, changes)
         return

@@ -1,20 +1,19 @@
 """The HTTP gateway of ``replog dev``. It runs in the command's own process, and the cluster runs with or without it."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+
+lazy import trio
+
+lazy from replog.gateway import Gateway, server
+lazy from replog.gateway.callers import local_caller
+lazy from replog.service.service import Service
+lazy from replog.state_machine import StateMachine
 
 from .gateway import GATEWAY_PORT
-
-if TYPE_CHECKING:
-    import trio
-
-    from replog.state_machine import StateMachine
 
 
 def gateway_obstacle(machine: StateMachine, *, is_secured: bool) -> str:
     """Return why a development cluster gets no gateway, or ""."""
-    from replog.service.service import Service
-
     if not isinstance(machine, Service):
         return f"{type(machine).__name__} is not a replog.Service"
     return "it would bypass --tls; start `replog gateway` yourself" if is_secured else ""
@@ -55,9 +54,6 @@ class DevGateway:
     async def _serve(
         self, endpoints: Sequence[str], wants_usual_port: bool, task_status: trio.TaskStatus[None]
     ) -> None:
-        from replog.gateway import Gateway, server
-        from replog.gateway.callers import local_caller
-
         app = Gateway(endpoints, authenticate=local_caller)
         try:  # any other fixed port could be one that another development cluster needs
             listener = server.listening_socket(("127.0.0.1", GATEWAY_PORT if wants_usual_port else self._port))

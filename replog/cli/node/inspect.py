@@ -4,7 +4,9 @@
 """
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+import attrs
 
 from replog.cli.support.entry_view import entry_fields, entry_line, members_text
 from replog.cli.support.progress import passes_progress
@@ -12,9 +14,9 @@ from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson, Range
 from replog.cli_kit.printing import print_json, print_text
 from replog.paxos.ballot import node_name
-
-if TYPE_CHECKING:
-    from replog.storage.datadir.inspection import DirectoryReport, LogReport, SlotReport, StateReport, VerifyReport
+lazy from replog.storage.datadir.inspection import DirectoryReport, LogReport, SlotReport, StateReport, VerifyReport
+lazy from replog.storage.datadir.inspection import inspect as inspect_directory
+lazy from replog.storage.datadir.inspection import verify as check
 
 _MIB = 2**20
 
@@ -30,8 +32,6 @@ def inspect(directory: Path, /, *, slots: Range | None = None, json: AsJson = Fa
         directory: The node's data directory.
         slots: The slots to list, from A up to but excluding B. Defaults to the newest ten.
     """
-    from replog.storage.datadir.inspection import inspect as inspect_directory
-
     with passes_progress() as progress:
         report = inspect_directory(directory, slots, progress)
     if json:
@@ -51,8 +51,6 @@ def verify(directory: Path, /, *, json: AsJson = False) -> int:
     Args:
         directory: The node's data directory.
     """
-    from replog.storage.datadir.inspection import verify as check
-
     with passes_progress() as progress:
         report = check(directory, progress)
     if json:
@@ -66,8 +64,6 @@ def verify(directory: Path, /, *, json: AsJson = False) -> int:
 
 
 def _directory_fields(report: DirectoryReport) -> dict[str, Any]:
-    import attrs
-
     log = report.log
     state = report.state
     fields = attrs.asdict(log, recurse=False) | {"slots": [_slot_fields(slot) for slot in log.slots]}
@@ -166,8 +162,6 @@ def _status(slot: SlotReport) -> str:
 
 
 def _verify_fields(report: VerifyReport) -> dict[str, Any]:
-    import attrs
-
     return attrs.asdict(report, recurse=False) | {"directory": str(report.directory)}
 
 

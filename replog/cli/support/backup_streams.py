@@ -21,6 +21,8 @@ from replog.cli_kit.printing import STDOUT
 from replog.errors import ConfigError, Lacking, Refused, ReplogError
 from replog.process.operating_system import fsync
 from replog.support.file_status import is_fifo
+lazy from replog.storage.datadir.scratch import scratch_folder
+lazy from replog.storage.state.backup_file import BACKUP_BEGINNING
 
 STANDARD: Final = Path("-")
 _STDOUT_NAMES: Final = (STANDARD, Path("/dev/stdout"), Path("/dev/fd/1"))
@@ -99,8 +101,6 @@ def copy_to_stream(backup: Path, stream: BinaryIO, name: Path) -> None:
 @contextmanager
 def spool_directory() -> Iterator[Path]:
     """Yield a private temporary directory for a piped backup."""
-    from replog.storage.datadir.scratch import scratch_folder
-
     with scratch_folder() as folder:
         yield folder
 
@@ -145,8 +145,6 @@ def readable_backup(path: Path) -> Iterator[Path]:
 
 def _spool(source: BinaryIO, copy: Path) -> None:
     """Copy a stream to a file. Stop early if it is not a backup, because it might be endless."""
-    from replog.storage.state.backup_file import BACKUP_BEGINNING
-
     with copy.open("wb") as file:
         beginning = source.read(len(BACKUP_BEGINNING))
         file.write(beginning)

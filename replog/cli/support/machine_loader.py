@@ -5,24 +5,19 @@ All commands load state machines through this module, so they all search the sam
 
 import os
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from pathlib import Path
 
 from replog.cli_kit.console import shown
 from replog.cli_kit.printing import print_note, print_text
 from replog.errors import ConfigError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from replog.apply.offline_replay import Replayed
-    from replog.state_machine import StateMachine
+lazy from replog.apply.offline_replay import Replayed
+lazy from replog.config import load_state_machine
+lazy from replog.state_machine import StateMachine
 
 
 def load_machine(name: str) -> StateMachine:
     """Instantiate the state machine named ``module:Class``. Raise ``ConfigError`` if it cannot be loaded."""
-    from replog.config import load_state_machine
-
     find_modules_here()
     return load_state_machine(name)
 

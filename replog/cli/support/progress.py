@@ -4,6 +4,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+lazy from rich.live import Live
+lazy from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
+
 from replog.cli_kit.printing import print_note, stderr_console
 from replog.cli_kit.signals import cleaning_up_on_termination
 
@@ -19,8 +22,6 @@ def bytes_progress(what: str) -> Iterator[Callable[[int, int], None]]:
         show = text_progress()
         yield lambda done, total: show(f"{what}: {done / _MIB:,.0f} of {total / _MIB:,.0f} MiB")
         return
-    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
-
     columns = (TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TransferSpeedColumn())
     with Progress(*columns, console=console, transient=True) as bar:
         task = bar.add_task(what, total=None)
@@ -70,8 +71,6 @@ def passes_progress() -> Iterator[Callable[[str, int, int], None]]:
 def _status_line(*, may_redraw: bool) -> Iterator[Callable[[str], None]]:
     console = stderr_console()
     if console.is_terminal and may_redraw:
-        from rich.live import Live
-
         with Live(console=console, transient=True, redirect_stdout=False, redirect_stderr=False) as live:
             yield live.update
     else:

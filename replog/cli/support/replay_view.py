@@ -3,22 +3,27 @@
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
+import attrs
+import trio
 from cyclopts import Parameter
 
+from replog.apply.repairs import decode_repair
 from replog.cli_kit.options import DEV_ENDPOINTS, Endpoints
 from replog.cli_kit.printing import print_line, print_note, warn
 from replog.errors import Refused, Unavailable
+from replog.wire.status import format_moment
+lazy from replog.backup.cluster_log import with_cluster_log
+lazy from replog.backup.replay_source import ReplaySource, stored_source
+lazy from replog.backup.write_journal import Span, Step
+lazy from replog.service.tools.replay.stored_values import StoredValues
+lazy from replog.storage.datadir.scratch import scratch_folder
 
 from .backup_streams import PathOrDash, needing_space, readable_backup
 from .row_view import changed_text, json_text
-
-if TYPE_CHECKING:
-    from replog.backup.replay_source import ReplaySource
-    from replog.backup.write_journal import Span, Step
-    from replog.service.tools.replay.stored_values import StoredValues
 
 ReplayedMachine = Annotated[str, Parameter(metavar="MODULE:CLASS", help="The class that decodes the calls and rows.")]
 FirstBackup = Annotated[
@@ -43,13 +48,6 @@ LogEndpoints = Annotated[
 @contextmanager
 def opened_source(backup: Path | None, archive: Path | None, endpoints: tuple[str, ...]) -> Iterator[ReplaySource]:
     """Yield what the options name. If the cluster cannot continue an archive, the source has that as its gap."""
-    import attrs
-    import trio
-
-    from replog.backup.cluster_log import with_cluster_log
-    from replog.backup.replay_source import stored_source
-    from replog.storage.datadir.scratch import scratch_folder
-
     with (
         nullcontext() if backup is None else readable_backup(backup) as file,
         scratch_folder() as folder,
@@ -69,10 +67,6 @@ def opened_source(backup: Path | None, archive: Path | None, endpoints: tuple[st
 
 def step_fields(step: Step, values: StoredValues) -> dict[str, Any]:
     """Return when a step happened and what it ran, for ``--json``."""
-    from datetime import UTC, datetime
-
-    from replog.apply.repairs import decode_repair
-
     command = step.command
     arguments: dict[str, Any]
     if step.kind == "repair":
@@ -121,8 +115,6 @@ def print_change(fields: dict[str, Any]) -> None:
 
 
 def beginning_text(span: Span) -> str:
-    from replog.wire.status import format_moment
-
     if not span.began_after:
         return "slot 1, the start of the log"
     return f"the backup, after slot {span.began_after:,} ({format_moment(span.began_ms)})"

@@ -1,15 +1,14 @@
 """Combines the nodes' reports on each method of a typed service into one for the cluster."""
 
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import attrs
 
 from replog.apply.deploys.versions import LOGGED_RESULTS
 from replog.wire.status import MethodActivity
 
-if TYPE_CHECKING:
-    from .status_poll import ClusterObservation
+from .status_poll import ClusterObservation
 
 
 def cluster_methods(observation: ClusterObservation) -> list[MethodActivity]:

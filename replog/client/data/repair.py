@@ -3,7 +3,7 @@
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -19,9 +19,7 @@ from replog.service.tools.queries.data_queries import AskPlan, RowPlan
 
 from .data_reader import PARKED_CURSOR, DataReader, PendingTimer, bytes_text
 from .table_import import ImportOptions, TableImport, importable_table
-
-if TYPE_CHECKING:  # the other repairs must work in a Python that was built without sqlite3
-    from .import_spool import ImportSpool
+lazy from .import_spool import ImportSpool
 
 REASON_LENGTH_MAX: Final = 500
 _TIMER_ID: Final = re.compile(r"([0-9]{1,19})-[0-9a-f]{16}")

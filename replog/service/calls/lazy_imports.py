@@ -20,10 +20,17 @@ def load_lazy_imports(module_name: str) -> None:
 
 
 def load_namesakes(name: str) -> None:
-    """Perform each lazy import of this name, in any module."""
+    """Perform each lazy import of this name, in any module outside replog."""
     for module in sys.modules.copy().values():
-        if type(module) is ModuleType:  # a subclass may load itself when an attribute is read
+        if is_searched_module(module):
             resolved(vars(module).get(name))
+
+
+def is_searched_module(value: Any) -> bool:
+    """Return whether ``value`` is a module whose lazy imports could lead to a user's rejection. replog's never do."""
+    if type(value) is not ModuleType:  # a subclass may load itself when an attribute is read
+        return False
+    return str(vars(value).get("__name__")).partition(".")[0] != "replog"
 
 
 def _module_name(value: Any) -> str:

@@ -1,10 +1,9 @@
 """Finds the codec of a method that a caller names. Clients import only this module, which keeps their start fast."""
 
 from types import MethodType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-if TYPE_CHECKING:
-    from .methods import Method
+lazy from .methods import Method
 
 METHOD_ATTRIBUTE: Final = "_replog_method"
 """The attribute of a service's function that holds its ``Method``."""

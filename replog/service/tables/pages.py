@@ -21,12 +21,9 @@ from replog.errors import Rejected
 from replog.service.context import ITEMS_PER_CHECKPOINT, follows_rule, running
 from replog.service.values.record_codecs import Field, Record
 from replog.service.values.value_codecs import Shape
+lazy from replog.apply.execution.state_access import Reader
 
 from .row_batches import StoredRow
-
-if TYPE_CHECKING:
-    from replog.apply.execution.state_access import Reader
-
 
 type KeyRange = tuple[bytes, bytes | None, bytes | None]
 """The prefix, the inclusive start and the exclusive stop of stored keys."""

@@ -7,7 +7,6 @@ cluster-wide session settings from it.
 
 import random as random_module
 from collections import Counter
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -21,8 +20,7 @@ from replog.sim.host.host import Host
 from replog.sim.scheduler import Scheduler
 from replog.wire.client_messages import ClientMessage, MembersChanged, NodeMessage, NotLeader, Pong, Submit
 
-if TYPE_CHECKING:
-    from .client import SimulatedClient
+from .client import SimulatedClient
 
 _SETTINGS_SHARE = 0.1
 """The fraction of attempts in which the adversary also sends cluster-wide session settings."""

@@ -4,7 +4,7 @@ All methods are synchronous, and the node decides which thread calls them. One s
 implementation (``tests/unit/storage``).
 """
 
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import msgspec
 
@@ -13,9 +13,7 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import RecoveredState
-
-if TYPE_CHECKING:
-    from replog.storage.lmdb.long_readers import LongReader
+lazy from replog.storage.lmdb.long_readers import LongReader
 
 
 class Identity(msgspec.Struct, frozen=True):

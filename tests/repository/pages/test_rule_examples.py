@@ -82,7 +82,7 @@ def test_a_further_row_decides_the_ambiguous_cells(
     async def open_repairs(*_arguments: object) -> AsyncIterator[repair.RepairClient]:
         yield repair.RepairClient(client, 1.0)
 
-    monkeypatch.setattr(repair, "open_repairs", open_repairs)
+    monkeypatch.setattr("replog.cli.data.table_import.open_repairs", open_repairs)
     monkeypatch.chdir(tmp_path)
     session = "".join(block.text for block in blocks_of("import-rules.md", "console"))
     for command, expected in commands(session):

@@ -32,6 +32,17 @@ def test_help_lists_every_command_without_importing_it() -> None:
 
 
 @pytest.mark.slow
+def test_the_help_of_status_loads_neither_the_client_nor_an_event_loop() -> None:
+    heavy = "{'trio', 'asyncio', 'anyio', 'lmdb', 'msgspec', 'cattrs', 'structlog', 'replog.client'}"
+    script = (
+        "import sys; from replog.cli.app import command; assert command(['status', '--help']) == 0;"
+        f"loaded = {heavy} & set(sys.modules); assert not loaded, loaded"
+    )
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow
 def test_a_closed_pipe_exits_with_141_and_no_message() -> None:
     """A closed pipe, as in ``replog log tail | head``, exits with 141 and prints nothing on stderr."""
     script = (

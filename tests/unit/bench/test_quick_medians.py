@@ -27,7 +27,7 @@ def test_each_run_has_a_new_folder_and_the_chart_shows_the_range_of_their_rates(
     runs = [[fact | {"load": load, "rate_per_s": rate} for load in loads] for rate in (90, 10, 20)]
     with (
         mock.patch("bench.commands.quick.measure_quick", side_effect=runs) as measure,
-        mock.patch.object(style, "save") as save,
+        mock.patch("bench.commands.quick.save") as save,
     ):
         quick(runs=3, options=RunOptions(results=tmp_path, data=tmp_path, as_json=True))
     assert len({call.args[1] for call in measure.call_args_list}) == 3

@@ -22,7 +22,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> mock.AsyncMock:
         return mock.Mock(slot=1, reply=b"")
 
     client.submit.side_effect = client.query.side_effect = answer
-    monkeypatch.setattr("replog.client.connect", lambda *_endpoints, **_options: nullcontext(client))
+    monkeypatch.setattr("replog.cli.bench.command.connect", lambda *_endpoints, **_options: nullcontext(client))
     return client
 
 

@@ -191,7 +191,7 @@ class Project:
         self.old = self.write(DEPLOYED)
         assert replog("schema", "dump", self.file, "--state-machine", "store:Shop").code == 0
         self.cluster, self.unchanged = Sandbox(self.old.Shop()), Sandbox(self.old.Shop())
-        monkeypatch.setattr("replog.blocking.connect", lambda *_, **__: nullcontext(self.cluster))
+        monkeypatch.setattr("replog.cli.cluster.schema.connect", lambda *_, **__: nullcontext(self.cluster))
         self.check_old_client("first")
 
     def write(self, source: str, name: str = "store") -> Any:

@@ -66,7 +66,8 @@ class Shell(AsyncSandboxClient):
         self._monkeypatch, self._capsys = monkeypatch, capsys
         self._io_loop = SimpleNamespace(session=SimpleNamespace(command_bytes_max=1000))
         self.before_submit = self.before_read = lambda: None
-        monkeypatch.setattr("replog.client.connect", lambda *_, **__: nullcontext(self))
+        for module in ("log", "log_append", "log_list", "watch"):
+            monkeypatch.setattr(f"replog.cli.data.{module}.connect", lambda *_, **__: nullcontext(self))
         monkeypatch.setattr(payloads, "stdin_descriptor", lambda: 0)
         monkeypatch.setattr(log_appender, "BATCH_LINES_MAX", 5)
 

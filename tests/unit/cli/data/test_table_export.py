@@ -11,7 +11,6 @@ import anyio.lowlevel
 import pytest
 
 from replog.cli.support.export_formats import header_lines, row_lines
-from replog.client.data import table_snapshot
 from replog.client.data.table_snapshot import SnapshotPage
 from replog.errors import Unavailable
 from tests.unit.cli.conftest import Replog
@@ -29,7 +28,7 @@ def serve(monkeypatch: pytest.MonkeyPatch, *pages: SnapshotPage | Exception) -> 
                 raise one
             yield one
 
-    monkeypatch.setattr(table_snapshot, "snapshot_pages", snapshot_pages)
+    monkeypatch.setattr("replog.cli.data.table_export.snapshot_pages", snapshot_pages)
 
 
 def parsed(kind: str, text: str) -> list[Any]:

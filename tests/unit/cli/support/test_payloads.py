@@ -51,7 +51,7 @@ class FailingClient:
 
     def __init__(self, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
         self._count = count
-        monkeypatch.setattr("replog.client.connect", self._connect)
+        monkeypatch.setattr("replog.cli.data.submit.connect", self._connect)
 
     @asynccontextmanager
     async def _connect(self, *_arguments: object, **_named: object) -> AsyncIterator[FailingClient]:

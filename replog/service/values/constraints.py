@@ -28,7 +28,7 @@ _NUMBERS: Final = (int, float, Decimal)
 _DIGITS_MAX: Final = 5000
 """The largest quotient that ``multiple_of`` computes. A short decimal can have a huge exponent."""
 _PARSERS: Final = ("BeforeValidator", "WrapValidator", "PlainValidator", "Json", "GetPydanticSchema", "ValidateAs")
-RAW_INPUT: Final = object()
+RAW_INPUT: Final = sentinel("RAW_INPUT")
 """The item of ``Annotated`` that marks a field whose input goes to one of its class's validator methods first."""
 
 

@@ -18,7 +18,7 @@ from replog.service.context import raise_if_interrupted
 from .lazy_annotations import signature_of
 from .value_codecs import SCALARS
 
-ABSENT: Final[Any] = object()
+ABSENT: Final[Any] = sentinel("ABSENT")
 _DICTS: Final = (dict, frozendict)
 _CONSTRUCTOR_METHODS: Final = ("__new__", "__init__")
 _CONSTRUCTOR_HOOKS: Final = ("__post_init__", "__attrs_post_init__")

@@ -22,7 +22,7 @@ from replog.service.values.annotations import Replacement
 from replog.service.values.record_codecs import LOCAL_ERRORS, Record
 from replog.service.values.value_codecs import Choice, Nullable, Shape, Union
 
-STORED_NONE: Final = object()
+STORED_NONE: Final = sentinel("STORED_NONE")
 """What ``KV.compare_and_set`` gets for an expected value that ``up`` turns into None."""
 
 

@@ -16,9 +16,9 @@ PAGE_ROWS = 20
 ATTEMPTS = 50  # with the default backoff, which grows to ten minutes, they outlast an outage of six hours
 
 # replog checks these constraints before a call enters the log.
-Name = Annotated[str, Meta(min_length=1, max_length=100)]
-Cents = Annotated[int, Meta(ge=0, le=10**9)]
-Units = Annotated[int, Meta(gt=0, le=10**6)]
+type Name = Annotated[str, Meta(min_length=1, max_length=100)]
+type Cents = Annotated[int, Meta(ge=0, le=10**9)]
+type Units = Annotated[int, Meta(gt=0, le=10**6)]
 type State = Literal["placed", "cancelled", "expired", "paying", "paid", "shipped", "refunding", "refunded"]
 
 

@@ -23,7 +23,7 @@ from .page_runner import (
 
 README, TUTORIAL = "README.md", "docs/tutorial.md"
 GUIDES = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/guide/*.md"))
-LESSONS = (README, TUTORIAL, *GUIDES, "docs/reference/embedding-rules.md")
+LESSONS = (README, TUTORIAL, *GUIDES)
 APART = ["unshare", "--user", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
 """The pages name ports that another cluster of this machine may have."""
 

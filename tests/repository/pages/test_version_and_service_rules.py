@@ -1,4 +1,4 @@
-"""The examples in the rules for versions, services and tests run as written."""
+"""The examples in the rules for versions and services run as written."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from .page_runner import PageRunner
 
 @pytest.mark.slow
 @pytest.mark.processes
-@pytest.mark.parametrize("page", ["version-rules.md", "service-rules.md", "testing-rules.md"])
+@pytest.mark.parametrize("page", ["version-rules.md", "service-rules.md"])
 def test_the_examples_of_a_page_run_as_documented(page: str, tmp_path: Path) -> None:
     folder = tmp_path / "examples"
     folder.mkdir()

@@ -59,8 +59,7 @@ class DeltaStorer:
             changes = dict(writes)
             self._snapshots.before_write(changes)
             store.write(changes)
-        for key, value in delta.records.items():
-            store.put_record(key, value)
+        store.write_records(delta.records)
         self._timers.follow(delta.records)
         self._idempotency.follow(delta.records)
         self._sessions.store_changes(delta.closed_sessions, delta.sessions, slot, time_ms)

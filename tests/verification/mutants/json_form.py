@@ -39,8 +39,8 @@ MUTANTS = (
     _mutant(
         "a command that is retried counts as two failures",
         "apply/execution/command_loop.py",
-        "if method and completed:",
-        "if method:",
+        '            self.state.method = ""\n',
+        "            self.methods.count_command(self.state, began_s, run.method_seconds, is_failed=True)\n",
         METHODS,
     ),
 )

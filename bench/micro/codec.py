@@ -150,7 +150,7 @@ class _Log:
     def _apply(self, submission: bytes) -> None:
         self._slot += 1
         self._applier.apply(Slot(self._slot), encode_value(Batch(1_700_000_000_000 + self._slot, [submission])))
-        assert not self._applier.commands_failed
+        assert not self._applier.counters.commands_failed
 
 
 @repeat_interrupts()

@@ -81,7 +81,7 @@ class _LocalState:
         self._session = opened.session
         for command in _pending(pending, self._time_ms, self._rng):
             self._apply(self._slot_of([command]))
-            if self._applier.unflushed_keys > 500_000:
+            if self._applier.buffer.keys > 500_000:
                 self._flush()
         self._flush()
 
@@ -93,7 +93,7 @@ class _LocalState:
 
     def _apply(self, value: bytes) -> None:
         self._applier.apply(Slot(self._applier.applied_through + 1), value)
-        assert not self._applier.commands_failed
+        assert not self._applier.counters.commands_failed
 
     def _flush(self) -> None:
         self._applier.begin_flush()

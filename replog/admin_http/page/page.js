@@ -56,7 +56,7 @@ function note(activity) {
   if (!activity?.at_ms || !activity.seconds) return;
   const at = Math.round(activity.at_ms / EVERY_MS) * EVERY_MS;
   const point = points.get(at) ?? { at, commands: 0, slots: 0 };
-  point.commands = Math.max(point.commands, activity.commands / activity.seconds); // each node applies all of them
+  point.commands = Math.max(point.commands, activity.commands / activity.seconds); // each node counts all of them
   if (activity.slots > point.slots) Object.assign(point, { ...activity, at, commands: point.commands });
   points.set(at, point);
 }

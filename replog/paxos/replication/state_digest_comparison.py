@@ -1,4 +1,4 @@
-"""Detects a nondeterministic state machine by comparing this node's state digest with its peers'.
+"""Detects a corrupt or diverged state by comparing this node's state digest with its peers'.
 
 This module only emits notices. The node has *diverged* if a quorum of other nodes has one different digest at the same
 slot. If digests differ and none has a majority, the correct one is unknown: the node is *contradicted*, and reports

@@ -93,7 +93,7 @@ def test_a_slot_applied_in_steps_matches_one_applied_at_once(kind: str, tmp_path
     assert in_steps[0] > 10
     assert in_steps[1] == at_once[1]
     assert pieces.digest == whole.digest
-    assert (pieces.applied_through, pieces.commands_failed) == (2, whole.commands_failed)
+    assert (pieces.applied_through, pieces.counters.commands_failed) == (2, whole.counters.commands_failed)
     assert pieces.query(b"1") == whole.query(b"1")
     assert pieces.begin_flush()
 
@@ -229,8 +229,8 @@ def test_at_most_eight_commands_run_between_two_clock_checks() -> None:
 def test_the_counters_show_progress_within_a_slot_and_never_go_down() -> None:
     applier = Applier(Counter(), new_store("memory", Path()))
     begin_slot(applier)
-    seen = [applier.counts()]
-    run_in_steps(applier, lambda: True, lambda: seen.append(applier.counts()))
-    for before, after in itertools.pairwise([*seen, applier.counts()]):
+    seen = [applier.counters.counts()]
+    run_in_steps(applier, lambda: True, lambda: seen.append(applier.counters.counts()))
+    for before, after in itertools.pairwise([*seen, applier.counters.counts()]):
         assert before != after
         assert all(before[name] <= after[name] for name in before)

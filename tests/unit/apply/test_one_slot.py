@@ -128,7 +128,7 @@ def test_a_malformed_value_is_skipped(value: bytes) -> None:
     for one in (log, other):
         assert one.put_value(value) == []
         one.open(MINE)
-    assert log.applier.slots_malformed == 1
+    assert log.applier.counters.slots_malformed == 1
     assert log.applier.applied_through == 2
     assert log.applier.digest == other.applier.digest
 
@@ -140,7 +140,7 @@ def test_a_malformed_submission_is_skipped() -> None:
     poison = b"\x97" + msgspec.msgpack.encode(Commands(session, 1, 1, [b"9"], MINE))[1:] + b"\x91" * 100_000 + b"\xc0"
     told = log.put(poison, Commands(session, 1, 1, [b"1"], MINE))
     assert [message.replies for message in replies_in(told)] == [[bytes(1)]]
-    assert log.applier.counts()["submissions_malformed"] == 1
+    assert log.applier.counters.counts()["submissions_malformed"] == 1
 
 
 def test_submissions_beyond_the_slots_offset_limit_are_not_run(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -156,7 +156,7 @@ def test_submissions_beyond_the_slots_offset_limit_are_not_run(monkeypatch: pyte
     opened = [message.session for _, message in told if isinstance(message, SessionOpened)]
     assert opened == [2 << 20 | 5, 2 << 20 | 6, 2 << 20 | 7]
     assert [message.code for _, message in told if isinstance(message, SubmissionRefused)] == ["overloaded"] * 2
-    assert log.applier.commands_applied == 5
+    assert log.applier.counters.commands_applied == 5
 
 
 KEYS = [bytes([number]) * 16 for number in range(5)]
@@ -203,7 +203,7 @@ def test_commands_beyond_the_unacknowledged_reply_limit_must_be_resent() -> None
         )
         slots += 1
     assert slots == 3
-    assert log.applier.commands_applied == wanted
+    assert log.applier.counters.commands_applied == wanted
 
 
 def test_unacknowledged_replies_stay_cached() -> None:
@@ -247,9 +247,9 @@ def test_commands_beyond_the_slots_write_limit_must_be_resent(monkeypatch: pytes
     told = log.put(Commands(session, 1, 1, [b"1", b"2", b"3", b"4", b"5"], MINE))
     assert [len(message.replies) for message in replies_in(told)] == [3]
     assert told[-1] == (MINE, SequenceGap(session, 4, 1))
-    assert log.applier.unflushed_keys > 3 * 2 * 1024
+    assert log.applier.buffer.keys > 3 * 2 * 1024
     assert log.applier.begin_flush()
-    assert log.applier.unflushed_keys == 0
+    assert log.applier.buffer.keys == 0
 
 
 @pytest.mark.slow
@@ -263,7 +263,7 @@ def test_error_text_affects_no_digest_splitting_or_reply_cache() -> None:
         log.put(Commands(session, 1, 1, [b"!100"], MINE))
     first, second = logs
     assert first.applier.digest == second.applier.digest
-    assert first.applier.commands_applied == second.applier.commands_applied
+    assert first.applier.counters.commands_applied == second.applier.counters.commands_applied
 
 
 def test_the_reply_cache_size_survives_a_restart() -> None:

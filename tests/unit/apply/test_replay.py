@@ -49,7 +49,7 @@ def test_a_replay_uses_the_session_settings_in_the_log() -> None:
     values = [encode_value(Batch(0, [told])), slot_of(OpenSession(first)), slot_of(OpenSession(second))]
     values.append(slot_of(Commands(2 << OFFSET_BITS, 1, 1, [b"a"], first)))  # this session has been evicted
     runs = [run_under(SessionOptions(sessions_max=most), values) for most in (1, 10_000)]
-    assert [run.commands_applied for run in runs] == [0, 0]
+    assert [run.counters.commands_applied for run in runs] == [0, 0]
     assert len({run.digest for run in runs}) == 1
     assert [bool(run.settings_to_propose()) for run in runs] == [False, True]
 
@@ -125,7 +125,7 @@ def test_a_keyboard_interrupt_is_deferred_and_fails_no_command() -> None:
         replay(applier, [(Slot(slot), value) for slot, value in enumerate(values, 1)])
     assert signal.getsignal(signal.SIGINT) is before
     assert [key for key, _ in store.scan(b"", None)] == [b"a", b"b"]
-    assert applier.commands_failed == 0
+    assert applier.counters.commands_failed == 0
 
 
 def test_a_swallowed_keyboard_interrupt_is_raised_again() -> None:

@@ -279,7 +279,7 @@ def test_the_preparation_of_an_unknown_version_ends_its_slot_at_once() -> None:
     replica = Replica(Earlier(), FoundCluster(NEW, 1), process="old")
     assert replica.slot(ACTIVATE, replica.commands(b"a")) == []
     assert replica.applier.refutation.is_outdated
-    assert (replica.applier.applied_through, replica.applier.commands_applied) == (2, 0)
+    assert (replica.applier.applied_through, replica.applier.counters.commands_applied) == (2, 0)
 
 
 # --- migration ---

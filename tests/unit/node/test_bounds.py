@@ -52,7 +52,7 @@ def test_sessions_per_connection_are_limited() -> None:
     assert {message.code for message in refused} == {"overloaded"}
     leader.submit(b"a")
     leader.request(open_session_request(3))
-    cluster.until(lambda: leader.driver.applier.commands_applied == 1)
+    cluster.until(lambda: leader.driver.applier.counters.commands_applied == 1)
     assert leader.driver.applier.summary().sessions_open == SESSIONS_A_LINK_MAX
 
 

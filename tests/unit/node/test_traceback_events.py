@@ -37,6 +37,6 @@ async def test_a_replay_does_not_log_a_failed_command_again(tmp_path: Path) -> N
         await cluster[1].start()
         await client.submit(b"a")
         node = cluster[1].node
-        assert (node.applier.commands_failed, node.log.counts["apply_failed"]) == (1, 0)
+        assert (node.applier.counters.commands_failed, node.log.counts["apply_failed"]) == (1, 0)
         assert node.query_between_turns(b"!") == (b"ValueError: !", True, node.applied_through)
         assert node.log.counts["query_failed"] == 1

@@ -406,4 +406,4 @@ def test_a_rollback_cannot_give_a_stored_number_another_meaning(kind: Any, last:
 def test_the_description_that_a_node_stores_at_start_causes_no_backpressure() -> None:
     applier = Applier(V1(), MemoryStateStore())
     assert applier.is_flushed  # so no flush would end the backpressure
-    assert applier.unflushed_keys == 0
+    assert applier.buffer.keys == 0

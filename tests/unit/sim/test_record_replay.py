@@ -20,7 +20,7 @@ from replog.cli.app import build_app
 from replog.cli_kit import run
 from replog.errors import ConfigError
 from replog.node.driver.apply_queue import ApplyQueue
-from replog.node.interface.applier_port import ApplierPort, ChangeFeedPort
+from replog.node.interface.applier_port import ApplierPort, ChangeFeedPort, CountersPort
 from replog.node.interface.events import ClientMessages, Event, LogFull, PeerMessages
 from replog.node.recording import recorder as recording
 from replog.node.recording.format import MAGIC, Beginning, Call, Put, Turn, encode_frame, read_frames
@@ -417,7 +417,7 @@ WITHOUT_APPLICATION_DATA = {
 
 def test_every_result_of_the_applier_that_holds_bytes_or_text_is_redacted_or_known_to_be_safe() -> None:
     redacted = {getattr(rule.member, "fget", rule.member).__name__ for rule in applier_redactions(Mock())}
-    kinds = member_types(ApplierPort) | member_types(ChangeFeedPort)
+    kinds = member_types(ApplierPort) | member_types(ChangeFeedPort) | member_types(CountersPort)
     del kinds["feed"]
     opaque = {name for name, kind in kinds.items() if re.search("BytesType|StrType|AnyType", repr(type_info(kind)))}
     assert opaque - redacted == WITHOUT_APPLICATION_DATA

@@ -32,13 +32,13 @@ class SlowDisks(WideArea):
     def measure(self, seconds):
         """Run, and return the leader's commands a second and its longest time without one."""
         applier = self.hosts[self.leader].driver.applier
-        first, pause_s, longest_s = applier.commands_applied, 0.0, 0.0
+        first, pause_s, longest_s = applier.counters.commands_applied, 0.0, 0.0
         for _ in range(round(seconds / STEP_S)):
-            before = applier.commands_applied
+            before = applier.counters.commands_applied
             self.run(STEP_S)
-            pause_s = pause_s + STEP_S if applier.commands_applied == before else 0.0
+            pause_s = pause_s + STEP_S if applier.counters.commands_applied == before else 0.0
             longest_s = max(longest_s, pause_s)
-        return (applier.commands_applied - first) / seconds, longest_s
+        return (applier.counters.commands_applied - first) / seconds, longest_s
 
 
 @pytest.mark.slow

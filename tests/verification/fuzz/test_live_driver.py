@@ -54,10 +54,10 @@ def check_progress(cluster: Drivers) -> None:
     for node in cluster.nodes:
         node.link.is_closed = False
     leader = cluster.wait_for_leader()
-    before = leader.driver.applier.commands_applied
+    before = leader.driver.applier.counters.commands_applied
     leader.open_session(b"o" * 16)
     leader.submit(b"goes on")
-    cluster.until(lambda: leader.driver.applier.commands_applied > before)
+    cluster.until(lambda: leader.driver.applier.counters.commands_applied > before)
 
 
 @pytest.mark.slow

@@ -164,7 +164,7 @@ def test_a_client_that_does_not_read_pauses_only_its_own_query() -> None:
 def test_a_snapshot_install_sends_a_long_query_elsewhere() -> None:
     cluster, leader = filled(3, flush_interval_s=0.05, log_tail_slots=0)
     follower = next(node for node in cluster.nodes if node is not leader)
-    cluster.until(lambda: follower.driver.applier.commands_applied)
+    cluster.until(lambda: follower.driver.applier.counters.commands_applied)
     link = suspended_query(follower)
     old_snapshots = follower.driver.applier._loop.snapshots
     follower.is_partitioned = True
@@ -186,7 +186,7 @@ def test_a_long_answer_waits_until_its_slot_is_chosen(is_chosen: bool) -> None:
     for node in cluster.nodes:
         node.drops = lambda message: isinstance(message, Accept)
     leader.submit(request(Accounts.fill, 2))
-    cluster.until(lambda: leader.driver.applier.commands_applied == 2)
+    cluster.until(lambda: leader.driver.applier.counters.commands_applied == 2)
     link = suspended_query(leader)
     resume(cluster, leader, link)
     assert (running(leader), answers(link)) == (0, [(1, ROWS)])  # a stale read skips the slot

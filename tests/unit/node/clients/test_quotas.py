@@ -234,7 +234,7 @@ def test_a_command_is_not_starved_by_another_clients_flood() -> None:
     assert len(flood.slots) > 10
     assert other.slots[0] <= before + 4
     assert leader.driver.dispatcher._quota.bytes == 0
-    assert leader.driver.applier.commands_applied == 10_001
+    assert leader.driver.applier.counters.commands_applied == 10_001
 
 
 @pytest.mark.slow

@@ -136,7 +136,7 @@ def test_an_erasures_comparison_ends_beside_a_bulk_writer(tenant, batch):
 def test_a_turn_beside_a_bulk_writer_has_a_limited_number_of_steps(monkeypatch):
     node = node_with_one_row(abs)[1]
     scrubber, applier, steps = node.driver.index_scrubber, node.driver.applier, []
-    monkeypatch.setattr(type(applier), "unflushed_keys", 100_000)
+    monkeypatch.setattr(type(applier.buffer), "keys", 100_000)
     monkeypatch.setattr(type(applier.upkeep), "scrub_indexes", lambda _self: steps.append(1) or "")
     scrubber.hurry(0, 0.0)
     scrubber.step(0.0)

@@ -547,9 +547,9 @@ def test_counters_do_not_decrease_when_a_snapshot_is_installed() -> None:
     cluster.settle()
     position = leader.driver.position
     before = position.counts()
-    assert before["commands_applied"] == leader.driver.applier.commands_applied == 2
+    assert before["commands_applied"] == leader.driver.applier.counters.commands_applied == 2
     position.reopen_state()
-    assert leader.driver.applier.commands_applied == 0
+    assert leader.driver.applier.counters.commands_applied == 0
     assert position.counts() == before
 
 

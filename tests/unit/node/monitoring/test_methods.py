@@ -64,23 +64,23 @@ def test_each_call_is_counted_once_by_its_outcome() -> None:
     for method, text in itertools.product((App.write, App.read), ("reject", "ok", "fail", "ok", "overflow")):
         with suppress(replog.Rejected, replog.CommandFailed):
             sandbox.call(method, text)
-    found = counted(sandbox._applier.take_method_counts())
+    found = counted(sandbox._applier.counters.take_method_counts())
     assert found == {("command", "write"): (5, 1, 2), ("query", "read"): (5, 1, 2)}
-    assert counted(sandbox._applier.take_method_counts()) == {}
+    assert counted(sandbox._applier.counters.take_method_counts()) == {}
 
 
 def test_a_repeat_of_an_idempotency_key_counts_for_its_method() -> None:
     sandbox = Sandbox(App())
     for _ in range(2):
         sandbox.submit(encode_keyed(method_of(App.write).encode_call(("reject",), {}), "key", ""))
-    assert counted(sandbox._applier.take_method_counts()) == {("command", "write"): (2, 2, 0)}
+    assert counted(sandbox._applier.counters.take_method_counts()) == {("command", "write"): (2, 2, 0)}
 
 
 async def test_a_refused_repair_is_no_rejection_of_the_next_command() -> None:
     sandbox = Sandbox(App())
     await SandboxClient(sandbox).submit(msgspec.msgpack.encode(TimerRepair(b"no such timer", "etag")))
     sandbox.call(App.write, "ok")
-    found = counted(sandbox._applier.take_method_counts())
+    found = counted(sandbox._applier.counters.take_method_counts())
     assert found == {("command", "(repair)"): (1, 1, 0), ("command", "write"): (1, 0, 0)}
 
 
@@ -91,7 +91,7 @@ def test_a_caller_cannot_add_a_name() -> None:
             sandbox.submit(request)
     sandbox.query(pack(("?tables", {})))
     sandbox.query(pack(("?query", {"method": "read", "request": method_of(App.read).encode_call(("ok",), {})})))
-    assert counted(sandbox._applier.take_method_counts()) == {
+    assert counted(sandbox._applier.counters.take_method_counts()) == {
         ("command", "(unknown)"): (2, 0, 2),
         ("query", "(built-in)"): (1, 0, 0),
         ("query", "read"): (1, 0, 0),
@@ -103,8 +103,8 @@ def test_a_timer_counts_as_its_command_and_a_plain_state_machine_counts_nothing(
     sandbox.call(App.fill)
     sandbox.advance(timedelta(seconds=2))
     plain.submit(b"a")
-    assert counted(sandbox._applier.take_method_counts()).keys() == {("command", "fill"), ("command", "write")}
-    assert counted(plain._applier.take_method_counts()) == {}
+    assert counted(sandbox._applier.counters.take_method_counts()).keys() == {("command", "fill"), ("command", "write")}
+    assert counted(plain._applier.counters.take_method_counts()) == {}
 
 
 def test_a_long_query_is_one_call_with_the_time_of_its_slices() -> None:
@@ -115,14 +115,14 @@ def test_a_long_query_is_one_call_with_the_time_of_its_slices() -> None:
     applier.long_queries.begin(1, request)
     slices = 1 + sum(1 for _ in iter(lambda: applier.long_queries.resume(1) is None, False))
     assert slices > 1
-    assert applier.take_method_counts()["query"] == {"read": MethodCounts(1, 0, 0, slices, slices)}
+    assert applier.counters.take_method_counts()["query"] == {"read": MethodCounts(1, 0, 0, slices, slices)}
 
 
 def test_a_slot_names_its_slowest_methods_first() -> None:
     sandbox = Sandbox(App())
     sandbox.call(App.fill)
     slot, counters = sandbox._applier.applied_through, sandbox._applier._loop.methods
-    assert sandbox._applier.slowest_methods(slot) == ["fill"]
+    assert sandbox._applier.counters.slowest_methods(slot) == ["fill"]
     counters.slots.append((slot + 1, {"a": 1, "b": 4, "c": 2, "d": 3}))
     assert (counters.slowest_in(slot + 1), counters.slowest_in(slot + 2)) == (["b", "d", "c"], [])
 

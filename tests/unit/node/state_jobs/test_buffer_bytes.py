@@ -41,10 +41,10 @@ def test_applying_waits_for_a_slow_flush() -> None:
     leader = cluster.leader()
     held = leader.held_jobs = []
     fill(cluster, leader)
-    assert LIMIT < leader.driver.applier.commands_applied * ROW_BYTES <= 2 * (LIMIT + ROW_BYTES)
+    assert LIMIT < leader.driver.applier.counters.commands_applied * ROW_BYTES <= 2 * (LIMIT + ROW_BYTES)
     leader.held_jobs = None
     leader.driver.put(StateJobDone(held[0], held[0].perform(leader.store), None))
-    cluster.until(lambda: leader.driver.applier.commands_applied == ROWS)
+    cluster.until(lambda: leader.driver.applier.counters.commands_applied == ROWS)
 
 
 def backlogged() -> tuple[Drivers, DrivenNode]:
@@ -68,9 +68,9 @@ def finish_job(cluster: Drivers, leader: DrivenNode, took_s: float) -> type[Job]
 
 def test_applying_resumes_as_soon_as_a_flush_takes_the_full_buffer() -> None:
     cluster, leader = backlogged()
-    before = leader.driver.applier.commands_applied
+    before = leader.driver.applier.counters.commands_applied
     finish_job(cluster, leader, 0.0)
-    assert leader.driver.applier.commands_applied > before
+    assert leader.driver.applier.counters.commands_applied > before
 
 
 @pytest.mark.parametrize(
@@ -88,9 +88,9 @@ def test_a_leader_runs_no_further_batch_while_its_full_buffer_is_not_chosen() ->
     leader = cluster.leader()
     leader.drops = lambda message: isinstance(message, Accept)
     fill(cluster, leader)
-    assert 0 < leader.driver.applier.commands_applied * ROW_BYTES <= 2 * (LIMIT + 2 * ROW_BYTES)
+    assert 0 < leader.driver.applier.counters.commands_applied * ROW_BYTES <= 2 * (LIMIT + 2 * ROW_BYTES)
     leader.drops = lambda _message: False
-    cluster.until(lambda: all(node.driver.applier.commands_applied == ROWS for node in cluster.nodes))
+    cluster.until(lambda: all(node.driver.applier.counters.commands_applied == ROWS for node in cluster.nodes))
 
 
 def during_slow_flush() -> tuple[Drivers, DrivenNode]:
@@ -108,10 +108,10 @@ def test_large_rows_are_paced_by_their_bytes() -> None:
     cluster, leader = during_slow_flush()
     fill(cluster, leader)
     applier = leader.driver.applier
-    before = applier.commands_applied
-    assert not applier.is_buffer_full
+    before = applier.counters.commands_applied
+    assert not applier.buffer.is_full
     assert leader.driver.apply_queue.deadline_s < cluster.clock.now_s + 1
-    cluster.until(lambda: applier.commands_applied > before)
+    cluster.until(lambda: applier.counters.commands_applied > before)
 
 
 def test_rewriting_a_row_is_not_paced() -> None:
@@ -120,7 +120,7 @@ def test_rewriting_a_row_is_not_paced() -> None:
         leader.submit(b"same")
         cluster.clock.now_s += 0.002
         cluster.settle()
-    assert leader.driver.applier.commands_applied == 1 + ROWS
+    assert leader.driver.applier.counters.commands_applied == 1 + ROWS
 
 
 def test_a_shutdown_ends_the_pacing() -> None:
@@ -128,4 +128,4 @@ def test_a_shutdown_ends_the_pacing() -> None:
     fill(cluster, leader)
     leader.driver.jobs.stop()
     leader.turn()
-    assert leader.driver.applier.is_buffer_full
+    assert leader.driver.applier.buffer.is_full

@@ -133,7 +133,7 @@ def test_a_routine_flush_waits_for_a_learner_to_catch_up_but_not_for_ever(
     wait_for_flush()
     began_s = cluster.clock.now_s
     leader.submit(*[b"%d" % number for number in range(CHEAP_FLUSH_KEYS + 1)])
-    cluster.until(lambda: node.driver.applier.unflushed_keys > CHEAP_FLUSH_KEYS)
+    cluster.until(lambda: node.driver.applier.buffer.keys > CHEAP_FLUSH_KEYS)
     node.driver.apply_queue.rests_until_s = math.inf  # it applies nothing more
     for _ in range(lag_slots):
         leader.submit(b"a")
@@ -156,7 +156,7 @@ def test_a_learner_that_catches_up_ends_the_delay_of_its_flush() -> None:
 
     flushes, began_s = jobs.flushes, cluster.clock.now_s
     leader.submit(*[b"%d" % number for number in range(CHEAP_FLUSH_KEYS + 1)])
-    cluster.until(lambda: node.driver.applier.unflushed_keys > CHEAP_FLUSH_KEYS)
+    cluster.until(lambda: node.driver.applier.buffer.keys > CHEAP_FLUSH_KEYS)
     node.driver.apply_queue.rests_until_s = math.inf  # it applies nothing more
     for _ in range(3):
         leader.submit(b"a")

@@ -43,6 +43,29 @@ def test_the_help_of_status_loads_neither_the_client_nor_an_event_loop() -> None
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("module", "words", "extra"),
+    [
+        ("replog.cli.app", ["gateway"], "web"),
+        ("replog.cli.app", ["cert", "ca", "ca", "--cluster=test"], "tls"),
+        ("shop_sm.cli.app", ["serve"], "web"),
+        ("shop_sm.cli.app", ["dev"], "web"),
+    ],
+)
+def test_a_command_names_the_extra_that_it_lacks(module: str, words: list[str], extra: str, tmp_path: Path) -> None:
+    """Only a new process shows an import of the extra at the top of a module, which would fail before the check."""
+    missing = ["argon2", "cryptography", "itsdangerous", "jinja2", "starlette", "uvicorn"]
+    script = (
+        f"import sys; sys.modules.update(dict.fromkeys({missing}));"
+        f"from {module} import command; sys.exit(command({words}))"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", script], capture_output=True, text=True, check=False, cwd=tmp_path, timeout=120
+    )
+    assert (done.returncode, f"pip install 'replog[{extra}]'" in done.stderr) == (2, True), done.stderr
+
+
+@pytest.mark.slow
 def test_a_closed_pipe_exits_with_141_and_no_message() -> None:
     """A closed pipe, as in ``replog log tail | head``, exits with 141 and prints nothing on stderr."""
     script = (

@@ -74,3 +74,14 @@ def test_a_record_that_a_slot_writes_twice_is_restored_to_its_value_before_the_s
         uncommitted.put_record(b"new", value)
     before = uncommitted.state_before()
     assert (before.get_record(b"old"), before.get_record(b"new")) == (b"committed", None)
+
+
+def test_a_record_that_a_slot_deletes_and_adds_again_is_restored_to_its_value_before_the_slot() -> None:
+    """A timer that replaces one with the same name does that."""
+    store = MemoryStateStore()
+    store.put_record(b"old", b"committed")
+    uncommitted = Snapshots(store).uncommitted
+    uncommitted.begin(2, read_versions(store))
+    uncommitted.put_record(b"old", None)
+    uncommitted.add_records({b"old": b"added", b"new": b"added"})
+    assert list(uncommitted.state_before().scan_records(b"")) == [(b"old", b"committed")]

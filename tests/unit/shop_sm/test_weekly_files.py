@@ -213,6 +213,16 @@ def test_an_order_of_a_minute_before_the_products_export_may_have_been_completed
     assert marked_mugs(log) == (18, True)
 
 
+def test_a_status_typed_into_the_shops_own_export_is_not_taken_for_woocommerces(
+    log: MemoryLog, shop: Shop, run_import: Import
+) -> None:
+    import_after_products(log, run_import, dated_order("Processing", {}))
+    edited = shop("order", "export").out.replace(",paid,", ",processing,")
+    assert ",processing," in edited
+    done = import_after_products(log, run_import, edited)
+    assert (marked_mugs(log), "Paid Date" in done.err) == ((20, False), False)
+
+
 @pytest.mark.parametrize("dates", [{}, {"Completed Date": AFTER}, {"Paid Date": BEFORE}])
 def test_a_file_without_dates_of_payment_is_advised_to_have_them(
     log: MemoryLog, run_import: Import, dates: dict[str, str]

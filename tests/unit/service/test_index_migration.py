@@ -195,6 +195,21 @@ def test_corrected_code_builds_the_index_anew():
 
 
 @pytest.mark.usefixtures("step_in_the_table")
+def test_a_paused_preparation_starts_again_with_the_corrected_code():
+    """``Sandbox.upgrade`` would abort the failed activation. A cluster leaves it paused, with its cursor."""
+    sandbox = with_numbers(1, 2, 3, 4, 0)
+    sandbox.restart(indexed(lambda number: 60 // number)())
+    list(steps(sandbox))
+    paused = sandbox._applier.versions.migration
+    assert paused.error
+    assert paused.cursor
+    corrected = indexed(lambda number: number)
+    sandbox.restart(corrected())
+    list(steps(sandbox))
+    assert sandbox.call(corrected.ordered) == [4, 0, 1, 2, 3]
+
+
+@pytest.mark.usefixtures("step_in_the_table")
 def test_an_entry_moves_if_a_converted_row_reads_back_with_another_value():
     class Floats(replog.Service, version=2, previous=Numbers):
         numbers = replog.Table[int, float]()

@@ -47,6 +47,7 @@ MUTANTS = (
         MACHINE,
         "outcome is Outcome.FINISHED and self.was_loss_seen",
         "False",
+        TASKS,
     ),
     _mutant(
         "a job that cannot be decoded is given back without a failure",

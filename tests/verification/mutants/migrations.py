@@ -3,7 +3,6 @@
 from .mutation import Change, Mutant
 
 UNIT = ("tests/unit/service/test_index_migration.py",)
-SIMULATED = ("tests/unit/sim/test_migration.py",)
 INDEX, UPCOMING, STEPS = (
     "service/tables/index.py",
     "service/versions/upcoming_indexes.py",
@@ -39,7 +38,6 @@ MUTANTS = (
         INDEX,
         'return COPY if self._is_changed(frame) else b""',
         'return b""',
-        SIMULATED,
     ),
     _mutant(
         "an index counts as complete while a migration of cluster version 10 rebuilds it",

@@ -66,5 +66,8 @@ MUTANTS = (
         "",
         46,
     ),
+    _mutant(
+        "a batch that the leader delays before it runs sets no timer", PROPOSER, "replica.batch_held_until_s or ", ""
+    ),
     _mutant("U1: the switch raises no version", PROPOSER, "if not any(entries_in(batch, Switch)):", "if True:"),
 )

@@ -33,9 +33,7 @@ MUTANTS = (
         ")",
         APPLIER_TESTS,
     ),
-    _mutant(
-        "a FoundCluster entry takes effect after the first batch", GATE, "is_first and before", "before", APPLIER_TESTS
-    ),
+    _mutant("a FoundCluster entry takes effect after the first batch", GATE, "run.is_first and ", "", APPLIER_TESTS),
     _mutant(
         "a prepared version counts as durable although the flush began before it",
         GATE,

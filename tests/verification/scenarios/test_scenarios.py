@@ -60,6 +60,7 @@ SLOW = {
     "quorum_loss",
     "quorum_loss_of_three",
     "sessions_of_one_slot",
+    "sessions_of_one_slot_shared",
     "single_nack_keeps_leader",
     "single_voter_after_a_night_asleep",
     "slot_corrupt_in_every_log",

@@ -28,7 +28,7 @@ MUTANTS = (
     _mutant("a deploy does not restart a preparation", GATE, 'cursor=b"", codes=codes', "codes=codes", DEPLOYED),
     _mutant(
         "the schema that a node stores at start holds up its first slot",
-        "apply/applier.py",
+        "apply/buffer_meter.py",
         "return 0  # the records written at start",
         "pass  # the records written at start",
         ("tests/unit/service/test_versions.py",),

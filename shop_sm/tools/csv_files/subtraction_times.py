@@ -14,10 +14,10 @@ from .order_formats import WOOCOMMERCE_ORDERS
 from .order_states import read_time
 from .reader import Reader
 from .table import Row, Table
-from .translations import DRAFT, ORDER_STATUSES, PENDING_PAYMENT
+from .translations import DRAFT_ORDER, ORDER_STATUSES, PENDING_PAYMENT
 
 WOOCOMMERCE_STATUSES = frozenset(map(keyword, "|".join([*ORDER_STATUSES.values(), "Refunded"]).split("|")))
-NOT_SUBTRACTED = frozenset(map(keyword, f"{PENDING_PAYMENT}|{DRAFT}".split("|")))
+NOT_SUBTRACTED = frozenset(map(keyword, f"{PENDING_PAYMENT}|{DRAFT_ORDER}".split("|")))
 ABOUT_PAID_DATE = (
     "WooCommerce's stock includes an order's goods until it is paid, and the file does not say when that was; an order "
     "that may have been paid after the product export takes its goods and marks them to count; "

@@ -49,7 +49,7 @@ PENDING_PAYMENT = (
     "Pending payment|Zahlung ausstehend|Ausstehende Zahlung|Attente paiement|En attente de paiement|Pendiente de pago"
     "|In attesa di pagamento|In afwachting van betaling|Wachtend op betaling|Pagamento pendente"
 )
-DRAFT = "Draft|Checkout draft|Auto draft|Entwurf|Brouillon|Borrador|Bozza|Concept|Rascunho"
+DRAFT_ORDER = "Draft|Checkout draft|Auto draft|Entwurf|Brouillon|Borrador|Bozza|Concept|Rascunho"
 FAILED = "Failed|Fehlgeschlagen|Échouée|Échoué|Fallido|Fallito|Mislukt|Malsucedido"
 ORDER_STATUSES = {
     Status.PLACED: f"{PENDING_PAYMENT}|On hold|In Wartestellung|Wartend|En attente|En espera|In sospeso|In de wacht"
@@ -57,7 +57,7 @@ ORDER_STATUSES = {
     Status.PAID: "Processing|In Bearbeitung|En cours|Procesando|In lavorazione|In behandeling|Processando",
     Status.DELIVERED: "Completed|Abgeschlossen|Fertiggestellt|Terminée|Terminé|Completado|Completato|Afgerond|Voltooid"
     "|Concluído",
-    Status.CANCELLED: f"{DRAFT}|{FAILED}|Storniert|Abgebrochen|Annulée|Annulé|Cancelado|Annullato|Geannuleerd",
+    Status.CANCELLED: f"{DRAFT_ORDER}|{FAILED}|Storniert|Abgebrochen|Annulée|Annulé|Cancelado|Annullato|Geannuleerd",
     Status.REFUNDED: "Rückerstattet|Erstattet|Remboursée|Remboursé|Reembolsado|Rimborsato|Terugbetaald",
 }
 

@@ -10,6 +10,7 @@ This program also runs against the previous release, so it uses nothing that thi
 
 from __future__ import annotations
 
+import annotationlib
 import ast
 import enum
 import importlib
@@ -75,7 +76,7 @@ def describe_function(function: Any) -> dict[str, Any]:
 
 def instance_attributes(cls: type) -> set[str]:
     """Return the annotated attributes of ``cls`` and those that its methods assign to ``self``."""
-    names = set(vars(cls).get("__annotations__", ()))
+    names = set(annotationlib.get_annotations(cls, format=annotationlib.Format.STRING))
     try:
         tree = ast.parse(textwrap.dedent(inspect.getsource(cls)))
     except OSError:  # A class made by a call has no source.

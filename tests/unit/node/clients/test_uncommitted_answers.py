@@ -5,7 +5,7 @@ from replog.wire.client_messages import QueryAnswers
 
 
 def test_an_answer_frees_its_share_of_the_limit_however_it_leaves_the_queue():
-    """A node stops answering reads at the limit, so a share that is never freed would stop it for good."""
+    """A node stops answering reads at the limit, so a share that is never freed would stop it permanently."""
     queue = _UncommittedQueue()
     committed, overdue, dropped = (
         _UncommittedAnswers(None, QueryAnswers(1, slot, [b"a"], []), size_bytes, overdue_at_s)

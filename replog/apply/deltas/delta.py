@@ -4,6 +4,7 @@ The delta is physical, so a replica that stores it runs no user code and decides
 batch's submissions as the dictionary. A payload that a command only stores is therefore in the slot once.
 """
 
+import threading
 from compression import zstd
 from typing import Final, NamedTuple
 
@@ -18,6 +19,8 @@ _DICTIONARY_BYTES_MIN: Final = 8
 """zstd refuses a shorter dictionary."""
 _WINDOW_LOG: Final = 23
 """A match can lie 8 MiB back, which covers the submissions and a delta of the usual size."""
+_SMALL_BYTES_MAX: Final = 2048
+"""A smaller delta is compressed alone. A dictionary needs a new compressor, which takes longer than the compression."""
 
 
 class Counts(NamedTuple):
@@ -71,6 +74,14 @@ _encode_into: Final = msgspec.msgpack.Encoder().encode_into
 _decode: Final = msgspec.msgpack.Decoder(Delta).decode
 
 
+class _Small(threading.local):
+    def __init__(self) -> None:
+        self.compressor = zstd.ZstdCompressor(level=1)
+
+
+_small: Final = _Small()
+
+
 def encode_delta(delta: Delta) -> bytearray:
     """Return the uncompressed form of a delta, which the state digest covers."""
     encoded = bytearray()
@@ -88,6 +99,8 @@ def decode_delta(encoded: bytes) -> Delta:
 
 def compress(encoded: bytearray, submissions: list[bytes]) -> bytes:
     """Compress an encoded delta against the submissions of its batch."""
+    if len(encoded) <= _SMALL_BYTES_MAX:
+        return _small.compressor.compress(encoded, zstd.ZstdCompressor.FLUSH_FRAME)
     joined = b"".join(submissions)
     # The hash table must cover the dictionary, and clearing a large one would dominate the time of a small batch.
     hash_log = min(max(len(joined).bit_length() - 2, 12), 18)

@@ -137,6 +137,16 @@ def _writes(orders: Result, grown: Result, puts: Result, appends: Result) -> Row
         yield "Appends to a log", _PEERS["nats-always"], _callers(count), *_log_cells(appends, f"append-{count}")
 
 
+def _order_cpu(orders: Result) -> Rows:
+    yield "CPU \N{MICRO SIGN}s for each order", "Load", "Leader", "Busier follower", "Client"
+    for work, prefix in (("Typed orders", "typed-"), ("Shop orders", "")):
+        for name in ("orders-256", "orders-64-clients", "orders-1"):
+            _, load = _ORDERS[name]
+            cpu_us = _find(orders["ratios"], row=prefix + name)["cpu_us_per_op"]["replog"]
+            leader_us, follower_us, _ = cpu_us["servers"]
+            yield work, load, *map(number, (leader_us, follower_us, cpu_us["client"]))
+
+
 def _grown(result: Result) -> Rows:
     yield f"At {result['facts'][0]['arrivals_per_s']:,.0f} random arrivals a second", "p50 ms", "p99 ms"
     for fact in result["facts"]:
@@ -247,6 +257,7 @@ _TABLES: dict[str, tuple[Callable[..., Rows], *tuple[str, ...]]] = {
     "The run": (_run, "orders", "puts", "appends", "reads"),
     "Shop orders and raw puts": (_quick, "quick"),
     "Writes against other systems": (_writes, "orders", "grown", "puts", "appends"),
+    "CPU time of an order": (_order_cpu, "orders"),
     "A grown shop": (_grown, "grown"),
     "Failover": (_failover, "failover"),
     "Applications": (_applications, "applications"),

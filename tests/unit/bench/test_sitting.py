@@ -8,7 +8,7 @@ import pytest
 from bench.app import build_app
 from bench.commands import sitting
 from bench.errors import BenchError, ChildFailed
-from bench.report.page_tables import ratio_text
+from bench.report.page_tables import page_tables, ratio_text
 
 pytestmark = pytest.mark.slow
 
@@ -71,6 +71,17 @@ def test_it_refuses_the_results_of_another_commit(machine, tmp_path):
     with pytest.raises(BenchError, match="results of commit first"):
         sitting.sitting(steps=STEPS[1:], results=tmp_path)
     assert machine.ran == ["busy-host"]
+
+
+def test_the_cpu_time_of_an_order_is_given_for_the_leader_and_the_busier_follower():
+    names = [f"{prefix}orders-{load}" for prefix in ("typed-", "") for load in ("1", "64-clients", "256")]
+    rows = [
+        {"row": name, "cpu_us_per_op": {"replog": {"servers": [300 + number, 50, 40], "client": 20}}}
+        for number, name in enumerate(names)
+    ]
+    table = page_tables({"orders": {"ratios": rows}})["CPU time of an order"]
+    assert table[2] == "| Typed orders | 256 callers | 302 | 50 | 20 |"
+    assert table[-1] == "| Shop orders | 1 caller | 303 | 50 | 20 |"
 
 
 def test_each_step_is_a_valid_command():

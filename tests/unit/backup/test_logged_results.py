@@ -119,7 +119,7 @@ def test_a_target_inside_a_void_delta_restores_nothing_of_it(log: Log) -> None:
 def test_a_digest_from_inside_a_delta_confirms_or_refutes_a_chain(log: Log, is_right: bool) -> None:
     log.skip()
     applier = log.life.applier
-    applier.part_bytes = 10
+    applier.part_bytes = 5  # so many parts that one has a checkpoint
     log.submit(b"a")
     slot, digest = applier.summary().checkpoint
     assert 0 < slot < log.last

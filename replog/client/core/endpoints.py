@@ -117,7 +117,8 @@ class Endpoints:
             return ""
         return (
             f"{self._follower} follows the leader at {self._leader}, which cannot be reached from here "
-            f"({self._problems[self._leader]}): check the leader, and the network link between this host and it."
+            f"({self._problems[self._leader]}): check whether the leader is up or runs a slow command, "
+            "and check the network link between this host and it."
         )
 
     def failed_lately(self, address: str, now_s: float) -> bool:

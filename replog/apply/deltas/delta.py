@@ -1,7 +1,7 @@
 """A batch's *delta*: everything that it changed when the leader ran it, as in ZooKeeper's transactions (L2).
 
-The delta is physical, so a replica that stores it runs no user code and decides nothing. It is compressed with the
-batch's submissions as the dictionary. A payload that a command only stores is therefore in the slot once.
+The delta is physical, so a replica that stores it runs no user code and decides nothing. Unless it is small, it is
+compressed with the batch's submissions as the dictionary. A payload that is only stored is then in the slot once.
 """
 
 import threading
@@ -98,7 +98,7 @@ def decode_delta(encoded: bytes) -> Delta:
 
 
 def compress(encoded: bytearray, submissions: list[bytes]) -> bytes:
-    """Compress an encoded delta against the submissions of its batch."""
+    """Compress an encoded delta against the submissions of its batch, or alone if it is small."""
     if len(encoded) <= _SMALL_BYTES_MAX:
         return _small.compressor.compress(encoded, zstd.ZstdCompressor.FLUSH_FRAME)
     joined = b"".join(submissions)

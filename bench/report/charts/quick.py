@@ -20,7 +20,7 @@ def charts(result: Result) -> list[Chart]:
 def _draw(result: Result, theme: Theme) -> Figure:
     caption = (
         "An order is acknowledged when two nodes have fsynced it. The nodes and the callers share one machine.\n"
-        "Every node runs every order, so a killed node leaves more CPU time to the others.\n"
+        "Every node runs every shop order, so a killed node leaves more CPU time to the others.\n"
         f"{result['machine']['cpu']}, {machine_line(result)}"
     )
     runs = result["facts"][0].get("runs", 1)

@@ -179,8 +179,12 @@ def exemptions(orders: int) -> dict[tuple[str, str], Exemption]:
     product_search = Exemption(
         "No index has the words of products, so a search reads each product once.", products + 10
     )
-    order_search = Exemption("No index has the text of orders. The page searches until its time limit.", 4 * orders)
-    search_step = Exemption("One query of such a search reads a fixed number of orders.", 4 * SEARCHED_PER_QUERY_MAX)
+    step_rows = 4 * SEARCHED_PER_QUERY_MAX + products
+    search_step = Exemption("One query of a search reads a fixed number of orders, and each product once.", step_rows)
+    order_search = Exemption(
+        "No index has the text of orders. The page searches until its time limit.",
+        step_rows * orders // SEARCHED_PER_QUERY_MAX,
+    )
     low_stock = Exemption("An index by stock would add writes to every line of every order.", products + 10)
     return {
         ("product search", "ProductSearchQuery"): product_search,

@@ -120,7 +120,7 @@ class Cluster(Sandbox):
 
     def replay(self, backup: Backup, code: type) -> bytes:
         """Restore a backup, apply the archive with ``code``, and return the digest."""
-        applier = Applier(code(), backup.store())
+        applier = Applier(code(), backup.store(), is_replay=True)
         for slot, value in enumerate(self.archive[backup.slot :], backup.slot + 1):
             applier.apply(slot, value)
         return applier.digest

@@ -1,11 +1,13 @@
 """``replog backup`` and ``replog restore`` on existing backup files."""
 
+import errno
 import os
 import shlex
 from pathlib import Path
 
 import pytest
 
+from replog.backup import BackupFile
 from replog.backup.retention import place_of
 from replog.storage.datadir.layout import read_identity
 from tests.system.faults.directories import quick_path
@@ -52,6 +54,25 @@ def test_verify_accepts_an_intact_backup_and_locates_corruption(replog: Replog, 
     fields = replog("backup", "verify", backup, "--json").fields
     assert not fields["is_intact"]
     assert str(backup) in fields["problem"]
+
+
+def test_verify_does_not_take_a_briefly_unreadable_backup_for_the_newest(
+    replog: Replog, backup: Path, quick_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both backups are from the same second, so only their headers tell which is newer."""
+    (shelf := quick_path / "shelf").mkdir()
+    older, newer = (place_of(shelf, MADE_AT_MS, slot) for slot in (3, 4))
+    for path in (older, newer):
+        path.write_bytes(backup.read_bytes())
+
+    def open_backup(path: Path) -> BackupFile:
+        if path == older:
+            raise OSError(errno.EIO, "Input/output error")
+        return BackupFile(path)
+
+    monkeypatch.setattr("replog.backup.retention.BackupFile", open_backup)
+    done = replog("backup", "verify", shelf)
+    assert (done.code, "Input/output error" in done.err) == (4, True)
 
 
 @pytest.mark.slow

@@ -1,11 +1,10 @@
 """Tests that progress goes to stderr and does not capture stdout."""
 
-import os
-import pty
-import subprocess
 import sys
 
 import pytest
+
+from tests.terminal import run_on_terminal
 
 PROGRAM = """
 from bench.progress import progress
@@ -19,11 +18,6 @@ with progress("title", 1) as step:
 @pytest.mark.processes
 def test_figures_go_to_stdout_while_a_terminal_shows_the_progress() -> None:
     """``--json > file`` works when stderr is a terminal."""
-    terminal, end = pty.openpty()
-    try:
-        done = subprocess.run([sys.executable, "-c", PROGRAM], stdout=subprocess.PIPE, stderr=end, check=True)
-        assert b"a window" in os.read(terminal, 65_536)
-    finally:
-        os.close(terminal)
-        os.close(end)
-    assert done.stdout == b"a figure\n"
+    done = run_on_terminal([sys.executable, "-c", PROGRAM])
+    assert (done.returncode, done.stdout) == (0, "a figure\n"), done.stderr
+    assert "a window" in done.stderr

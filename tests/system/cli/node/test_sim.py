@@ -4,7 +4,6 @@ These tests start processes. The others are in ``tests/unit/cli/node/test_sim.py
 """
 
 import os
-import pty
 import subprocess
 import sys
 from pathlib import Path
@@ -12,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import replog
+from tests.terminal import run_on_terminal
 from tests.unit.cli.node.test_sim import _folder_of_my_module
 
 pytestmark = pytest.mark.slow
@@ -30,18 +30,11 @@ def test_the_simulator_runs_in_a_deleted_working_directory(tmp_path: Path) -> No
 
 
 @pytest.mark.processes
-def test_a_violation_is_printed_before_the_run_ends(tmp_path: Path) -> None:
+def test_a_violation_is_printed_before_the_run_ends() -> None:
     """A violation and its seed are printed immediately, because Ctrl-C would skip the final report."""
-    terminal, end = pty.openpty()
     words = ["--state-machine", "module_of_mine:Broken", "--seeds", "7", "--steps", "200", "--jobs", "1"]
     environment = {**os.environ, "PYTHONPATH": str(Path(replog.__file__).parent.parent), "TERM": "xterm"}
-    try:
-        command = [sys.executable, "-m", "replog", "sim", *words]
-        done = subprocess.run(command, stdout=subprocess.DEVNULL, stderr=end, check=False, env=environment)
-        said = os.read(terminal, 65_536).decode()
-    finally:
-        os.close(terminal)
-        os.close(end)
+    done = run_on_terminal([sys.executable, "-m", "replog", "sim", *words], env=environment)
     assert done.returncode == 1
-    assert "seed 7" in said
-    assert "a word of mine" in said
+    assert "seed 7" in done.stderr
+    assert "a word of mine" in done.stderr

@@ -94,7 +94,7 @@ class Schedules[T = Any](Part, ABC):
             name: The name of the schedule.
             cron: Five fields as in crontab, such as ``30 2 * * MON-FRI``, or a shorthand such as ``@daily``.
             value: What each job gets.
-            zone: The time zone of the expression, such as ``ZoneInfo("Europe/Berlin")``. The caller sends its rules.
+            zone: The time zone of the expression, such as ``ZoneInfo("Europe/Berlin")``. Its rules are stored.
             overlap: With False, a due time gives no job while the schedule's previous job is delayed, ready or taken.
 
         Raises:

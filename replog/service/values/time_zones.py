@@ -1,8 +1,8 @@
-"""Time zones as values: the caller reads a zone's rules from its own files, and sends them with the call.
+"""Time zones as values: whoever encodes a ``ZoneInfo`` reads its rules from the host's files, and includes them.
 
-Hosts have different versions of the time zone database, so a replica must never read its own. The rules are those of a
-TZif file (RFC 8536): a list of transitions, and a POSIX ``TZ`` string for the years after the last one. replog
-evaluates them itself, because ``zoneinfo`` may compute other results in another Python version.
+Hosts have different versions of the time zone database, so a name alone would not mean the same on every node. The
+rules are those of a TZif file (RFC 8536): a list of transitions, and a POSIX ``TZ`` string for the years after the last
+one. replog evaluates them itself, because ``zoneinfo`` may compute other results in another Python version.
 
 Times are whole seconds since 1970. A *local* time counts the seconds that the wall clock shows in the same way.
 """
@@ -15,12 +15,14 @@ import zoneinfo
 from bisect import bisect_right
 from collections.abc import Sequence
 from datetime import date, datetime, timedelta, timezone, tzinfo
+from functools import lru_cache
 from importlib import resources
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from replog.service.context import raise_if_interrupted, running
+from replog.apply.deploys.versions import NODE_TIME_ZONES
+from replog.service.context import follows_rule, raise_if_interrupted, running
 from replog.support.file_status import is_file
 
 from .value_codecs import INT, STR, Fixed, Invalid, Items, Mismatch, Shape
@@ -207,7 +209,7 @@ def with_rules(zone: object) -> TimeZone:
         return TimeZone(str(zone), (), (zone.utcoffset(None) // SECOND,), (str(zone),), "")
     if not isinstance(zone, zoneinfo.ZoneInfo):
         raise Mismatch("a zoneinfo.ZoneInfo or a datetime.timezone", zone)
-    if running.get(None) is not None:
+    if running.get(None) is not None and not follows_rule(NODE_TIME_ZONES):
         raise Invalid(
             "is a ZoneInfo from this node's files, which may differ between replicas; take the zone from the caller, "
             "as a parameter annotated with datetime.tzinfo"
@@ -231,6 +233,7 @@ def read_tzif(key: str) -> bytes:
     return resources.files("tzdata").joinpath(f"zoneinfo/{key}").read_bytes()
 
 
+@lru_cache(maxsize=1024)
 def from_tzif(key: str, data: bytes) -> TimeZone:
     """Parse a TZif file. From version 2 on, it repeats its data with 64-bit times, and ends with the ``TZ`` string."""
     position = 0

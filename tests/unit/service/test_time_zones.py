@@ -16,10 +16,12 @@ import attrs
 import pytest
 
 import replog
+from replog.apply.deploys.versions import NODE_TIME_ZONES
 from replog.service.tools.json import json_form
 from replog.service.values import time_zones
 from replog.service.values.time_zones import ZONE, TimeZone, from_tzif, with_rules
 from replog.testing import Sandbox
+from tests.unit.service.cluster_versions import finalize, unfinalized
 
 UNUSUAL_ZONES = (
     "Europe/Berlin",
@@ -109,7 +111,11 @@ class Offices(replog.Service):
 
     @replog.command
     def add_from_the_host(self) -> None:
-        self.zones["here"] = ZoneInfo.no_cache("Europe/Berlin")  # warns even if an earlier test has loaded the zone
+        self.zones["here"] = ZoneInfo.no_cache("Europe/Berlin")  # reads a file even if an earlier test has loaded it
+
+    @replog.query
+    def head_office(self) -> tzinfo:
+        return ZoneInfo("Asia/Tokyo")
 
     @replog.command
     def opens(self, name: str) -> datetime:
@@ -134,10 +140,24 @@ def test_a_host_without_zone_files_reads_the_package_tzdata(monkeypatch: pytest.
     assert {zone, copy.deepcopy(zone)} == {from_tzif("Europe/Berlin", packaged("Europe/Berlin"))}
 
 
-def test_a_zone_from_the_nodes_own_files_never_enters_the_state() -> None:
-    with pytest.raises(replog.CommandFailed, match="this node's files"):
-        Sandbox(Offices()).call(Offices.add_from_the_host)
+def test_a_command_stores_the_rules_from_the_leaders_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    sandbox = Sandbox(Offices(), now=datetime(2050, 7, 1, 23, tzinfo=UTC))
+    sandbox.call(Offices.add_from_the_host)
+    monkeypatch.delattr(time_zones, "read_tzif")
+    sandbox.restart()
+    assert sandbox.call(Offices.opens, "here").isoformat() == "2050-07-02T09:00:00+02:00"
 
+
+def test_a_slot_that_every_replica_runs_stores_no_zone_from_their_files() -> None:
+    sandbox = unfinalized(Offices(), NODE_TIME_ZONES - 1)
+    with pytest.raises(replog.CommandFailed, match="this node's files"):
+        sandbox.call(Offices.add_from_the_host)
+    assert str(sandbox.call(Offices.head_office)) == "Asia/Tokyo"
+    finalize(sandbox, NODE_TIME_ZONES)
+    sandbox.call(Offices.add_from_the_host)
+
+
+def test_a_fields_default_cannot_come_from_each_nodes_files() -> None:
     @attrs.frozen
     class Office:
         zone: tzinfo = ZoneInfo("Europe/Berlin")  # noqa: RUF009

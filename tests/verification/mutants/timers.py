@@ -50,7 +50,7 @@ MUTANTS = (
         ZONE_TESTS,
     ),
     _mutant(
-        "a command stores a zone from its node's files", ZONES, "running.get(None) is not None", "False", ZONE_TESTS
+        "an old slot stores a zone from its node's files", ZONES, "running.get(None) is not None", "False", ZONE_TESTS
     ),
     _mutant(
         "each missed time gives a job",

@@ -6,11 +6,13 @@ import sys
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from pathlib import Path
+from unittest import mock
 
 import msgspec
 import pytest
 
 from replog.apply.applier import Applier
+from replog.apply.execution.command_loop import CommandLoop
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.outcomes import SessionOpened
 from replog.apply.submission_format import CloseSession, Commands, OpenSession
@@ -19,6 +21,7 @@ from replog.paxos.values import Batch, encode_value
 from replog.state_machine import Command, State, StateView
 
 from .harness import KEY, Machine, Run, new_store
+from .replica_pair import Replicas
 
 
 class Counter(Machine):
@@ -148,6 +151,32 @@ def test_interpreter_state_does_not_leak_between_commands(left: bytes) -> None:
     for count in (0, 1, 40):
         together = Run(change_or_report_settings)(*[b"look"] * count, left, b"look", left, left, b"look")
         assert {reply for reply in together if isinstance(reply, bytes) and reply} == {clean}
+
+
+class Unsettling(Counter):
+    def apply(self, state: State, command: Command) -> bytes:
+        return change_or_report_settings(state, command)
+
+
+@pytest.mark.parametrize("left", LEFT_BEHIND)
+def test_interpreter_state_does_not_leak_between_a_leaders_commands(left: bytes) -> None:
+    replicas = Replicas(Unsettling())
+    messages = replicas.run(replicas.commands(b"look", left, b"look"))
+    before, _, after = (reply for message in messages for reply in message.replies)
+    assert after == before
+
+
+def test_a_decimal_does_not_end_a_leaders_step() -> None:
+    """Each step costs about a third of a small command's time."""
+
+    def step_count(payload: bytes) -> int:
+        replicas = Replicas(Unsettling())
+        with mock.patch.object(CommandLoop, "enter", autospec=True, side_effect=CommandLoop.enter) as enter:
+            replicas.run(replicas.commands(*[payload] * 10))
+        return enter.call_count
+
+    assert step_count(b"rounded") == 1
+    assert step_count(b"deeper") > 10
 
 
 def test_a_leaked_state_is_unusable_between_steps() -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from replog.backup import BackupFile
 from replog.backup.retention import place_of
+from replog.errors import Damaged
 from replog.storage.datadir.layout import read_identity
 from tests.system.faults.directories import quick_path
 from tests.unit.backup.sample_backups import MADE_AT_MS, sample_history, save
@@ -56,8 +57,12 @@ def test_verify_accepts_an_intact_backup_and_locates_corruption(replog: Replog, 
     assert str(backup) in fields["problem"]
 
 
+@pytest.mark.parametrize(
+    ("error", "reason"),
+    [(OSError(errno.EIO, "Input/output error"), "Input/output error"), (Damaged("wrong checksum"), "damaged")],
+)
 def test_verify_does_not_take_a_briefly_unreadable_backup_for_the_newest(
-    replog: Replog, backup: Path, quick_path: Path, monkeypatch: pytest.MonkeyPatch
+    replog: Replog, backup: Path, quick_path: Path, monkeypatch: pytest.MonkeyPatch, error: Exception, reason: str
 ) -> None:
     """Both backups are from the same second, so only their headers tell which is newer."""
     (shelf := quick_path / "shelf").mkdir()
@@ -67,12 +72,12 @@ def test_verify_does_not_take_a_briefly_unreadable_backup_for_the_newest(
 
     def open_backup(path: Path) -> BackupFile:
         if path == older:
-            raise OSError(errno.EIO, "Input/output error")
+            raise error
         return BackupFile(path)
 
     monkeypatch.setattr("replog.backup.retention.BackupFile", open_backup)
     done = replog("backup", "verify", shelf)
-    assert (done.code, "Input/output error" in done.err) == (4, True)
+    assert (done.code, reason in done.err) == (4, True)
 
 
 @pytest.mark.slow

@@ -95,6 +95,7 @@ class _Window:
             plan=plan,
             operations=event["operations"],
             errors=event["errors"],
+            unsent=event.get("unsent", 0),
             seconds=event["seconds"],
             latencies=Latencies.of_pairs((us, count) for us, count in event["latencies_us"]),
             server_cpu_s={name: self._used(name) for name in self._servers},

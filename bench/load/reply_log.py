@@ -39,6 +39,7 @@ class ReplyLog:
         self._starts = array("d")
         self._ends = array("d")
         self._errors = 0
+        self._unsent = 0
         self._backlog: Callable[[], int] = int
 
     def start(self, now: float) -> None:
@@ -87,7 +88,7 @@ class ReplyLog:
         """Stop recording replies, count unsent operations as errors, and tell the parent process."""
         self._is_open = False
         self._ended = now
-        self._errors += self._backlog()
+        self._unsent = self._backlog()
         emit({"event": "ended"})
 
     def report(self) -> None:
@@ -99,7 +100,8 @@ class ReplyLog:
         latencies = Latencies.of_seconds(end - start for start, end in zip(self._starts, self._ends, strict=True))
         result: dict[str, Any] = {
             "operations": len(self._ends) * self._operations_per_answer,
-            "errors": self._errors,
+            "errors": self._errors + self._unsent,
+            "unsent": self._unsent,
             "seconds": self._ended - self._began,
             "latencies_us": latencies.pairs(),
             "longest_gap_ms": gap_s * 1e3,

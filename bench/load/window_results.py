@@ -20,7 +20,8 @@ class Measurement:
 
     Attributes:
         operations: The number of operations that completed within the window.
-        errors: The number of operations that failed within the window.
+        errors: The number of operations that failed within the window, or were unsent at its end.
+        unsent: How many of those an open loop had not sent yet, although they were due.
         seconds: The length of the window.
         latencies: The latencies of the completed operations.
         server_cpu_s: The user and system CPU time of each server during the window, by name.
@@ -40,6 +41,7 @@ class Measurement:
     plan: LoadPlan
     operations: int
     errors: int
+    unsent: int = 0
     seconds: float
     latencies: Latencies
     server_cpu_s: dict[str, float]

@@ -230,7 +230,7 @@ def _effects(found: Replacement, measured: Measurement) -> dict[str, Any]:
         "meanwhile_per_s": round(meanwhile),
         "kept_percent": round(100 * meanwhile / before) if before else 0,
         "longest_gap_ms": round(measured.longest_gap_ms),
-        "errors": measured.errors,
+        "errors": measured.errors - measured.unsent,  # the load ends long after the replacement
     }
 
 

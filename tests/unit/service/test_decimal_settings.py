@@ -10,6 +10,7 @@ import replog
 from replog.apply.deploys.versions import OWN_DECIMAL_SETTINGS
 from replog.service.calls.method_lookup import method_of
 from replog.testing import Sandbox
+from tests.unit.apply.replica_pair import Replicas
 from tests.unit.service.cluster_versions import finalize, unfinalized
 
 PRICE = Decimal("0.125")
@@ -107,3 +108,9 @@ def test_older_slots_keep_their_results():
     assert sandbox.call(Till.charge, "before") == sandbox.call(Till.quote) == HALF_EVEN
     finalize(sandbox, OWN_DECIMAL_SETTINGS)
     assert sandbox.call(Till.charge, "after") == sandbox.call(Till.quote) == HALF_UP
+
+
+def test_a_leaders_commands_have_the_settings():
+    """A sandbox runs its slots as every replica would, and not ahead of the log."""
+    replicas = Replicas(rounding_half_up(Till))
+    assert [Decimal(replicas.call(Till.charge, name)) for name in ("first", "second")] == [HALF_UP, HALF_UP]

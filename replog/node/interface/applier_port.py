@@ -13,6 +13,7 @@ from replog.apply.change_feed import Changes, FeedPage, Position, Prefixes, Writ
 from replog.apply.deploys.logged_code import CodeFit
 from replog.apply.deploys.old_certificates import Refutation
 from replog.apply.deploys.versions import LocalVersions, Versions
+from replog.apply.erasure_mark import ErasureMark
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.execution.method_counters import CountsByKind
 from replog.apply.execution.space_estimate import SpaceEstimate
@@ -193,6 +194,8 @@ class ApplierPort(Protocol):
     def digest(self) -> bytes: ...
     @property
     def counters(self) -> CountersPort: ...
+    def query_for_monitoring(self, request: bytes) -> bytes: ...
+    def read_erasure_mark(self) -> ErasureMark | None: ...
 
 
 class StateStorePort(Protocol):

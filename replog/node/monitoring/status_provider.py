@@ -10,7 +10,6 @@ from typing import Any
 import attrs
 import msgspec
 
-from replog.apply.erasure_mark import read_mark
 from replog.paxos.ballot import node_name
 from replog.storage.datadir.other_files import other_files
 from replog.wire.erasure_messages import ErasureReport
@@ -46,7 +45,7 @@ def _erasure(node: NodeView) -> ErasureReport:
     return ErasureReport(
         incarnation=node.identity.incarnation.hex(),
         accepted_through=max(node.log_store.last_slot, node.replica.watermark.log_through),  # or queued for the disk
-        mark=read_mark(node.state_store),
+        mark=node.applier.read_erasure_mark(),
         erased_through={"log": node.log_port.erased_through, "state": node.driver.jobs.compaction.erased_through},
         other_files=others.suspect,
         unchecked_files=others.unchecked,

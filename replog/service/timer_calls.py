@@ -13,12 +13,14 @@ from replog.apply.deploys.versions import (
     STORED_VALUE_COMPARISONS,
     VERSIONED_TIMERS,
     WIDENED_TIMERS,
+    ZONES_IN_TIMER_NAMES,
 )
 
 from .calls.method_lookup import method_of
 from .calls.methods import Method, decode_request, with_version
 from .class_members import unlisted_command
 from .context import Frame
+from .values.time_zones import Zone, zones_by_name
 from .values.value_codecs import Float, Shape
 from .versions.converted_methods import ConvertedMethod
 from .versions.round_trip_check import check_timer_arguments
@@ -59,23 +61,41 @@ def prepare_timer(frame: Frame, method: Method, args: tuple[Any, ...], kwargs: d
         version = min(version, method.until - 1) if method.until else version
         forms = frame.layout.methods[method.name].forms_at(version)
         method, older = _encoder(method, forms[0]) if forms else method, [form for form in forms[1:] if form.until]
-    name, payload = method.encode_timer(args, kwargs)
+    names, payload = _encode(frame, method, args, kwargs)
+    name, *earlier_names = names
     for form in older:
         if isinstance(form, ConvertedMethod):
             _cancel_earlier(frame, form.converting, args, kwargs, method, name)
     if Float in method.shape_classes and frame.state.versions.cluster >= WIDENED_TIMERS:
-        for earlier_name in map(_shortened, names_with_ints(method, name)):
-            if frame.staged.has_timer(earlier_name):
-                frame.state.cancel(earlier_name)
+        earlier_names += [with_ints for one in names for with_ints in names_with_ints(method, one)]
+    for earlier_name in earlier_names:
+        _cancel_if_set(frame, earlier_name)
     if version > 1 and (older or frame.state.versions.cluster >= VERSIONED_TIMERS):
         payload = with_version(payload, version)
     return _shortened(name), payload
 
 
-def timer_name(method: Method, arguments: dict[str, Any]) -> bytes:
-    """Return the name under which a timer for this call is stored, unless earlier code has set it."""
-    name, _ = method.encode_timer((), arguments)
-    return _shortened(name)
+def timer_names(frame: Frame, method: Method, arguments: dict[str, Any]) -> list[bytes]:
+    """Return the names under which a timer for this call may be stored, unless earlier code has set it."""
+    names, _ = _encode(frame, method, (), arguments)
+    return list(map(_shortened, names))
+
+
+def _encode(frame: Frame, method: Method, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[list[bytes], bytes]:
+    """Return the names and the payload of a timer. A second name is that of an earlier cluster version."""
+    name, payload = method.encode_timer(args, kwargs)
+    if Zone not in method.shape_classes or frame.state.versions.cluster < ZONES_IN_TIMER_NAMES:
+        return [name], payload
+    with zones_by_name():
+        name_without_rules, _ = method.encode_timer(args, kwargs)
+    return list(dict.fromkeys([name_without_rules, name])), payload
+
+
+def _cancel_if_set(frame: Frame, name: bytes) -> None:
+    """Cancel a timer only if it exists, because a cancellation enters the digest."""
+    stored_name = _shortened(name)
+    if frame.staged.has_timer(stored_name):
+        frame.state.cancel(stored_name)
 
 
 def _shortened(name: bytes) -> bytes:
@@ -117,7 +137,7 @@ def _cancel_earlier(
     the name that ``method`` gives the call now.
     """
     try:
-        earlier_name, payload = earlier.encode_timer(args, kwargs)
+        earlier_names, payload = _encode(frame, earlier, args, kwargs)
         earlier.structure(arguments := decode_request(payload).arguments)
         given = method.unstructure(method._bind(args, kwargs))
         if frame.state.versions.cluster >= STORED_VALUE_COMPARISONS:  # ``==`` is wrong for a time in a repeated hour
@@ -129,6 +149,6 @@ def _cancel_earlier(
         raise
     except Exception:  # the earlier version cannot express this call, so it has set no such timer
         return
-    # A cancellation enters the digest. Code that no longer has the earlier form must write the same.
-    if is_same_call and earlier_name != name and frame.staged.has_timer(_shortened(earlier_name)):
-        frame.state.cancel(_shortened(earlier_name))
+    for earlier_name in earlier_names:
+        if is_same_call and earlier_name != name:  # code that no longer has the earlier form must write the same
+            _cancel_if_set(frame, earlier_name)

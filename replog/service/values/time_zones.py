@@ -13,7 +13,9 @@ import re
 import struct
 import zoneinfo
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from datetime import date, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from importlib import resources
@@ -39,6 +41,8 @@ _TIME: Final = r"([+-]?[0-9]{1,3}(?::[0-9]{2}){0,2})"
 _CHANGE: Final = rf",(M(?:1[0-2]|0?[1-9])\.[1-5]\.[0-6]|J?[0-9]{{1,3}})(?:/{_TIME})?"
 _TZ_STRING: Final = re.compile(rf"{_NAME}{_TIME}(?:{_NAME}{_TIME}?{_CHANGE}{_CHANGE})?")
 _TZIF_HEADER: Final = struct.Struct(">4sc15x6L")
+
+_omits_rules: Final[ContextVar[bool]] = ContextVar("replog.service.omits_zone_rules", default=False)
 
 
 class Period(NamedTuple):
@@ -257,6 +261,16 @@ def from_tzif(key: str, data: bytes) -> TimeZone:
     )
 
 
+@contextmanager
+def zones_by_name() -> Iterator[None]:
+    """Encode time zones without their rules, so that one zone is equal to itself whatever the host's files say."""
+    token = _omits_rules.set(True)
+    try:
+        yield
+    finally:
+        _omits_rules.reset(token)
+
+
 class Zone(Shape):
     """The codec for ``datetime.tzinfo``, which is stored as ``TimeZone.fields``."""
 
@@ -265,7 +279,11 @@ class Zone(Shape):
     _stored: Final = Fixed([STR, *(Items(tuple, item, tuple) for item in (INT, INT, STR)), STR])
 
     def unstructure(self, value: Any) -> Any:
-        return self._stored.unstructure(with_rules(value).fields)
+        fields = with_rules(value).fields
+        key, transitions_s, _, _, rule = fields
+        if _omits_rules.get() and (transitions_s or rule):  # a fixed offset can have any name
+            fields = key, (), (0,), ("",), ""
+        return self._stored.unstructure(fields)
 
     def structure(self, plain: Any, _type: object = None) -> Any:
         return TimeZone(*self._stored.structure(plain))

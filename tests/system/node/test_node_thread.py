@@ -19,16 +19,22 @@ from tests.unit.node.test_node_thread import Probe
 pytestmark = pytest.mark.slow
 
 
+class SharedProbe(Probe):
+    """A machine that every replica runs, as it does the shop. Only such a machine needs one stack everywhere (L1)."""
+
+    _replog_is_deterministic = True
+
+
 async def test_a_command_has_the_same_stack_on_every_kind_of_node(tmp_path: Path, unused_ports: list[int]) -> None:
     """The recursion depth is the same offline, embedded and under ``replog serve``.
 
     The depth available to C code depends on the thread.
     """
-    offline = Run(Probe().apply)
-    offline.applier = Applier(Probe(), offline.store)  # avoids the stack frame that Run's wrapper machine adds
-    machine = f"{Probe.__module__}:Probe"
+    offline = Run(SharedProbe().apply)
+    offline.applier = Applier(SharedProbe(), offline.store)  # avoids the stack frame that Run's wrapper machine adds
+    machine = f"{SharedProbe.__module__}:SharedProbe"
     async with (
-        replog.open_replica(formatted(tmp_path, 1, unused_ports[:1]), Probe()) as replica,
+        replog.open_replica(formatted(tmp_path, 1, unused_ports[:1]), SharedProbe()) as replica,
         replog.local_cluster(replicas=1, state_machine=machine, data_dir=tmp_path / "served") as cluster,
         replog.connect(cluster.endpoints) as client,
     ):

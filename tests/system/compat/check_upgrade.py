@@ -105,8 +105,25 @@ def test_no_call_fails_during_an_upgrade(name: str, is_killed: bool, previous: T
             finish_upgrade(cluster, load, nodes[minority:], is_killed=is_killed)
 
 
+def wait_until_spare(cluster: Cluster, node: str) -> None:
+    """Wait until the members other than ``node`` have applied every chosen slot, and need no snapshot."""
+
+    def is_spare() -> bool:
+        members = cluster.status(TODAY)["members"]
+        chosen_through = max(member["chosen_through"] or 0 for member in members)
+        others = [member for member in members if member["node"] != node]
+        return all(one["applied_through"] == chosen_through and not one["problem"] for one in others)
+
+    cluster.wait_until(f"the others no longer need {node}", is_spare)
+
+
 @pytest.mark.timeout(900)
 def test_a_rollout_that_also_changes_results_loses_nothing(previous: Tree, tmp_path: Path) -> None:
+    """Each node stops only once the others have caught up, which needs a pause in the load.
+
+    Otherwise the last old node could stop with a slot that no member can reproduce. The cluster would then wait for its
+    operator to start the previous release again.
+    """
     with Cluster(tmp_path, "ledger", 3) as cluster:
         start(cluster, previous)
         cluster.state_machine = "ledger:Padded"
@@ -114,7 +131,9 @@ def test_a_rollout_that_also_changes_results_loses_nothing(previous: Tree, tmp_p
         with under_load(cluster, old=previous, new=TODAY) as load:
             cluster.may_exit = set(cluster.addresses)
             for node in cluster.addresses:
-                cluster.stop_node(node)
+                with load.paused():
+                    wait_until_spare(cluster, node)
+                    cluster.stop_node(node)
                 cluster.start_node(node, TODAY)
                 load.wait_for_progress()
                 log = tmp_path / f"{node}.log"

@@ -1,5 +1,6 @@
 """Clients of several releases that keep a cluster busy while its nodes restart."""
 
+import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -40,6 +41,17 @@ class Load:
         self._cluster.wait_until(
             "every client makes progress", lambda: all(map(int.__ge__, self._replies(), goals, strict=False))
         )
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Freeze the clients during the block."""
+        for client in self._clients.values():
+            client.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            for client in self._clients.values():
+                client.send_signal(signal.SIGCONT)
 
     def finish(self) -> Expected:
         """Stop the clients, check that no call failed, and return what the cluster must hold."""

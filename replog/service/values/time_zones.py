@@ -1,4 +1,4 @@
-"""Time zones as values: whoever encodes a ``ZoneInfo`` reads its rules from the host's files, and includes them.
+"""Time zones as values: the codec reads the rules of a ``ZoneInfo`` from its host's files, and includes them.
 
 Hosts have different versions of the time zone database, so a name alone would not mean the same on every node. The
 rules are those of a TZif file (RFC 8536): a list of transitions, and a POSIX ``TZ`` string for the years after the last

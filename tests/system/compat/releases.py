@@ -62,6 +62,7 @@ RELEASES = (
     Release("10206fa4", "0.11.0.dev0", 15),
     Release("298ee15a", "0.12.0.dev0", 15),
     Release("ce84d74a", "0.13.0.dev0", 16),
+    Release("fccfb4f9", "0.14.0.dev0", 17),
 )
 """Oldest first. To add a release, add a row."""
 PREVIOUS = RELEASES[-1]

@@ -202,7 +202,7 @@ class ChangeFeed:
         return Changes(Position(slot, self._slots[slot][0]), _select(writes, prefixes), len(writes))
 
     def select(self, writes: list[Write], prefix: Prefixes) -> list[Write]:
-        """Return the writes with ``prefix``. The driver must not read keys itself, because a recording hides them."""
+        """Return the writes with ``prefix``."""
         return [write for write in writes if write[0].startswith(prefix)]
 
     def appended(self, writes: list[Write], prefix: Prefixes, tail: bytes, above: bytes) -> list[Write]:

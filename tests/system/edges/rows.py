@@ -131,8 +131,6 @@ NAMED: Sequence[tuple[str, ...]] = (
     ("replog", "dev", "--base-port", "0", "--state-machine", "@"),
     ("replog", "dev", "--data-dir", "{T}/file", "--state-machine", "@:Shop"),
     ("replog", "sim", "--seeds", "0:1", "--steps", "10", "--state-machine", "@"),
-    ("replog", "sim", "--replay-record", "@"),
-    ("replog", "serve", "--config", "{T}/good.toml", *NOTHING, "--record", "@"),
     ("replog", "backup", "create", "@", *AWAY),
     ("replog", "backup", "create", "b", "--node", "@", *AWAY),
     ("replog", "backup", "inspect", "@"),
@@ -259,7 +257,6 @@ NUMBERED: Sequence[tuple[tuple[str, ...], tuple[str, ...]]] = (
     (("replog", "sim", "--seeds", "0:1", "--steps=@"), ()),
     (("replog", "sim", "--seeds", "0:1", "--steps", "10", "--replicas=@"), ()),
     (("replog", "sim", "--seeds", "0:1", "--steps", "10", "--jobs=@"), ()),
-    (("replog", "serve", "--config", "{T}/good.toml", *NOTHING, "--record", "r", "--record-bytes-max=@"), ()),
     (("replog", "init", "d", "--node", "@", "--member", "n1=127.0.0.1:7101"), ()),
     (("replog", "init", "d", "--node", "n1", "--member", "n1=127.0.0.1:@"), ()),
     (("shop", "stock", "adjust", "tea", "--reference", "r", *NOBODY, "--", "@"), ()),
@@ -409,7 +406,6 @@ def disk_rows() -> Iterator[Row]:
         ("replog", "dev", "--data-dir", "d", *NOTHING),
         ("replog", "config", "check", "d"),
         ("replog", "serve", "--config", "d"),
-        ("replog", "sim", "--replay-record", "d"),
         ("shop", "load", "d", *NOBODY),
         ("bench", "plot", "--results", "d"),
     )
@@ -424,7 +420,6 @@ def disk_rows() -> Iterator[Row]:
         for words in (
             ("replog", "config", "check", f"{{T}}/{name}"),
             ("replog", "serve", "--config", f"{{T}}/{name}"),
-            ("replog", "sim", "--replay-record", f"{{T}}/{name}"),
             ("shop", "load", f"{{T}}/{name}", "--name", "x", *NOBODY),
         ):
             yield Row("disk", f"{' '.join(words[:-1])}: a file of {name}", words, codes=(2,))

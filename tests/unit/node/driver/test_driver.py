@@ -119,7 +119,7 @@ def test_reads_beyond_an_iterations_time_limit_are_answered_in_later_ones() -> N
 
 
 def test_refusals_do_not_depend_on_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Refusals must not read the clock, because the replay of a recording has only each driver iteration's time."""
+    """Refusals use the time of the driver's iteration, and read no clock."""
     cluster = Drivers()
     leader = cluster.leader()
     monkeypatch.setattr(Clock, "__call__", lambda _clock: math.inf)

@@ -1,6 +1,6 @@
 # One replica of the shop. Build it from the repository's root:
 #
-#   docker build --file examples/Dockerfile --tag replog-shop:0.14 .
+#   docker build --file examples/Dockerfile --tag replog-shop:0.15 .
 #
 # For your own application, install its package and change REPLOG_STATE_MACHINE. See docs/operate/containers.md.
 FROM python:3.15-slim-trixie AS build

@@ -27,7 +27,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: admin
-          image: replog-shop:0.14
+          image: replog-shop:0.15
           command: [sleep, infinity]
           env:
             - name: REPLOG_ENDPOINTS

@@ -18,7 +18,7 @@ spec:
   containers:
     - name: maintenance
       # A recovery replays commands, so use the replicas' image. Copy their REPLOG_SESSIONS_... variables too, if any.
-      image: replog-shop:0.14
+      image: replog-shop:0.15
       command: [sleep, infinity]
       env:
         - {name: TMPDIR, value: /var/lib/replog}

@@ -14,27 +14,10 @@ from .interface import breaking_changes
 from .recorded_interface import ReleaseInterface, describe_release, read_interface, write_interface
 from .releases import PREVIOUS, TODAY, Release, Tree
 
-_SETTINGS = "(code_fingerprint|(node\\.)?verify_(always|wait_s|backoff_s_max))"
-_STATUS_FIELDS = (
-    "(code|code_in_force|is_guarded|certified_through|needed_code|awaited_members|unreported_members|tied_slot|"
-    "tied_methods|waiting_commands|missing_commands|needs_backup|abandoned_at_ms|lossy_down_at_ms|backup_log_time_ms)"
-)
 ANNOUNCED_REMOVALS = (
-    rf"setting {_SETTINGS}: removed",
-    rf"name replog\.(config\.)?(NodeOptions|ReplicaConfig)\.{_SETTINGS}: removed",
-    rf"name \S+: parameter {_SETTINGS} was removed or renamed",
-    rf"json `replog config check n1.toml` \[\]\.settings\.{_SETTINGS}(\.origin|\.value)?: removed",
-    r"(command|flag|variable \w+ of) (replog upgrade proceed|bench deploy)( \S+)?: removed",
-    rf"json .*\.versions\.{_STATUS_FIELDS}: removed",
-    rf"name replog\.(client\.)?(NodeVersions|UpgradeStatus)\.{_STATUS_FIELDS}: removed",
-    rf"name replog\.(client\.)?(NodeVersions|UpgradeStatus): parameter {_STATUS_FIELDS} was removed or renamed",
-    r"metric replog_(replies_guarded|code_outvoted|deploy_halted|slots_unverified_timestamp_seconds): removed",
-    r"json `replog sim .*\.pending_timers: removed",
-    r"metric replog_state_refutations_total: removed",
-    r"flag replog upgrade rehearse --old-(path|python|state-machine|timeout): removed",
-    r"variable REPLOG_(CODE_FINGERPRINT|NODE_VERIFY_\w+): removed",
-    r"name replog\.paxos\.effects\.NoChangeCode\.HALTED: removed",
-    r"json `replog (inspect|log) .*\.submissions\[\]\.(basis|code|digest|is_guarded|previous_digest|slot): removed",
+    r"flag replog serve --record(-contents|-bytes-max)?: removed",
+    r"flag replog sim --replay-record: removed",
+    r"name replog\.run_replica: parameter recorder was removed or renamed",
 )
 """Patterns of the breaking changes that the changelog's upgrade steps name. Each must match a change."""
 

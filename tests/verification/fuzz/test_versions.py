@@ -73,14 +73,14 @@ def test_versions_never_decrease_and_survive_a_restart(batches: list[list[bytes]
             assert before.machine <= running.versions.machine
 
 
-SUPPORTED_RELEASES = st.sampled_from(["0.13.0", "0.14.0.dev0", "1.0"])
+SUPPORTED_RELEASES = st.sampled_from(["0.14.0", "0.15.0.dev0", "1.0"])
 SUPPORTED_PROFILES = st.builds(msgspec.structs.replace, PROFILES, release=SUPPORTED_RELEASES)
 
 
 @given(SUPPORTED_PROFILES, SUPPORTED_PROFILES)
 @SETTINGS
 def test_both_ends_of_a_handshake_reach_the_same_decision(one: Profile, other: Profile) -> None:
-    """A release before 0.13 does not run this function, so only its peer refuses it."""
+    """A release before 0.14 does not run this function, so only its peer refuses it."""
     assert bool(peer_refusal("n1", one, "n2", other)) == bool(peer_refusal("n2", other, "n1", one))
 
 

@@ -6,7 +6,7 @@ dropped.
 
 A row is not copied either if the caller has an older version of its type, or if a record in it is one of these:
 
-- A record with a converter, a ``__post_init__``, a written constructor or a compared field with ``init=False``.
+- A record with a converter, a ``__post_init__``, a written constructor or a computed field with ``init=False``.
 - A pydantic dataclass, a ``TypedDict``, or a record that contains itself.
 - A record in a set, or in a union with more than ``None``.
 """

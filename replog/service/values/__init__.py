@@ -2,6 +2,7 @@
 
 - ``value_codecs`` has the shapes, which validate and encode values. ``annotations`` derives them from type hints.
 - ``record_kinds`` inspects record classes, and ``record_codecs`` generates their conversions with ``source_code``.
+- ``unstored_fields`` guards the fields with ``init=False``. ``varying_values`` finds values such as ``datetime.now()``.
 - ``batch_decoding`` decodes many values at once, for queries and clients.
 - ``constraints`` checks the constraints in ``Annotated``, before a call enters the log.
 - ``pydantic_models`` has the codecs of pydantic's classes, and ``pydantic_validation`` lets pydantic validate a call.

@@ -360,8 +360,7 @@ class Resolver:
                 fields.append(field._replace(has_input_default=is_field and has_constant_default(default)))
             if isinstance(record, Keyed):
                 record.once_required = _once_required(cls, hints, fields)
-            checked, unstored = (checked_fields(cls), kind.unstored(cls)) if kind else ([], iter(()))
-            record.define(fields, is_strict=self._is_strict, checked=checked, unstored=unstored)
+            record.define(fields, is_strict=self._is_strict, checked=checked_fields(cls) if kind else [])
         except BaseException:
             self._records.clear()  # other records may refer to this incomplete one
             raise

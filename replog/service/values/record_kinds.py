@@ -47,20 +47,17 @@ class RecordKind(NamedTuple):
 
     Attributes:
         fields: Yields the constructor's arguments. Other fields are not stored, because it computes them again.
-        unstored: Yields the fields with ``init=False`` that count for equality. For these, ``is_required`` means that
-            the default comes from a factory whose result may vary, such as ``uuid4``.
     """
 
     includes: Callable[[Any], bool]
     is_frozen: Callable[[Any], bool]
     fields: Callable[[Any], Iterator[DeclaredField]]
-    unstored: Callable[[Any], Iterator[DeclaredField]] = lambda _: iter(())
 
 
 def _field(name: str, default: Any, factory: Any, missing: Any) -> DeclaredField:
     """Describe a field. ``missing`` is what its library has in place of a default or a factory that is not given."""
     if factory is not missing:
-        constant = _constant(factory)
+        constant = constant_of(factory)
     elif default is not missing:
         constant = default
     else:
@@ -73,23 +70,6 @@ def _attrs_fields(cls: Any) -> Iterator[DeclaredField]:
         if one.init:
             field = _field(one.name, one.default, getattr(one.default, "factory", attrs.NOTHING), attrs.NOTHING)
             yield field._replace(alias=one.alias, hint=one.type or ABSENT)
-
-
-def _unstored(name: str, default: Any, factory: Any, missing: Any) -> DeclaredField:
-    field = _field(name, default, factory, missing)
-    return field._replace(is_required=factory is not missing and field.default is ABSENT)
-
-
-def _attrs_unstored(cls: Any) -> Iterator[DeclaredField]:
-    for one in attrs.fields(cls):
-        if one.eq and not one.init:
-            default = attrs.NOTHING if getattr(one.default, "takes_self", False) else one.default
-            yield _unstored(one.name, default, getattr(default, "factory", attrs.NOTHING), attrs.NOTHING)
-
-
-def _dataclass_unstored(cls: Any) -> Iterator[DeclaredField]:
-    unstored = (one for one in dataclasses.fields(cls) if one.compare and not one.init)
-    return (_unstored(one.name, one.default, one.default_factory, dataclasses.MISSING) for one in unstored)
 
 
 def _dataclass_fields(cls: Any) -> Iterator[DeclaredField]:
@@ -126,7 +106,7 @@ def is_field_info(value: object) -> bool:
 
 def has_constant_default(info: Any) -> bool:
     """Return whether a ``pydantic.Field(...)`` has a default that is the same in every call."""
-    return not info.is_required() and (info.default_factory is None or _constant(info.default_factory) is not ABSENT)
+    return not info.is_required() and (info.default_factory is None or constant_of(info.default_factory) is not ABSENT)
 
 
 def model_aliases(cls: Any) -> dict[str, str] | None:
@@ -152,13 +132,8 @@ def model_fields(cls: Any) -> Iterator[DeclaredField]:
 
 
 KINDS: Final = (
-    RecordKind(attrs.has, lambda cls: attrs.inspect(cls).is_frozen, _attrs_fields, _attrs_unstored),
-    RecordKind(
-        dataclasses.is_dataclass,
-        lambda cls: bool(cls.__dataclass_params__.frozen),
-        _dataclass_fields,
-        _dataclass_unstored,
-    ),
+    RecordKind(attrs.has, lambda cls: attrs.inspect(cls).is_frozen, _attrs_fields),
+    RecordKind(dataclasses.is_dataclass, lambda cls: bool(cls.__dataclass_params__.frozen), _dataclass_fields),
     RecordKind(lambda cls: issubclass(cls, tuple) and hasattr(cls, "_fields"), lambda _: True, _named_tuple_fields),
     RecordKind(lambda cls: issubclass(cls, msgspec.Struct), lambda cls: cls.__struct_config__.frozen, _struct_fields),
     RecordKind(is_model, lambda cls: bool(cls.model_config.get("frozen")), model_fields),
@@ -314,7 +289,7 @@ def _without_hook(cls: Any) -> Any:
     return type(cls)(cls.__name__, (cls,), {"__post_init__": lambda _self: None})
 
 
-def _constant(factory: Callable[[], Any]) -> Any:
+def constant_of(factory: Callable[[], Any]) -> Any:
     """Return the default value that a field's ``factory`` creates if it is always the same, and otherwise ``ABSENT``.
 
     A built-in container class qualifies, as does a lambda that uses no names, and a record class with such defaults.

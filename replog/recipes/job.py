@@ -14,6 +14,8 @@ ERROR_LENGTH_MAX: Final = 1000
 """The length to which ``Queue.fail`` truncates an error."""
 AHEAD_MAX: Final = 100
 """The most jobs that one command takes ahead."""
+PRIORITY_MAX: Final = 100
+"""The highest priority of a job. The lowest is its negative."""
 
 EXPIRED: Final = "the lease expired"
 EXPIRED_AHEAD: Final = "the lease expired after the job was taken ahead"
@@ -43,11 +45,12 @@ class Job[T = Any]:
             line about that exception, which has its class and message only in a query. ``requeue`` runs only the
             handler again.
         is_handled: Whether ``on_dead`` has run for this dead job, which then cannot be requeued.
+        priority: The priority that was passed to ``push``.
     """
 
     _replog_added_fields: ClassVar = (
         *("key", "worker", "started", "releases", "_place"),
-        *("failed_handler", "is_handled", "_since_ms"),
+        *("failed_handler", "is_handled", "_since_ms", "priority"),
     )
 
     id: int
@@ -63,7 +66,7 @@ class Job[T = Any]:
     started: datetime | None = attrs.field(default=None, eq=False)
     releases: int = attrs.field(default=0, eq=False)
     _place: tuple[int, int] | None = attrs.field(default=None, eq=False, repr=False)
-    """The job's key in ``Queue._moved_back``, while it is there."""
+    """The place in line of a ready job that ``Queue._moved_back`` lists, among the jobs of its priority."""
     failed_handler: Literal["", "on_done", "on_dead"] = ""
     is_handled: bool = False
     _since_ms: int = attrs.field(default=0, eq=False, repr=False)
@@ -71,6 +74,7 @@ class Job[T = Any]:
 
     It is 0 otherwise, and below cluster version 12.
     """
+    priority: int = 0
 
 
 class ResultNeeded(Rejected):

@@ -87,7 +87,7 @@ from .cluster_version_gate import added_in, not_finalized
 from .idle_workers import IdleWorkers
 from .isolation import retried, run_isolated
 from .scan_limit import SCAN_ROWS_MAX, DefaultLimit, first_rows
-from .schedules import Schedules
+from .schedules import Schedules, check_priority
 from .value_part import ValuePart
 from .value_table import Undecodable, ValueTable
 
@@ -110,7 +110,9 @@ BATCH_BYTES_MAX: Final = 2**20
 BATCH_PAUSE: Final = timedelta(milliseconds=1)
 """The pause between two steps. Without it, one slot would run up to 1,000 steps before any other command."""
 _MOVED_BACK: Final = "moved back"
-"""The index by state lists a ready job under this value if the job was put behind the others, as by ``release``."""
+"""The index by state lists a ready job under this value if it has a priority, or was put behind the others."""
+_IDS_PER_PRIORITY: Final = 10**20
+"""Exceeds every job id. See ``_line_key``."""
 _EARLIER_RESULT: Final = 1
 """The MessagePack extension type of a stored ``UnconvertedResult`` from a worker with an older service version."""
 _ACTIVE_RESULT: Final = 2
@@ -120,9 +122,10 @@ type _Event = Literal["on_done", "on_dead"]
 
 
 class Queue[T = Any, R = None](Schedules[T], ValuePart):
-    """A queue whose jobs are delivered at least once, oldest first. ``Queue[T]()`` declares the type of the jobs.
+    """A queue whose jobs are delivered at least once, by priority and then oldest first.
 
-    ``Queue[T, R]()`` also declares the type of the result that a worker delivers to the ``on_done`` handler.
+    ``Queue[T]()`` declares the type of the jobs. ``Queue[T, R]()`` also declares the type of the result that a worker
+    delivers to the ``on_done`` handler.
 
     A command that calls ``push`` adds the job atomically with its other writes (the transactional outbox pattern).
     Workers use ``jobs``. The leader's arguments apply, so give all nodes the same.
@@ -151,10 +154,10 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
     _counts = Table[JobState, int](name="counts")
     _last_id = Table[None, int](name="last_id")
     _moved_back = Table[tuple[int, int], int](name="moved_back")
-    """The ids of the ready jobs that were put behind the others.
+    """The ids of the ready jobs that have a priority or were put behind the others, by ``_line_key``.
 
-    The key is the job's place in line: the highest job id when it was moved, and a serial number. The job runs after
-    the jobs up to that id, and before those that are pushed later.
+    A moved job's place in line is the highest job id when it was moved, and a serial number. The job runs after the
+    jobs up to that id, and before those that are pushed later. Any other job's place is its own id and 0.
     """
     _ids_by_key_hash = Table[bytes, int](name="ids_by_key_hash")
     """The ids of the jobs that have a key and are not dead, by the hash of the key."""
@@ -245,17 +248,20 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
 
     @command
     @added_in(JOB_KEYS, "key")
-    def push(self, value: T, delay: timedelta | None = None, *, key: str | None = None) -> int:
+    def push(self, value: T, delay: timedelta | None = None, *, key: str | None = None, priority: int = 0) -> int:
         """Add a job, and return its id.
 
         Args:
             value: What the worker gets.
             delay: The time until the job becomes ready. Without it, the job is ready at once.
             key: If a delayed, ready or taken job has this key, add nothing and return the id of that job.
+            priority: From -100 to 100. A worker gets the oldest ready job of the highest priority.
 
         Raises:
-            Rejected: The job has more than about 8 MiB.
+            Rejected: The job has more than about 8 MiB, or the priority is out of range.
         """
+        if priority:
+            check_priority(priority)
         allows_handlers = has_cluster_version(QUEUE_HANDLERS)
         if not allows_handlers and (self._active_handler("on_done") or self._active_handler("on_dead")):
             raise LookupError(not_finalized("a queue with handlers"))
@@ -265,7 +271,9 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
         delay = min(delay, DURATION_MAX) if delay is not None and delay > timedelta(0) else None
         until = None if delay is None else self.now + delay
         since_ms = _time_ms() if has_cluster_version(JOB_READY_TIMES) and not delay else 0
-        job = Job(job_id, value, "delayed" if delay else "ready", until=until, key=key, since_ms=since_ms)
+        state: JobState = "delayed" if delay else "ready"
+        place = (job_id, 0) if priority and not delay else None
+        job = Job(job_id, value, state, until=until, key=key, place=place, since_ms=since_ms, priority=priority)
         self._store(None, job)
         if (size := len(self._stored(job_id))) > JOB_BYTES_MAX and has_cluster_version(JOB_SIZE_LIMIT):
             self._store(job, None)  # a calling command may catch the exception
@@ -371,7 +379,7 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
             elif delay:
                 self._change(job, "delayed", self.now + delay, error=error, taker="")
             else:  # at its old place, it would keep the jobs behind it from running
-                self._change(job, "ready", place=self._last_place(), error=error, taker="")
+                self._change(job, "ready", place=self._last_place(job), error=error, taker="")
         return job is not None
 
     @command
@@ -387,7 +395,7 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
         if not has_cluster_version(MOVED_BACK_JOBS):
             self._change(job, "ready", taker="")
         elif releases <= FREE_RELEASES:
-            self._change(job, "ready", taker="", releases=releases, place=self._last_place())
+            self._change(job, "ready", taker="", releases=releases, place=self._last_place(job))
         else:
             error = f"the job was cancelled, interrupted or released {releases} times"
             self._count_failure(job, error, self._backoff_of(job), taker="", releases=releases)
@@ -999,7 +1007,7 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
         # A worker of an earlier release withdraws a job that it cannot decode, and then takes it again. Moving the job
         # back keeps it from blocking the queue.
         moves_back = job.attempt > FREE_RELEASES and has_cluster_version(MOVED_BACK_JOBS)
-        place = self._last_place() if moves_back else None
+        place = self._last_place(job) if moves_back else None
         self._change(job, "ready", failures=failures, error=error, taker="", place=place)
 
     def _prolong(self, job: Job[T], started: datetime | None) -> Job[T]:
@@ -1112,10 +1120,13 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
             return oldest if oldest is not None and oldest.id <= last_id else self._jobs[moved_id]
         return oldest
 
-    def _last_place(self) -> tuple[int, int]:
-        """Return a place in line behind all existing jobs, and before those that are pushed later."""
-        _, serial = next(reversed(self._moved_back), (0, 0))
-        return self._last_id[None], serial + 1
+    def _last_place(self, job: Job[T]) -> tuple[int, int]:
+        """Return a place behind all jobs with the priority of ``job``, and before those that are pushed later."""
+        last_id = self._last_id[None]
+        line = self._moved_back
+        end = line._stored_key(_line_key(job, (last_id + 1, 0)))
+        (_, serial), _ = next(line._rows([(line._prefix, None, end)], True), ((0, 0), 0))
+        return last_id, serial + 1
 
     def _in_state(self, state: str, start: int) -> Iterator[tuple[int, Job[T]]]:
         """Iterate over the ids and jobs that the index has under ``state``, from the id ``start`` on."""
@@ -1135,6 +1146,8 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
         """Store and return a changed job. ``until`` and ``place`` replace its timer and its place in line."""
         if state != job.state and has_cluster_version(JOB_READY_TIMES):
             changes.setdefault("since_ms", _time_ms() if state in ("ready", "dead") else 0)
+        if job.priority and state == "ready" and place is None:
+            place = (job.id, 0)
         changed = attrs.evolve(job, state=state, until=until, place=place, **changes)
         self._store(job, changed)
         return changed
@@ -1152,9 +1165,9 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
         elif old is not None and old.until is not None:
             self.cancel(self._wake, job.id)
         if old is not None and old._place is not None:
-            del self._moved_back[old._place]
+            del self._moved_back[_line_key(old, old._place)]
         if new is not None and new._place is not None:
-            self._moved_back[new._place] = job.id
+            self._moved_back[_line_key(new, new._place)] = job.id
         before = None if old is None else old.state
         after = None if new is None else new.state
         if before != after:
@@ -1207,6 +1220,16 @@ def _without_mark(result: Any) -> Any:
 def _own_error(job: Job[Any]) -> str:
     """Return why the last attempt at a job has failed, without the line about its failed handler."""
     return job.error.partition("\n")[2] if job.failed_handler else job.error
+
+
+def _line_key(job: Job[Any], place: tuple[int, int]) -> tuple[int, int]:
+    """Return the key in ``Queue._moved_back`` for a job with this place in line.
+
+    The priority shifts the id, so that one comparison of ids orders all ready jobs. With priority 1, job 7 counts as
+    7 - 10**20, which is below every id. With priority -1 it counts as 7 + 10**20, which is above every id.
+    """
+    id, serial = place
+    return id - int(job.priority) * _IDS_PER_PRIORITY, serial
 
 
 def _time_key(job: Job[Any]) -> str:

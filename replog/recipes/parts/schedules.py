@@ -11,15 +11,16 @@ from typing import Annotated, Any, ClassVar, Final
 
 import attrs
 
-from replog.apply.deploys.versions import ISOLATED_RECIPE_TIMERS, SCHEDULE_OVERLAP, SCHEDULES
+from replog.apply.deploys.versions import ISOLATED_RECIPE_TIMERS, JOB_PRIORITIES, SCHEDULE_OVERLAP, SCHEDULES
 from replog.errors import Rejected
+from replog.recipes.job import PRIORITY_MAX
 from replog.service.calls.methods import command, query
 from replog.service.context import allow_on_full_disk, has_cluster_version
 from replog.service.service import Part
 from replog.service.values.time_zones import with_rules
 from replog.service.values.value_codecs import Mismatch, Parsed
 
-from .cluster_version_gate import added_in
+from .cluster_version_gate import added_in, not_finalized
 from .cron import Cron
 from .isolation import retried, run_isolated
 from .value_table import Undecodable, ValueTable
@@ -41,9 +42,10 @@ class Schedule[T = Any]:
         zone: The name of the time zone.
         due: When it pushes the next job, in UTC.
         overlap: Whether it pushes a job while its previous one is unfinished.
+        priority: The priority of its jobs.
     """
 
-    _replog_added_fields: ClassVar = ("overlap",)
+    _replog_added_fields: ClassVar = ("overlap", "priority")
 
     name: str
     cron: str
@@ -51,11 +53,12 @@ class Schedule[T = Any]:
     zone: str
     due: datetime
     overlap: bool = True
+    priority: int = 0
 
 
 @attrs.frozen
 class _Row[T = Any]:
-    _replog_added_fields: ClassVar = ("overlap", "last_job")
+    _replog_added_fields: ClassVar = ("overlap", "last_job", "priority")
 
     cron: str
     value: T
@@ -63,6 +66,15 @@ class _Row[T = Any]:
     due: datetime
     overlap: bool = True
     last_job: int = 0
+    priority: int = 0
+
+
+def check_priority(priority: int) -> None:
+    """Raise an exception unless the cluster can store a job with this priority, which is not 0."""
+    if not has_cluster_version(JOB_PRIORITIES):
+        raise TypeError(not_finalized("a job's priority"))
+    if abs(priority) > PRIORITY_MAX:
+        raise Rejected(f"priority must be from {-PRIORITY_MAX} to {PRIORITY_MAX}, not {priority}")
 
 
 class Schedules[T = Any](Part, ABC):
@@ -72,7 +84,7 @@ class Schedules[T = Any](Part, ABC):
     _cron_schedules = ValueTable[str, _Row[T]](name="cron_schedules")
 
     @abstractmethod
-    def push(self, value: T) -> int:
+    def push(self, value: T, *, priority: int = 0) -> int:
         """Add a job, and return its id."""
 
     @abstractmethod
@@ -83,7 +95,7 @@ class Schedules[T = Any](Part, ABC):
     @added_in(SCHEDULES)
     @added_in(SCHEDULE_OVERLAP, "overlap")
     def schedule(
-        self, name: str, cron: CronExpression, value: T, zone: tzinfo = UTC, *, overlap: bool = True
+        self, name: str, cron: CronExpression, value: T, zone: tzinfo = UTC, *, overlap: bool = True, priority: int = 0
     ) -> datetime:
         """Push a job at each time that matches a cron expression. Return the next such time.
 
@@ -96,11 +108,14 @@ class Schedules[T = Any](Part, ABC):
             value: What each job gets.
             zone: The time zone of the expression, such as ``ZoneInfo("Europe/Berlin")``. Its rules are stored.
             overlap: With False, a due time gives no job while the schedule's previous job is delayed, ready or taken.
+            priority: The priority of each job, as for ``push``.
 
         Raises:
             ValueError: At the caller, if the expression is invalid or never matches.
-            Rejected: The queue already has 1,000 other schedules.
+            Rejected: The queue already has 1,000 other schedules, or the priority is out of range.
         """
+        if priority:
+            check_priority(priority)
         last_job = 0
         if name in self._cron_schedules:
             allow_on_full_disk()  # workers repeat this call when they start, so it must work on a full disk
@@ -109,7 +124,7 @@ class Schedules[T = Any](Part, ABC):
                 last_job = row.last_job
         elif len(self._cron_schedules) >= SCHEDULES_MAX:
             raise Rejected(f"a queue has at most {SCHEDULES_MAX:,} schedules; remove one with unschedule")
-        return self._plan_schedule(name, _Row(cron, value, zone, self.now, overlap, last_job))
+        return self._plan_schedule(name, _Row(cron, value, zone, self.now, overlap, last_job, priority))
 
     @command
     @added_in(SCHEDULES)
@@ -127,7 +142,9 @@ class Schedules[T = Any](Part, ABC):
         for name, row in rows:
             if type(row.value) is Undecodable:
                 raise ValueError(f"the value of the schedule {name!r} no longer fits its class; replace or remove it")
-        return [Schedule(name, row.cron, row.value, str(row.zone), row.due, row.overlap) for name, row in rows]
+        return [
+            Schedule(name, row.cron, row.value, str(row.zone), row.due, row.overlap, row.priority) for name, row in rows
+        ]
 
     @command
     @added_in(SCHEDULES)
@@ -146,7 +163,9 @@ class Schedules[T = Any](Part, ABC):
             run_isolated(partial(self._push_from_schedule, name), f"{self._replog_path}push", schedule=name)
 
     def _push_from_schedule(self, name: str) -> None:
-        job_id = self.push(self._cron_schedules[name].value)
+        pushed = self._cron_schedules[name]
+        options = {"priority": pushed.priority} if pushed.priority else {}  # a subclass's ``push`` may lack it
+        job_id = self.push(pushed.value, **options)
         if type(job_id) is int and (row := self._cron_schedules.get(name)):  # a subclass may return or do anything
             self._cron_schedules[name] = attrs.evolve(row, last_job=job_id)
 

@@ -103,7 +103,7 @@ def fill(call: Callable[..., Any]) -> None:
     call(Billing.settings.put, "theme", "dark")
     for text in ("bounced", "released", "running", MARKUP):
         call(Billing.mail.push, text)
-    call(Billing.mail.push, "tomorrow", LONG)
+    call(Billing.mail.push, "tomorrow", LONG, priority=-7)
     jobs = [call(Billing.mail.take) for _ in range(3)]
     call(Billing.mail.fail, jobs[0].id, jobs[0].attempt, f"SMTPError: {MARKUP}")
     call(Billing.mail.release, jobs[1].id, jobs[1].attempt)

@@ -153,6 +153,7 @@ def test_a_parameter_cannot_become_an_argument_of_a_template(site: Site) -> None
 def test_jobs_are_listed_by_state(site: Site) -> None:
     values = {state: [row[2] for row in site.get(f"jobs?queue=mail&state={state}").rows] for state in ("ready", "dead")}
     assert values == {"ready": ["released", MARKUP], "dead": ["bounced"]}
+    assert [row[1] for row in site.get("jobs?queue=mail&state=delayed").rows] == ["delayed priority -7"]
     assert re.findall(r"<b>(\d+)</b> (\w+)", site.get("queues").html) == [
         *(("2", "ready"), ("1", "delayed"), ("1", "taken"), ("1", "dead"))
     ]

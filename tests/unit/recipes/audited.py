@@ -13,7 +13,7 @@ import attrs
 import replog
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.recipes import Job, Locks, Queue
-from replog.recipes.parts.queue import FREE_RELEASES
+from replog.recipes.parts.queue import FREE_RELEASES, _line_key
 from replog.service.context import has_cluster_version
 
 Name = Literal["door", "gate"]
@@ -37,7 +37,8 @@ def queue_violations(queue: Queue[Any]) -> Iterator[str]:
     jobs, idle = list(queue._jobs.values()), queue._idle
     if +Counter(queue.counts()) != Counter(job.state for job in jobs):
         yield "the counts are wrong"
-    if dict(queue._moved_back) != {job._place: job.id for job in jobs if job._place and job.state == "ready"}:
+    listed = [job for job in jobs if job.state == "ready" and (job._place or job.priority)]
+    if dict(queue._moved_back) != {job._place and _line_key(job, job._place): job.id for job in listed}:
         yield "the line of released jobs is wrong"
     keyed = {job.id: job.key for job in jobs if job.key is not None and job.state != "dead"}
     if sorted(queue._ids_by_key_hash.values()) != list(keyed) or len(set(keyed.values())) < len(keyed):

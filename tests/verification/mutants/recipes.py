@@ -17,11 +17,14 @@ def _handler_mutant(name: str, path: str, old: str, new: str) -> Mutant:
 
 MUTANTS = (
     _mutant(
-        "a released job stays first in line", QUEUE, "releases=releases, place=self._last_place()", "releases=releases"
+        "a released job stays first in line",
+        QUEUE,
+        "releases=releases, place=self._last_place(job)",
+        "releases=releases",
     ),
     _mutant("a release never counts as a failure", QUEUE, "elif releases <= FREE_RELEASES:", "elif True:"),
     _mutant("new jobs always pass a released one", QUEUE, " and oldest.id <= last_id", ""),
-    _mutant("a withdrawn job stays first in line", QUEUE, "self._last_place() if moves_back else None", "None"),
+    _mutant("a withdrawn job stays first in line", QUEUE, "self._last_place(job) if moves_back else None", "None"),
     _mutant(
         "a late worker reports on the next attempt",
         QUEUE,

@@ -4,8 +4,8 @@ The delta is physical, so a replica that stores it runs no user code and decides
 compressed with the batch's submissions as the dictionary. A payload that is only stored is then in the slot once.
 """
 
+import re
 import threading
-from compression import zstd
 from typing import Final, NamedTuple
 
 import msgspec
@@ -13,7 +13,16 @@ import msgspec
 from replog.apply.change_feed import Write
 from replog.apply.sessions.session_table import SessionChange
 from replog.apply.submission_format import SessionSettings
+from replog.errors import ConfigError, Lacking
 from replog.paxos.values import MalformedValue
+
+try:
+    from compression import zstd
+except ModuleNotFoundError as missing:
+    raise ConfigError(
+        "this Python lacks its optional module compression.zstd (_zstd), with which replog compresses the log. Use "
+        "another build of Python, or install the headers of libzstd (libzstd-dev, libzstd-devel) and compile it again."
+    ) from missing
 
 _DICTIONARY_BYTES_MIN: Final = 8
 """zstd refuses a shorter dictionary."""
@@ -21,6 +30,8 @@ _WINDOW_LOG: Final = 23
 """A match can lie 8 MiB back, which covers the submissions and a delta of the usual size."""
 _SMALL_BYTES_MAX: Final = 2048
 """A smaller delta is compressed alone. A dictionary needs a new compressor, which takes longer than the compression."""
+_INVALID_DATA: Final = re.compile("Compressed data ended|Unable to decompress Zstandard data: (?!Allocation error)")
+"""The errors that depend only on the bytes. ``ZstdError`` has no error code, so its text is compared."""
 
 
 class Counts(NamedTuple):
@@ -110,11 +121,21 @@ def compress(encoded: bytearray, submissions: list[bytes]) -> bytes:
 
 
 def decompress(data: bytes, submissions: list[bytes]) -> bytes:
-    """Undo ``compress``. Raise ``MalformedValue`` for any other bytes."""
+    """Undo ``compress``.
+
+    Raises:
+        MalformedValue: No node can decompress the bytes, so every node may skip them.
+        Lacking: This process cannot, but others may. To skip the delta would lose acknowledged writes (L3).
+    """
     try:
         return zstd.decompress(data, _dictionary(b"".join(submissions)))
     except zstd.ZstdError as error:
-        raise MalformedValue(f"cannot decompress the delta: {error}") from error
+        if _INVALID_DATA.match(str(error)):
+            raise MalformedValue(f"cannot decompress the delta: {error}") from error
+        raise Lacking(
+            f"this process cannot decompress a committed slot ({error}). The stored data is intact: give the process "
+            "more memory (LimitAS, MemoryMax, ulimit -v) or add memory to the machine, then start again."
+        ) from error
 
 
 def _dictionary(joined: bytes) -> tuple[zstd.ZstdDict, int]:

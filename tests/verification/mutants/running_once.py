@@ -18,6 +18,13 @@ MUTANTS = (
     _mutant("L2: a follower does not follow a delta's timers", STORER, "self._timers.follow(delta.records)", "pass"),
     _mutant("L3: a delta is stored on any base", APPLIER, " or joined.base != self.last_batch", "", 41),
     _mutant("L3: the last batch is not flushed", APPLIER, "write_last_batch(self._store, self.last_batch)", "pass"),
+    _mutant(
+        "L3: a node that is short of memory skips a delta",
+        "apply/deltas/delta.py",
+        "if _INVALID_DATA.match(str(error)):",
+        "if True:",
+        tests=("tests/unit/apply/test_deltas.py",),
+    ),
     Mutant(
         "L4: a new leader runs a batch before it has applied its log",
         44,

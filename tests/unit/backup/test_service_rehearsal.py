@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import replog as library
-from replog.apply.deploys.versions import FULL_PREPARATIONS, LOGGED_RESULTS
+from replog.apply.deploys.versions import FULL_PREPARATIONS, LOGGED_RESULTS, NEWEST_CLUSTER_VERSION
 from replog.apply.submission_format import ActivateMachine, MigrateStep
 from tests.unit.apply.accounts import Accounts
 from tests.unit.cli.conftest import CommandResult, Replog, replog
@@ -47,6 +47,11 @@ class Negating(library.Service, version=2, previous=Billing):
 class Endless(Accounts, version=2):
     def migrate_step(self, state: Any, migration: library.Migration) -> bytes:
         return b"again"
+
+
+class NeedsNewest(Accounts, version=2):
+    def migrate_step(self, state: Any, migration: library.Migration) -> None:
+        assert state.versions.cluster == NEWEST_CLUSTER_VERSION
 
 
 @pytest.fixture
@@ -141,6 +146,14 @@ def test_a_backup_is_enough_and_an_unfinished_migration_is_finished(replog: Repl
     assert replog(*words).code == 2
     done = replog(*words, "--activate", "--json")
     assert (done.code, done.fields["activation"]["tables"][0]["rows"]) == (0, 3)
+
+
+def test_the_activation_runs_under_the_newest_cluster_version(replog: Replog, new_log: Callable[..., Log]) -> None:
+    log = new_log(Accounts(), cluster_version=NEWEST_CLUSTER_VERSION - 1)
+    log.submit(b"a")
+    log.save()
+    done = replog("upgrade", "rehearse", log.backup, "--state-machine", f"{__name__}:NeedsNewest", "--activate")
+    assert done.code == 0, done.out
 
 
 def test_a_migration_that_makes_no_progress_is_reported(replog: Replog, new_log: Callable[..., Log]) -> None:

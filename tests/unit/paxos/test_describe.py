@@ -11,11 +11,8 @@ from replog.paxos.messages import (
     Accept,
     Accepted,
     BelowFloor,
-    CompareRequest,
     Confirm,
     Confirmed,
-    DigestReport,
-    DigestRequest,
     FetchSnapshot,
     Heartbeat,
     HeartbeatReply,
@@ -63,9 +60,6 @@ TOLD: list[tuple[Message, str]] = [
     (Removed(), "Removed and may end"),
     (ReadIndexRequest(8), "ReadIndexRequest request 8"),
     (ReadIndexReply(8, B, Slot(6)), "ReadIndexReply request 8: 3.n1 slot 6"),
-    (DigestRequest(B, 2, Slot(6), True, "old"), "DigestRequest 3.n1 request 2, chosen through 6"),
-    (DigestReport(B, 2, "", False, Slot(6), None), "DigestReport 3.n1 request 2"),
-    (CompareRequest(), "CompareRequest"),
 ]
 
 

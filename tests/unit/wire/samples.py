@@ -10,11 +10,8 @@ from replog.paxos.messages import (
     Accepted,
     AcceptedSlot,
     BelowFloor,
-    CompareRequest,
     Confirm,
     Confirmed,
-    DigestReport,
-    DigestRequest,
     FetchSnapshot,
     Heartbeat,
     HeartbeatReply,
@@ -105,9 +102,6 @@ PEER_MESSAGES: list[Message] = [
     Removed(),
     ReadIndexRequest(2**61),
     ReadIndexReply(2**61, BALLOT, Slot(9)),
-    DigestRequest(BALLOT, 3, Slot(9), True, "0123456789ab"),
-    DigestReport(BALLOT, 3, "v2", True, Slot(9), None),
-    CompareRequest(),
 ]
 
 CLIENT_MESSAGES: list[ClientMessage] = [

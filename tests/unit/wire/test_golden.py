@@ -8,7 +8,7 @@ import pytest
 
 from replog.apply.submission_format import Submission, decode_submission
 from replog.paxos.ballot import BALLOT_ZERO
-from replog.paxos.messages import CompareRequest, DigestRequest, Heartbeat, HeartbeatReply, Message, Promise
+from replog.paxos.messages import Heartbeat, HeartbeatReply, Message, Promise
 from replog.paxos.values import Batch, NoOp, decode_value, encode_value
 from replog.wire.client_messages import ClientMessage, NodeMessage
 from replog.wire.codec import FrameSplitter, Hello, Kind, Welcome, decode_payload, encode_frame
@@ -107,16 +107,6 @@ def test_an_older_senders_missing_field_is_filled_in() -> None:
             older = msgspec.msgpack.decode(msgspec.msgpack.encode(message))[: -len(later)]
             (found,) = decode_payload(Kind.PEER, msgspec.msgpack.encode([older]), list)
             assert found == msgspec.structs.replace(message, **later)
-
-
-def test_the_requests_of_a_node_of_release_0_13_decode() -> None:
-    released = {
-        "9198509211010309c3ac30313233343536373839616200c2": DigestRequest,
-        "9192528107c408382062797465732e": CompareRequest,
-    }
-    for payload, kind in released.items():
-        sample = next(message for message in PEER_MESSAGES if isinstance(message, kind))
-        assert decode_payload(Kind.PEER, bytes.fromhex(payload), list) == [sample]
 
 
 def test_frame_splitting_does_not_depend_on_the_chunk_size() -> None:

@@ -7,6 +7,7 @@ enum or union. Nodes store the paths and texts, so no release may change them.
 import enum
 import math
 import re
+import zlib
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
@@ -28,7 +29,9 @@ TUPLE: Final = "a tuple of "
 SEQUENCES: Final = ("list", "tuple", "set", "frozenset")
 MAPPINGS: Final = ("dict", "frozendict")
 REMOVED: Final = "was removed"
-_WITH_DEFAULT: Final = " with the default "
+DROPPED: Final = "dropped"
+WITH_DEFAULT: Final = " with the default "
+_OF_TYPE: Final = " of the type "
 _STEP_STARTS: Final = ".[( "
 _KEYED: Final = "TypedDict "
 _POSITION: Final = "'s position"
@@ -47,7 +50,10 @@ class Fact(NamedTuple):
     is_addition: bool = False
     """Whether a deploy added the fact without a new version."""
     code: str = ""
-    """The annotation and default as Python code. Advice quotes it, and no check compares it."""
+    """The annotation and default as Python code. Advice quotes it, and no check compares it.
+
+    A dropped field has no annotation. In a stored description, a checksum of the facts that it had takes that place.
+    """
 
 
 Facts = dict[str, Fact]
@@ -87,6 +93,8 @@ def facts_of(
             is_addition = field.name in getattr(shape.classes[0], _ADDED_FIELDS, ())
             for at, fact in field_facts(field, path, inner, described):
                 yield at, fact._replace(is_addition=True) if is_addition else fact
+        for name in sorted(shape.dropped):
+            yield f"{path}.{name}", _dropped_fact(shape.fillers.get(name))
     elif isinstance(shape, value_codecs.Choice):
         yield from _choice_facts(shape, path)
     elif isinstance(shape, value_codecs.Union):
@@ -101,6 +109,16 @@ def facts_of(
             yield from facts_of(part, f"{path}[{position}]", inner, described)
         for position, field in enumerate(shape.fields if isinstance(shape, Record) else ()):
             yield f"{path}.{field.name}{_POSITION}", Fact(str(position))
+
+
+def _dropped_fact(filler: Field | None) -> Fact:
+    """Describe a dropped field, with the value that stands in for it if it has one."""
+    if filler is None:
+        return Fact(DROPPED)
+    packed = filler.default or b""
+    kind = signature_at(dict(facts_of(filler.shape, "value")), "value")
+    text = f"{DROPPED}{WITH_DEFAULT}{_unpack_default(packed)!a}{_OF_TYPE}{kind}"
+    return Fact(text, code=f" = {_literal(filler.shape.structure(value_codecs.unpack(packed)))}")
 
 
 def _choice_facts(shape: value_codecs.Choice, path: str) -> Iterator[tuple[str, Fact]]:
@@ -118,11 +136,11 @@ def field_facts(
     (at, own), *rest = facts_of(field.shape, f"{path}.{field.name}", outer, described)
     text = own.text
     code = own.code
-    if field.default:
-        text += f"{_WITH_DEFAULT}{_unpack_default(field.default)!a}"
+    if field.default and not field.is_always_stored:
+        text += f"{WITH_DEFAULT}{_unpack_default(field.default)!a}"
         with suppress(Exception):  # it runs the user's constructors, and only advice needs the result
             code += f" = {_literal(field.shape.structure(value_codecs.unpack(field.default)))}"
-    yield at, Fact(text, path if field.is_required else "", code=code)
+    yield at, Fact(text, path if field.is_required or field.is_always_stored else "", code=code)
     yield from rest
 
 
@@ -171,6 +189,11 @@ def differences(before: Facts, after: Facts, oldest: int = 1) -> Iterator[tuple[
 
     ``oldest`` is the ``min_version`` of the new code, up to which it needs no migration.
     """
+    dropped = [path for path in before if path in after and (is_dropped(before[path]) or is_dropped(after[path]))]
+    for path in dropped:
+        if problem := _dropping_problem(before, after, path):
+            yield path, problem
+    before, after = (_without(facts, dropped) for facts in (before, after))
     for path, fact in before.items():
         if path not in after:
             is_finished = path.startswith("the migration") and int(path.rpartition(" ")[2]) <= oldest
@@ -183,6 +206,62 @@ def differences(before: Facts, after: Facts, oldest: int = 1) -> Iterator[tuple[
     for path, fact in after.items():
         if path not in before and fact.required_by in before:
             yield path, "is new" if path.startswith("the ") else "is new and has no constant default"
+
+
+def is_dropped(fact: Fact) -> bool:
+    return fact.text.startswith(DROPPED)
+
+
+def _without(facts: Facts, fields: list[str]) -> Facts:
+    """Return the facts that describe neither one of these fields nor a type inside them."""
+    inside = tuple(field + start for field in fields for start in _STEP_STARTS)
+    return {path: fact for path, fact in facts.items() if not f"{path} ".startswith(inside)} if fields else facts
+
+
+def _dropping_problem(before: Facts, after: Facts, path: str) -> str:
+    """Check a field that is dropped, or that a rollback brings back. Return the rest of a sentence, or ""."""
+    old = before[path]
+    new = after[path]
+    if is_dropped(old) and is_dropped(new):
+        return "" if old.text == new.text else f"was {old.text} and is now {new.text}"
+    if is_dropped(new):
+        return _filler_problem(new, before, path)
+    had = old.code.partition(" = ")[0]
+    if had not in ("", history_at(after, path)) or _filler_problem(old, after, path):
+        return "was dropped with another type or default, which rows may still have"
+    return ""
+
+
+def _filler_problem(dropped: Fact, facts: Facts, path: str) -> str:
+    """Return why code with the field at ``path`` cannot read what code with the fact ``dropped`` writes, or ""."""
+    if dropped.text == DROPPED:
+        return "is dropped without a value, which older code needs" if facts[path].required_by else ""
+    if not facts[path].required_by:
+        return "is dropped with a value, which older code does not need"
+    value, _, kind = dropped.text.partition(WITH_DEFAULT)[2].rpartition(_OF_TYPE)
+    if facts[path].text == OPTIONAL and value == "None":
+        return ""
+    path += "[0]" if facts[path].text == OPTIONAL else ""
+    is_empty = value == "[]" and facts[path].text in (*SEQUENCES, *MAPPINGS)
+    is_member = facts[path].text == CHOICE and f"{path} == {value}" in facts
+    return (
+        "" if is_empty or is_member or kind == signature_at(facts, path) else "is dropped with a value of another type"
+    )
+
+
+def signature_at(facts: Facts, path: str) -> str:
+    """Return a text that is equal for equal types, whatever their paths and their own defaults."""
+    kind = facts[path].text.partition(WITH_DEFAULT)[0]
+    inside = facts_under(facts, *(path + start for start in _STEP_STARTS))
+    parts = sorted((at.removeprefix(path), fact.text, bool(fact.required_by)) for at, fact in inside.items())
+    return f"{kind} {zlib.crc32(ascii(parts).encode()):08x}" if parts else kind
+
+
+def history_at(facts: Facts, path: str) -> str:
+    """Return the checksum by which a dropped field remembers its type and default. Only that field may come back."""
+    if is_dropped(facts[path]):
+        return facts[path].code.partition(" = ")[0]
+    return f"{zlib.crc32(f'{facts[path].text} {signature_at(facts, path)}'.encode()):08x}"
 
 
 def facts_under(facts: Facts, *roots: str) -> Facts:
@@ -217,6 +296,7 @@ class Type:
         annotation, default_code: The two halves of ``Fact.code``.
         is_keyed: Whether the record is a ``TypedDict``.
         parts: The nested types, by what they add to the path: ``.field``, ``[0]``, ``(Member)`` or `` == 'NAME'``.
+        dropped: The dropped fields of a record, by step. The ``default`` of each is the value that stands in for it.
     """
 
     kind: str
@@ -226,6 +306,7 @@ class Type:
     default_code: str
     is_keyed: bool = False
     parts: dict[str, Type] = attrs.field(factory=dict, repr=False)
+    dropped: dict[str, Type] = attrs.field(factory=dict, repr=False)
 
 
 def type_at(facts: Facts, root: str) -> Type:
@@ -234,7 +315,7 @@ def type_at(facts: Facts, root: str) -> Type:
     paths = facts_under(facts, root)
     for path in sorted(paths, key=lambda path: sum(map(path.count, _STEP_STARTS))):  # outer types first, else in order
         fact = facts[path]
-        kind, has_default, default = fact.text.partition(_WITH_DEFAULT)
+        kind, has_default, default = fact.text.partition(WITH_DEFAULT)
         annotation, _, default_code = fact.code.removeprefix(_KEYED).partition(" = ")
         own = Type(kind, default if has_default else None, bool(fact.required_by), annotation or kind, default_code)
         own.is_keyed = fact.code.startswith(_KEYED)
@@ -245,13 +326,18 @@ def type_at(facts: Facts, root: str) -> Type:
         if levels and 0 < int(levels[1]) <= len(outer):
             own.kind = outer[-int(levels[1])].kind
             own.parts = outer[-int(levels[1])].parts
-        if outer:
+            own.dropped = outer[-int(levels[1])].dropped
+        if outer and kind == DROPPED:
+            own.default = default.rpartition(_OF_TYPE)[0] or None
+            outer[-1].dropped[path[cut:]] = own
+        elif outer:
             outer[-1].parts[path[cut:]] = own
         chains[path] = [*outer, own]
     for *_, own in chains.values():
         if own.kind.startswith(_DESCRIBED_AT) and (first := chains.get(own.kind.removeprefix(_DESCRIBED_AT))):
             own.kind = first[-1].kind
             own.parts = first[-1].parts
+            own.dropped = first[-1].dropped
     return chains[root][0]
 
 
@@ -260,6 +346,7 @@ def accepts(
 ) -> bool:
     """Return whether ``new`` decodes every value of ``old`` unchanged, as ``int | None`` does an ``int``.
 
+    With ``may_gain_defaults``, a field may also be dropped or come back, as a caller's arguments allow.
     With ``may_round``, an ``int`` may become a ``float``, although some ints above 2**53 have no equal float.
     """
     if new.kind == OPTIONAL != old.kind:
@@ -270,10 +357,21 @@ def accepts(
     seen.add(pair)
     if new.kind != old.kind and not (may_round and (old.kind, new.kind) == ("int", "float")):
         return False
-    return not any(part.is_required for step, part in new.parts.items() if step not in old.parts) and all(
+    if not may_gain_defaults and _dropped_values(new) != _dropped_values(old):
+        return False
+    filled = {step for step, part in old.dropped.items() if part.default is not None}
+    lacks_required = any(part.is_required for step, part in new.parts.items() if step not in {*old.parts, *filled})
+    if lacks_required or not old.dropped.keys() <= {*new.dropped, *new.parts}:
+        return False
+    return all(
         (other := new.parts.get(step)) is not None
         and (other.default == part.default or (may_gain_defaults and part.default is None))
         and other.is_required <= part.is_required
         and accepts(other, part, may_gain_defaults=may_gain_defaults, may_round=may_round, _seen=seen)
         for step, part in old.parts.items()
+        if step not in new.dropped
     )
+
+
+def _dropped_values(record: Type) -> dict[str, str | None]:
+    return {step: part.default for step, part in record.dropped.items()}

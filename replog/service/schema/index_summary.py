@@ -12,6 +12,9 @@ from operator import attrgetter, itemgetter
 from types import CodeType
 from typing import Any, Final
 
+from replog.service.values.record_codecs import Record
+from replog.service.values.value_codecs import NONE, Shape
+
 from .code_objects import code_objects
 
 _PYTHON: Final = " on Python "
@@ -30,9 +33,15 @@ def names_used_by(function: Callable[..., Any]) -> str:
     return _SEPARATOR.join(dict.fromkeys(names))
 
 
-def summary_of(function: Callable[..., Any]) -> str:
-    """Return the summary of an index function, as in ``email, lower on Python 3.15``."""
-    return f"{names_used_by(function)}{_PYTHON}{sys.version_info.major}.{sys.version_info.minor}"
+def summary_of(function: Callable[..., Any], row: Shape = NONE) -> str:
+    """Return the summary of an index function, as in ``email, lower on Python 3.15``.
+
+    It has the stored name of each field of ``row`` that has been renamed.
+    """
+    fields = (field for shape in row.walk() if isinstance(shape, Record) for field in shape.fields)
+    stored_names = {field.renamed_to: field.name for field in fields if field.renamed_to}
+    names = _SEPARATOR.join(stored_names.get(name, name) for name in names_used_by(function).split(_SEPARATOR))
+    return f"{names}{_PYTHON}{sys.version_info.major}.{sys.version_info.minor}"
 
 
 def names_in(summary: str) -> str:

@@ -13,6 +13,7 @@ from replog.service.values import keys
 
 from .description import INDEX, ROW_VERSION, can_be_addition, tables_of
 from .facts import REMOVED, Facts, differences, outermost
+from .field_advice import declarations
 from .index_check import all_entries_match, first_rows_match, stored_indexes
 
 
@@ -22,12 +23,14 @@ class TableProblem(NamedTuple):
     Attributes:
         path: The fact that has changed, or "" for the whole table.
         cause: The probable mistake in a declaration, or "".
+        declaration: How to declare the change without a version, or "".
     """
 
     table: str
     path: str
     problem: str
     cause: str = ""
+    declaration: str = ""
 
     def __str__(self) -> str:
         subject = f"in the table {self.table}, {self.path}" if self.path else f"the table {self.table}"
@@ -102,13 +105,14 @@ def _changed_tables(frame: Frame, stored: dict[str, Facts], layout: Layout, is_s
         ) and not any(differences(after, before))
         if found and is_undoing and after.keys() < before.keys() and _rows_fit(frame, frame.layout.tables[name]):
             continue
+        lines = declarations(before, after)
         for path, problem in outermost(found):
             cause = _wrong_old(frame.layout, name, frame.version) if path.startswith("row") else ""
             is_row_version = path == ROW_VERSION
             if is_row_version and int(after[path].text) < int(before[path].text):
                 advised = frame.layout.tables[name]._advised_name
                 cause = f"without its migrate line, {advised} must be declared with row_version={before[path].text}"
-            yield TableProblem(name, path, problem, cause)
+            yield TableProblem(name, path, problem, cause, lines.get(path, ""))
 
 
 def _rows_fit(frame: Frame, table: Any) -> bool:

@@ -212,8 +212,15 @@ def _meanings(root: Type, arguments: Any, is_strict: bool) -> dict[str, _Meaning
 
 
 def _check_field_names(record: _Value) -> None:
-    """Raise ``ValueError`` if a stored record has a field that its type lacks."""
-    removed = [str(name) for name in record.plain if f".{name}" not in record.own.parts]
+    """Raise ``ValueError`` if a stored record has a field that its type lacks, or would not write like that."""
+    for step, dropped in record.own.dropped.items():
+        stored = ascii(record.plain[step[1:]]) if step[1:] in record.plain else None
+        if stored != dropped.default:
+            raise ValueError(
+                f"{record.path}{step} is dropped, so that cancel would miss a timer that has a value there"
+            )
+    known = {*record.own.parts, *record.own.dropped}
+    removed = [str(name) for name in record.plain if f".{name}" not in known]
     if removed:
         raise ValueError(f"{record.path}.{min(removed)} was removed")
 

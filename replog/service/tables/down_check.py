@@ -66,7 +66,7 @@ def _is_same(shape: Shape, one: Any, other: Any) -> bool:
         case _ if type(one) is not type(other):
             return bool(one == other)
         case Record() if not isinstance(shape, Keyed):
-            return all(_is_same(f.shape, getattr(one, f.name), getattr(other, f.name)) for f in shape.fields)
+            return all(_is_same(f.shape, getattr(one, f.attribute), getattr(other, f.attribute)) for f in shape.fields)
         case Nullable():
             return _is_same(shape.parts[0], one, other)
         case Items() | Fixed() if isinstance(one, (list, tuple)):

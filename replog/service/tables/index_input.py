@@ -52,7 +52,8 @@ def _decoder(row: Shape, indexes: list[Index[Any, Any, Any]]) -> _Decode | None:
     names = set()
     for index in indexes:
         names |= attributes_read(index._value_of, 1 if index._takes_key else 0)
-    return _partial_decoder(row, names) if names <= row.shapes.keys() else None
+    stored_names = {field.name for field in row.fields if field.attribute in names}
+    return _partial_decoder(row, stored_names) if len(stored_names) == len(names) else None
 
 
 def _partial_decoder(row: Record, names: set[str]) -> _Decode:

@@ -2,6 +2,7 @@
 
 - ``value_codecs`` has the shapes, which validate and encode values. ``annotations`` derives them from type hints.
 - ``record_kinds`` inspects record classes, and ``record_codecs`` generates their conversions with ``source_code``.
+- ``field_changes`` has ``Stored`` and ``dropped``, which keep the stored form of a record class that has changed.
 - ``unstored_fields`` guards the fields with ``init=False``. ``varying_values`` finds values such as ``datetime.now()``.
 - ``batch_decoding`` decodes many values at once, for queries and clients.
 - ``constraints`` checks the constraints in ``Annotated``, before a call enters the log.

@@ -30,7 +30,7 @@ from .pydantic_models import origin_of
 from .pydantic_schemas import SKIPPABLE, Validate, recording_skips, validator_by_name, validator_of_copies
 from .record_codecs import Keyed, Record
 from .record_kinds import ABSENT, is_field_info, is_model, is_pydantic_dataclass, model_aliases, nested_values
-from .value_codecs import ANY, Choice, Fixed, Invalid, Items, Mismatch, Nullable, Pairs, Shape, Union
+from .value_codecs import ANY, Choice, Fixed, Invalid, Items, Mismatch, Nullable, Pairs, Shape, Union, unpack
 
 _CONFIG: Final = {
     "arbitrary_types_allowed": True,  # for ``tzinfo``
@@ -116,9 +116,12 @@ class Validator:
         required: The names that must be given.
     """
 
-    def __init__(self, declarations: Mapping[str, Declaration], shapes: Mapping[str, Shape]) -> None:
+    def __init__(
+        self, declarations: Mapping[str, Declaration], shapes: Mapping[str, Shape], record: Record | None = None
+    ) -> None:
         self._declarations = declarations
         self._shapes = shapes
+        self._place = record or shapes
         self.required = {name for name, one in declarations.items() if one.is_required}
 
     @cached_property
@@ -137,7 +140,7 @@ class Validator:
 
     def validate(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Return the validated values, with the defaults that come from a ``pydantic.Field``."""
-        values = _ask(self.adapter.validate_python, dict(given), self._shapes)
+        values = _ask(self.adapter.validate_python, dict(given), self._place)
         return {name: value for name, value in values.items() if name in given or not self._is_default(name, value)}
 
     def _is_default(self, name: str, value: Any) -> bool:
@@ -239,7 +242,7 @@ class RecordValidator:
 
     @cached_property
     def _by_field(self) -> Validator:
-        return Validator(self.declarations, self._record.shapes)
+        return Validator(self.declarations, self._record.attribute_shapes, self._record)
 
     @cached_property
     def _adapter(self) -> Any:
@@ -283,7 +286,7 @@ class RecordValidator:
             self._check_nested(value)
             return handler(value)
         if issubclass(cls, tuple) and isinstance(value, (tuple, list)) and len(value) <= len(self._record.shapes):
-            value = dict(zip(self._record.shapes, value, strict=False))
+            value = dict(zip(self._record.attribute_shapes, value, strict=False))
         if not isinstance(value, Mapping):
             raise Mismatch(record.name, value, record.classes)
         return self.build(value)
@@ -295,7 +298,7 @@ class RecordValidator:
         if not (self.uses_pydantic or isinstance(value, tuple)):
             return value
         self._record.check_recreatable(value)
-        fields = {name: getattr(value, name) for name in self._record.shapes}
+        fields = {name: getattr(value, name) for name in self._record.attribute_shapes}
         # pydantic does not validate a default. The constructor has taken a ``pydantic.Field`` for the default itself.
         given = {
             name: one
@@ -332,11 +335,13 @@ class RecordValidator:
         record = self._record
         if isinstance(record, Keyed):
             return values
-        return record.construct(**{one.alias: values[one.name] for one in record.fields if one.name in values})
+        return record.construct(
+            **{one.alias: values[one.attribute] for one in record.fields if one.attribute in values}
+        )
 
     def create(self, /, **arguments: Any) -> Any:
         """Call the constructor of a model or pydantic dataclass. The keywords are the ``Field.alias`` of its record."""
-        names = {field.alias: field.name for field in self._record.fields}
+        names = {field.alias: field.attribute for field in self._record.fields}
         return refusing_on_error(self.build, {names[alias]: value for alias, value in arguments.items()})
 
     def as_input(self, fields: Mapping[str, Any]) -> Any:
@@ -365,13 +370,16 @@ class RecordValidator:
         """Raise ``Invalid`` unless pydantic accepts the fields of an encoded instance. It gets decoded copies."""
 
         def validate(may_skip: bool) -> None:
-            fields = {
-                name: shape.structure(plain[name]) for name, shape in self._record.shapes.items() if name in plain
-            }
+            fields = {}
+            for field in self._record.fields:
+                if field.name in plain:
+                    fields[field.attribute] = field.shape.structure(plain[field.name])
+                elif field.own_default is not None:  # pydantic would fill in another value, or miss the field
+                    fields[field.attribute] = field.shape.structure(unpack(field.default or b""))
             if self.is_native:
                 _ask(self._validate_copy if may_skip else self._validate_natively, self.as_input(fields), self._record)
             else:
-                _ask(self._validate_copy if may_skip else self._adapter.validate_python, fields, self._record.shapes)
+                _ask(self._validate_copy if may_skip else self._adapter.validate_python, fields, self._record)
 
         try:
             refusing_on_error(validate, False)
@@ -422,9 +430,13 @@ def _path(place: Shape | Mapping[str, Shape], steps: Sequence[Any]) -> str:
     match place if steps else None:
         case Nullable(parts=[inner]):
             return _path(inner, steps)
-        case Record(shapes=shapes, validator=validator):
-            names = {alias: name for name, alias in (validator.aliases or {}).items()}
-            return _path(shapes, [names.get(steps[0], steps[0]), *steps[1:]])
+        case Record() as record:
+            names = {alias: name for name, alias in (record.validator.aliases or {}).items()}
+            name = names.get(steps[0], steps[0])
+            if mode.get() is not Mode.INPUT:
+                return _path(record.attribute_shapes, [name, *steps[1:]])
+            stored_name = next((field.name for field in record.fields if field.attribute == name), name)
+            return _path(record.shapes, [stored_name, *steps[1:]])
         case Mapping() if isinstance(place, Mapping):
             field = steps[0]
             rest = _path(place[field], steps[1:]) if field in place else ""
@@ -481,10 +493,13 @@ def _excludes(other: Shape, member: Shape, plain: Any) -> bool:
     """
     if not (isinstance(other, Record) and isinstance(member, Record) and type(plain) is dict):
         return not other.parts and other is not ANY
-    tags = {one.name: one.shape.values for one in other.fields if isinstance(one.shape, Choice)}
-    own = (one for one in member.fields if one.name in tags and isinstance(one.shape, Choice) and one.name in plain)
+    tags = {one.attribute: one.shape.values for one in other.fields if isinstance(one.shape, Choice)}
+    own = (
+        one for one in member.fields if one.attribute in tags and isinstance(one.shape, Choice) and one.name in plain
+    )
     return any(
-        type(plain[one.name]) is not Raw and one.shape.structure(plain[one.name]) not in tags[one.name] for one in own
+        type(plain[one.name]) is not Raw and one.shape.structure(plain[one.name]) not in tags[one.attribute]
+        for one in own
     )
 
 
@@ -495,7 +510,10 @@ def _record_input(record: Record, plain: Mapping[str, Any], *, needs_instance: b
     if not (is_known or validator.uses_pydantic):
         return record.structure(plain)
     needs_instance |= validator.refuses_nested_dicts or not is_known
-    fields = _inputs(record.shapes, plain, needs_instance=validator.refuses_nested_dicts or issubclass(cls, tuple))
+    given = {name: item for name, item in plain.items() if name not in record.dropped}
+    inputs = _inputs(record.shapes, given, needs_instance=validator.refuses_nested_dicts or issubclass(cls, tuple))
+    attributes = {field.name: field.attribute for field in record.fields}
+    fields = {attributes.get(name, name): item for name, item in inputs.items()}
     if cls is dict or not needs_instance:
         return validator.as_input(fields)
     return cls(**fields) if issubclass(cls, tuple) else validator.build(fields)  # pydantic validates every named tuple

@@ -29,7 +29,10 @@ _CLOCKS_BY_DEFAULT: Final = {time.time: 1, time.gmtime: 1, time.localtime: 1, ti
 _FIELD_FUNCTIONS: Final = ("field", "Field", "ib", "attrib")
 _FACTORY_KEYWORDS: Final = ("default_factory", "factory")
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__")
+_NAMED: Final = (ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 _BLOCKS: Final = (ast.If, ast.Try, ast.ExceptHandler, ast.With)
+
+type _Definition = ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
 
 _parse = lru_cache(maxsize=16)(ast.parse)
 
@@ -45,6 +48,28 @@ class _Scope(NamedTuple):
 def has_varying_default(cls: type, name: str) -> bool:
     """Return whether the default of a field, or the result of its factory, differs between processes."""
     return _Search(cls).default_varies(cls, name)
+
+
+def has_varying_declaration(cls: type) -> bool:
+    """Return whether a value in a ``Stored`` or ``dropped`` of a class differs between processes."""
+    module, definitions = _definitions_of(cls)
+    calls = (node for one in definitions for node in ast.walk(one) if isinstance(node, ast.Call))
+    declarations = (call for call in calls if _name_of(call.func) in ("Stored", "dropped"))
+    return _Search(cls).any_varies(_Scope(module, []), declarations)
+
+
+def varying_parameters(function: Any) -> set[str]:
+    """Return the parameters of a function whose defaults differ between processes."""
+    if not _Search(function).is_application(function):
+        return set()
+    module, definitions = _definitions_of(function)
+    defaults: list[tuple[ast.arg, ast.expr | None]] = []
+    for arguments in (one.args for one in definitions if isinstance(one, ast.FunctionDef)):
+        positional = reversed([*arguments.posonlyargs, *arguments.args])
+        defaults += zip(positional, reversed(arguments.defaults), strict=False)
+        defaults += zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True)
+    scope = _Scope(module, [])
+    return {one.arg for one, value in defaults if value and _Search(function).any_varies(scope, _default_in(value))}
 
 
 class ConstructorValue(NamedTuple):
@@ -75,10 +100,10 @@ def constructor_value(cls: type, name: str) -> ConstructorValue:
 
 
 class _Search:
-    """Follows the names in expressions through the code of the application that defines ``cls``."""
+    """Follows the names in expressions through the code of the application that has ``definition``."""
 
-    def __init__(self, cls: type) -> None:
-        self._package = cls.__module__.partition(".")[0]
+    def __init__(self, definition: Any) -> None:
+        self._package = definition.__module__.partition(".")[0]
         self._seen: set[ast.AST] = set()
 
     def is_application(self, definition: Any) -> bool:
@@ -149,18 +174,24 @@ class _Search:
         return self.any_varies(scope, _values_of(scope, name))
 
 
-def _scope_of(definition: Any) -> _Scope:
-    """Return the body of a module, class or function. It is empty if there is no source."""
+def _definitions_of(definition: Any) -> tuple[ModuleType, list[_Definition]]:
+    """Return the module of a module, class or function, and the nodes that define its name. Without source, none do."""
     is_module = isinstance(definition, ModuleType)
     module = definition if is_module else sys.modules.get(definition.__module__, sys)
     try:
-        statements = _flat(_parse(inspect.getsource(module)).body)
+        found: list[_Definition] = [_parse(inspect.getsource(module))]
     except OSError, TypeError, SyntaxError:
-        return _Scope(module, [])
+        return module, []
     for name in [] if is_module else definition.__qualname__.replace(".<locals>", "").split("."):
-        found = (one for one in statements if isinstance(one, (ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)))
-        statements = [statement for one in found if one.name == name for statement in _flat(one.body)]
-    return _Scope(module, statements)
+        statements = (statement for one in found for statement in _flat(one.body))
+        found = [one for one in statements if isinstance(one, _NAMED) and one.name == name]
+    return module, found
+
+
+def _scope_of(definition: Any) -> _Scope:
+    """Return the body of a module, class or function."""
+    module, definitions = _definitions_of(definition)
+    return _Scope(module, [statement for one in definitions for statement in _flat(one.body)])
 
 
 def _flat(nodes: Iterable[ast.AST]) -> list[ast.AST]:
@@ -205,21 +236,26 @@ def _binds(target: ast.expr, name: str) -> bool:
 
 
 def _defaults(scope: _Scope, name: str) -> Iterator[ast.expr]:
-    """Yield the expressions for the default of a field. Its validators and limits are left out."""
+    """Yield the expressions for the default of a field."""
     values = list(_values_of(scope, name))
     for statement in scope.statements:
         if isinstance(statement, ast.AnnAssign) and _binds(statement.target, name):
             values += filter(_is_field_call, ast.walk(statement.annotation))
     for value in values:
-        if not _is_field_call(value):
-            yield value
-            continue
-        yield from value.args[:1]
-        for keyword in value.keywords:
-            if keyword.arg == "default":
-                yield keyword.value
-            elif keyword.arg in _FACTORY_KEYWORDS:
-                yield ast.Call(keyword.value)
+        yield from _default_in(value)
+
+
+def _default_in(value: ast.expr) -> Iterator[ast.expr]:
+    """Yield a default, or the default and the call of the factory in ``field(...)``, without its other settings."""
+    if not _is_field_call(value):
+        yield value
+        return
+    yield from value.args[:1]
+    for keyword in value.keywords:
+        if keyword.arg == "default":
+            yield keyword.value
+        elif keyword.arg in _FACTORY_KEYWORDS:
+            yield ast.Call(keyword.value)
 
 
 def _is_field_call(node: ast.AST) -> TypeIs[ast.Call]:

@@ -51,12 +51,12 @@ class OmittedFieldCheck:
         if not is_in_argument and not cls.__module__.startswith("replog."):  # a recipe's row wraps the caller's value
             return ""
         for field in shape.fields:
-            if field.name not in old:  # it had its default
+            if field.has_own_default_in(old):
                 continue
-            if is_in_argument and field.name not in new and (cls, field.name) in self._omitted:
+            if is_in_argument and field.has_own_default_in(new) and (cls, field.name) in self._omitted:
                 return f"{shape.name}.{field.name}"
-            value = new.get(field.name, unpack(field.default or pack(None)))
-            if inner := self._reset_field(field.shape, old[field.name], value, is_in_argument=is_in_argument):
+            before, after = (one.get(field.name, unpack(field.default or pack(None))) for one in (old, new))
+            if inner := self._reset_field(field.shape, before, after, is_in_argument=is_in_argument):
                 return inner
         return ""
 

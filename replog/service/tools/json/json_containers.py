@@ -227,19 +227,28 @@ class Fields(Form):
 
     def __init__(self, shape: Record) -> None:
         self.shapes = {field.name: field.shape for field in shape.fields if not is_private(shape, field.name)}
-        self.required = [field.name for field in shape.fields if field.is_required and not field.has_input_default]
+        self.required = [field.name for field in shape.fields if field.must_be_given and not field.has_input_default]
         self.defaults = {field.name: unpack(field.default) for field in shape.fields if field.default is not None}
+        self._dropped = shape.dropped
+        self._input_defaults = shape.input_defaults
+        for name, filler in shape.fillers.items():  # older callers need it
+            self.shapes[name] = filler.shape
+            self.defaults[name] = self._input_defaults[name]
+        self._fillers = {name: self.defaults[name] for name in shape.fillers}
 
     def write(self, plain: Any) -> Any:
-        plain = self.defaults | plain
+        plain = self.defaults | plain | self._fillers
         return {name: form_of(shape).write(plain[name]) for name, shape in self.shapes.items() if name in plain}
 
     def read(self, data: Any, read_part: ReadPart) -> Any:
+        if self._dropped and type(data) is dict:
+            data = {name: item for name, item in data.items() if name not in self._dropped}
         check_names(data, self.shapes, self.required)
-        return {name: read_part(self.shapes[name], item, name) for name, item in data.items()}
+        return self._input_defaults | {name: read_part(self.shapes[name], item, name) for name, item in data.items()}
 
     def schema(self, schema_of: SchemaOf) -> Schema:
-        return object_schema({name: schema_of(shape) for name, shape in self.shapes.items()}, self.required)
+        properties = {name: schema_of(shape) for name, shape in self.shapes.items()}
+        return object_schema(properties | {name: {"deprecated": True} for name in sorted(self._dropped)}, self.required)
 
 
 class Optional(Form):

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from replog.service.calls.rejections import shape_of
 from replog.service.schema.facts import (
     CHOICE,
     FLAGS,
@@ -27,7 +28,8 @@ from replog.service.schema.facts import (
 )
 from replog.service.values.annotations import known_classes
 from replog.service.values.lazy_annotations import resolved
-from replog.service.values.record_kinds import is_model, kind_of
+from replog.service.values.record_codecs import Field
+from replog.service.values.record_kinds import is_model
 from replog.service.values.source_code import is_plain_name
 
 TODO: Final = "TODO"
@@ -151,6 +153,8 @@ class CodeWriter:
             name = self._copies[old.annotation] = re.sub(r"\W", "", old.annotation) + self._suffix
             self._unfinished.add(name)
             header, *body = self._definition(name, old)
+            if old.dropped:
+                header = f"@replog.dropped({_dropped_arguments(old)})\n{header}"
             self.definitions.append("\n    ".join([header, *(body or ["pass"])]))
             self._unfinished.remove(name)
         return self._copies[old.annotation]
@@ -286,7 +290,7 @@ class _Conversion:
             step = next((step for step, part in source.parts.items() if part.kind == target.kind), "")
             if not step:
                 return ""
-            return self.of(_field(value, source, step), source.parts[step], target)
+            return self.of(self._read(value, source, step), source.parts[step], target)
         if source.kind == target.kind == CHOICE and is_class(source) == is_class(target):
             return self._member(value, source, target)
         if is_class(source) or is_class(target):
@@ -318,7 +322,7 @@ class _Conversion:
         """
         pairs = pair_by_type(source.parts, target.parts) if source.kind == RECORD else {}
         if source.kind == RECORD:
-            given = {step: (_field(value, source, old), source.parts[old]) for step, old in pairs.items()}
+            given = {step: (self._read(value, source, old), source.parts[old]) for step, old in pairs.items()}
         else:
             alike = [step for step, part in target.parts.items() if part.kind == source.kind]
             given = dict.fromkeys(alike[:1], (value, source))
@@ -338,17 +342,31 @@ class _Conversion:
         """Return the keyword that a record's constructor takes for each field."""
         if self._is_downgrade and self._name(record) != record.annotation and not record.is_keyed:
             return {step[1:]: step[1:].lstrip("_") for step in record.parts}  # a copy has no aliases
-        cls = known_classes.get(self._name(record))
-        kind = kind_of(cls) if cls else None
-        return {field.name: field.alias for field in kind.fields(cls)} if kind else {}
+        return {name: field.alias for name, field in self._fields(record).items()}
+
+    def _fields(self, record: Type, *, is_target: bool = True) -> dict[str, Field]:
+        """Return the fields of a record by their stored names. A copy that the writer proposes has none."""
+        cls = known_classes.get(self._name(record, is_target=is_target))
+        with suppress(TypeError):  # an annotation names a class that only its service can see
+            return {field.name: field for field in getattr(shape_of(cls), "fields", ())} if cls else {}
+        return {}
+
+    def _read(self, value: str, record: Type, step: str) -> str:
+        """Return the expression that reads a field of the record ``value``."""
+        field = self._fields(record, is_target=False).get(step[1:])
+        name = step[1:] if field is None else field.attribute
+        return f"{value}[{name!r}]" if record.is_keyed else f"{value}.{name}"
 
     def _name(self, own: Type, *, is_target: bool = True) -> str:
         is_old = is_target == self._is_downgrade
         return (self._writer.annotation(own) if is_old else own.annotation).partition("[")[0]
 
 
-def _field(value: str, record: Type, step: str) -> str:
-    return f"{value}[{step[1:]!r}]" if record.is_keyed else value + step
+def _dropped_arguments(record: Type) -> str:
+    """Return the arguments of ``replog.dropped`` for the copy of a record."""
+    names = [f'"{step[1:]}"' for step, part in record.dropped.items() if part.default is None]
+    values = [f"{step[1:]}={part.default_code}" for step, part in record.dropped.items() if part.default is not None]
+    return ", ".join([*names, *values])
 
 
 def _enum_definition(name: str, old: Type) -> Iterator[str]:

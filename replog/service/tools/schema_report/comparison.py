@@ -10,7 +10,7 @@ import attrs
 from replog.service.class_members import Layout
 from replog.service.schema.checked_state import CheckedState
 from replog.service.schema.description import Schema, schema_at
-from replog.service.schema.facts import Facts, Type, differences, outermost, type_at
+from replog.service.schema.facts import Facts, Type, differences, is_dropped, outermost, type_at
 
 from .code_writer import CodeWriter, imports_for, qualified
 
@@ -181,5 +181,9 @@ def summary(before: Facts, after: Facts, oldest: int = 1) -> str:
     """Describe all differences between two sets of facts, including the additions."""
     found = list(differences(before, after, oldest))
     reported = {path for path, _ in found}
-    found += [(path, "is new") for path in after if path not in before and path not in reported]
+    for path, fact in after.items():
+        if path not in reported and is_dropped(fact) and not is_dropped(before.get(path, fact)):
+            found.append((path, "is dropped"))
+        elif path not in reported and path not in before and not is_dropped(fact):
+            found.append((path, "is new"))
     return "; ".join(f"{path} {problem}" for path, problem in outermost(found))

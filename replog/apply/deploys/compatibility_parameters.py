@@ -5,7 +5,7 @@ diverge at the first slot that depends on the parameter, with no way to tell whi
 labels are part of the wire format.
 
 The handshake ignores two of them. The profiles settle the cluster version (``wire.version_negotiation``), and a change
-of Python is a deploy. Backups and archives record both.
+of Python is a deploy. It ignores the session limits too, once the log holds results. Backups and archives record all.
 """
 
 import platform
@@ -24,6 +24,7 @@ type Terms = tuple[tuple[str, str], ...]
 
 CLUSTER_VERSION_LABEL: Final = "the replicated machine's version"
 PYTHON_LABEL: Final = "Python"
+SESSION_LABELS: Final = tuple(f"[sessions] {name}" for name in attrs.fields_dict(SessionOptions))
 
 
 def compatibility_parameters(sessions: SessionOptions, cluster_version: int = BASE_CLUSTER_VERSION) -> Terms:
@@ -32,7 +33,7 @@ def compatibility_parameters(sessions: SessionOptions, cluster_version: int = BA
         (CLUSTER_VERSION_LABEL, str(cluster_version)),
         ("the digest's version", str(DIGEST_VERSION)),
         (PYTHON_LABEL, python_tag()),
-        *((f"[sessions] {name}", str(value)) for name, value in attrs.asdict(sessions).items()),
+        *zip(SESSION_LABELS, map(str, attrs.astuple(sessions)), strict=True),
     )
 
 

@@ -35,7 +35,7 @@ def import_structlog_without_rich() -> None:
 
 
 def configure_logging(level: LogLevel = "info", log_format: LogFormat = "auto", **facts: object) -> bool:
-    """Send structlog events to stderr, and return whether they are formatted as JSON.
+    """Send the events of structlog and ``logging`` to stderr, and return whether they are formatted as JSON.
 
     Args:
         level: The minimum level to log.
@@ -43,8 +43,10 @@ def configure_logging(level: LogLevel = "info", log_format: LogFormat = "auto", 
         facts: Fields to add to every line, such as ``node="n1"``.
     """
     is_pretty = log_format == "pretty" or (log_format == "auto" and sys.stderr.isatty())
+    processors = _pretty() if is_pretty else _machine()
+    _forward_standard_logging(level, processors, facts)
     structlog.configure(
-        processors=_pretty() if is_pretty else _machine(),
+        processors=processors,
         wrapper_class=structlog.make_filtering_bound_logger(logging.getLevelNamesMapping()[level.upper()]),
         logger_factory=structlog.WriteLoggerFactory(file=sys.stderr),
         cache_logger_on_first_use=True,
@@ -54,6 +56,17 @@ def configure_logging(level: LogLevel = "info", log_format: LogFormat = "auto", 
     if isinstance(sys.stderr, LogSink):
         sys.stderr.on_lost = lambda count: structlog.get_logger(__name__).warning("log_lines_lost", count=count)
     return not is_pretty
+
+
+def _forward_standard_logging(level: LogLevel, processors: list[Processor], facts: dict[str, object]) -> None:
+    """Format the records of the module ``logging`` like events, unless the application has configured that module."""
+    handler = logging.StreamHandler(sys.stderr)
+    formatter = structlog.stdlib.ProcessorFormatter
+    handler.formatter = formatter(
+        foreign_pre_chain=[structlog.stdlib.add_logger_name, lambda _logger, _method, event: facts | dict(event)],
+        processors=[formatter.remove_processors_meta, *processors],
+    )
+    logging.basicConfig(level=level.upper(), handlers=[handler])
 
 
 def _pretty() -> list[Processor]:

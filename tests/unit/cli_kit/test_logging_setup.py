@@ -1,6 +1,9 @@
 """What the commands' log lines contain, and what they never contain."""
 
+import json
+import logging
 from collections.abc import Iterator
+from contextvars import Context
 
 import pytest
 import structlog
@@ -28,3 +31,19 @@ def test_a_traceback_omits_local_variables(capsys: pytest.CaptureFixture[str], l
     told = capsys.readouterr().err
     assert "LookupError" in told
     assert "a name" not in told
+
+
+@pytest.mark.parametrize("is_configured", [False, True])
+def test_the_applications_records_are_logged_unless_it_has_its_own_handler(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, is_configured: bool
+) -> None:
+    level = logging.root.level
+    with monkeypatch.context() as patch:
+        patch.setattr(logging.root, "handlers", [logging.NullHandler()] if is_configured else [])
+        configure_logging("info", "json", node="n1")
+        logging.getLogger("billing").debug("hidden")
+        Context().run(logging.getLogger("billing").info, "paid %d", 5)  # a command runs in an empty context
+    logging.root.setLevel(level)
+    lines = [json.loads(line) for line in capsys.readouterr().err.splitlines()]
+    shown = [(line["event"], line["level"], line["logger"], line["node"]) for line in lines]
+    assert shown == ([] if is_configured else [("paid 5", "info", "billing", "n1")])

@@ -22,6 +22,8 @@ _HARMLESS_PACKAGES: Final = frozenset({
 """Logging, telemetry, debuggers and Python's own housekeeping. What they read does not reach a command's result."""
 _HARMLESS_MODULES: Final = frozenset({"importlib._bootstrap", "_frozen_importlib", "pydantic.plugin._loader"})
 """The code that runs a first import, and pydantic's search for its plugins."""
+_HOST_TABLES: Final = frozenset({"mimetypes", "gettext", "locale", "platform", "sysconfig"})
+"""Modules that read files in which the host describes itself, such as /etc/mime.types. That is the environment."""
 _ANY_ARGUMENTS: Final = inspect.CO_VARARGS | inspect.CO_VARKEYWORDS
 _RECORD_PACKAGES: Final = frozenset({"pydantic", "pydantic_core", "attr", "attrs", "msgspec", "tzdata"})
 """The installed packages that replog itself calls during a command."""
@@ -72,7 +74,7 @@ def call_site(stack: Sequence[FrameType], source: Source) -> CallSite | None:
         kind = Kind.TIME_ZONE
     else:
         action = _action(called, source)
-        kind = source.kind
+        kind = Kind.ENVIRONMENT if _HOST_TABLES.intersection(map(_package, called)) else source.kind
     return CallSite(own.f_code.co_filename, own.f_lineno or 0, _module(own), action, kind)
 
 

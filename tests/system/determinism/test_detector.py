@@ -162,6 +162,13 @@ def test_an_impure_call_is_named_in_a_conversion_and_not_in_a_command(action: Ca
     assert act(action)[1] == []
 
 
+def test_a_librarys_first_use_of_mimetypes_is_impure_and_no_side_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+    guess = installed("uploads", "import mimetypes\ndef guess(): return mimetypes.guess_type('a.png')")["guess"]
+    for run, count in ((converted, 1), (lambda action: act(action)[1], 0)):
+        monkeypatch.setattr("mimetypes._db", None)
+        assert len(run(lambda: guess())) == count
+
+
 def test_a_file_and_a_socket_that_were_opened_earlier_are_named() -> None:
     near, far = socket.socketpair()
     with near, far, open(__file__) as file:

@@ -9,6 +9,9 @@ however a caller spells it. Both are a stored format: no release may change them
 From cluster version 12 on, the second hash has only the name of a time zone. Before, it had the zone's rules, which
 differ between the files of two hosts. A repeat is compared in both ways, so it also matches an earlier record.
 
+The hashes of a call with a secret argument are keyed with the idempotency key, which neither the log nor the state has
+(L8). So nobody can test guesses of a password against them without also guessing the key.
+
 The digest covers these hashes, so they depend only on the request and on the parameters' types. They run no constructor
 and use no default, which a deploy may change without changing a result.
 
@@ -26,7 +29,7 @@ from typing import Any, Final
 
 import msgspec
 
-from replog.apply.deploys.versions import CONVERTED_REPEATS, IDEMPOTENCY_KEYS, ZONES_IN_KEYED_CALLS
+from replog.apply.deploys.versions import CONVERTED_REPEATS, IDEMPOTENCY_KEYS, KEYED_FINGERPRINTS, ZONES_IN_KEYED_CALLS
 from replog.apply.execution.state_access import StagedState
 from replog.apply.idempotency_table import CONFLICT_REPLY, FULL_REPLY, OTHER_VERSION_REPLY, KeyRecord
 from replog.apply.limits import IDEMPOTENCY_LIFETIME_MS
@@ -50,6 +53,7 @@ class _Fingerprint(msgspec.Struct, array_like=True, gc=False):
 
     Attributes:
         arguments: The hash of each argument that the caller passed. It is None if they cannot be decoded.
+        is_keyed: Whether the hashes are keyed. It is stored only if it is true.
     """
 
     as_sent: bytes
@@ -57,6 +61,11 @@ class _Fingerprint(msgspec.Struct, array_like=True, gc=False):
     arguments: dict[str, bytes] | None
     version: int
     compatible_since: int
+    is_keyed: bool = False
+
+    def encode(self) -> bytes:
+        items = msgspec.structs.astuple(self)
+        return pack(items if self.is_keyed else items[:-1])
 
 
 _decode_fingerprint: Final = msgspec.msgpack.Decoder(_Fingerprint).decode
@@ -69,14 +78,21 @@ def run_once(
     if state.versions.cluster < IDEMPOTENCY_KEYS:  # the command must fail, as it does in the previous release
         raise ValueError("idempotency keys are not available until you run `replog upgrade finalize`")
     key = _hash(request.scope, request.key)
-    as_sent = _hash(request.method, request.arguments)
+    first: KeyRecord | None = state.find_key_record(key, time_ms)
+    first_call = None if first is None else _decode_fingerprint(first.fingerprint)
+    if first_call is not None:
+        is_keyed = first_call.is_keyed  # a deploy may have added or removed a mark since
+    else:
+        has_secret = bool(layout.secret_arguments.blank(request.inner).secrets)
+        is_keyed = has_secret and state.versions.cluster >= KEYED_FINGERPRINTS
+    as_sent = _hash(*_hash_key(request, is_keyed), request.method, request.arguments)
     has_zone_names = state.versions.cluster >= ZONES_IN_KEYED_CALLS
     method = _called_method(request, layout, version, state.versions.cluster)
-    arguments = _argument_hashes(request, method, has_zone_names)
-    call = _Fingerprint(as_sent, request.method, arguments, request.version or version, request.compatible_since)
-    first: KeyRecord | None = state.find_key_record(key, time_ms)
+    arguments = _argument_hashes(request, method, has_zone_names, is_keyed)
+    caller = request.version or version
+    call = _Fingerprint(as_sent, request.method, arguments, caller, request.compatible_since, is_keyed)
     if first is not None:
-        first_call = _decode_fingerprint(first.fingerprint)
+        assert first_call is not None
         if method and call.version < first_call.compatible_since and state.versions.cluster >= CONVERTED_REPEATS:
             with entered(Frame(layout.at(version), state, version, None)) as frame:
                 if (converted := _converted_record(frame.layout, first, request)) is not None:
@@ -88,7 +104,7 @@ def run_once(
         is_readable = call.compatible_since <= first_call.version and first_call.compatible_since <= call.version
         return _repeat(first, state) if is_readable or first.is_rejected else OTHER_VERSION_REPLY
     reply = run()
-    record = KeyRecord(key, time_ms + IDEMPOTENCY_LIFETIME_MS, pack(call), state.is_rejected, reply)
+    record = KeyRecord(key, time_ms + IDEMPOTENCY_LIFETIME_MS, call.encode(), state.is_rejected, reply)
     if state.add_key_record(record):
         return reply
     state.discard_writes()
@@ -140,14 +156,22 @@ def _hash(*plain: object) -> bytes:
     return hashlib.blake2b(pack(plain), digest_size=_HASH_BYTES).digest()
 
 
-def _argument_hashes(request: KeyedRequest, method: Method | None, has_zone_names: bool) -> dict[str, bytes] | None:
+def _hash_key(request: KeyedRequest, is_keyed: bool) -> tuple[str, ...]:
+    """Return what precedes a value in its hash. With BLAKE2, a secret prefix gives a keyed hash."""
+    return (request.scope, request.key) if is_keyed else ()
+
+
+def _argument_hashes(
+    request: KeyedRequest, method: Method | None, has_zone_names: bool, is_keyed: bool
+) -> dict[str, bytes] | None:
     """Return the hash of each argument, or None if the call cannot be decoded."""
     if method is None:
         return None
     try:
         shapes = method.parameters
+        hash_key = _hash_key(request, is_keyed)
         return {
-            name: _argument_hash(shapes[name], request.arguments[name], has_zone_names)
+            name: _argument_hash(shapes[name], request.arguments[name], has_zone_names, hash_key)
             for name in sorted(request.arguments)
             if not (has_zone_names and name == NEEDS_VERSION_12)
         }
@@ -157,18 +181,18 @@ def _argument_hashes(request: KeyedRequest, method: Method | None, has_zone_name
         return None
 
 
-def _argument_hash(shape: Shape, plain: Any, has_zone_names: bool) -> bytes:
-    return _hash(_normal(shape, plain, has_zone_names))[:_ARGUMENT_HASH_BYTES]
+def _argument_hash(shape: Shape, plain: Any, has_zone_names: bool, hash_key: tuple[str, ...]) -> bytes:
+    return _hash(*hash_key, _normal(shape, plain, has_zone_names))[:_ARGUMENT_HASH_BYTES]
 
 
 def _is_same_call(first: _Fingerprint, call: KeyedRequest, method: Method | None, has_zone_names: bool) -> bool:
     """Return whether two calls have the same method and equal arguments. One that is left out has its default."""
-    arguments = _argument_hashes(call, method, has_zone_names)
+    arguments = _argument_hashes(call, method, has_zone_names, first.is_keyed)
     if first.method != call.method or first.arguments is None or arguments is None:
         return False
     assert method is not None
     defaults = {
-        name: _argument_hash(shape, value_codecs.unpack(default), has_zone_names)
+        name: _argument_hash(shape, value_codecs.unpack(default), has_zone_names, _hash_key(call, first.is_keyed))
         for name, shape in method.parameters.items()
         if name not in method.required and (default := method.default_of(name)) is not None
     }

@@ -35,6 +35,7 @@ from .record_kinds import (
     kind_of,
     mutable_ids,
 )
+from .secret_values import SecretText
 from .time_zones import ZONE, Zone
 from .value_codecs import ANY, NONE, SCALARS, Constraint, Mismatch, Shape
 
@@ -294,6 +295,8 @@ class Resolver:
         if plain := pydantic_models.stored_scalar(cls):
             check = Constraint("validator", cls, constraints.pydantic_test(cls, ()))
             return plain.with_constraints([check]) if self._is_strict else plain
+        if self._is_strict and (text := pydantic_models.secret_text(cls)):
+            return SecretText(cls, text)
         if issubclass(cls, enum.Enum):
             known_classes[cls.__name__] = cls
             kind = value_codecs.Bits if issubclass(cls, enum.Flag) else value_codecs.Choice

@@ -31,6 +31,7 @@ _PLAIN_CLASSES: Final[Mapping[str, type]] = {
     **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
 }
 """The classes of pydantic that only stand for a check, with the class that their values have."""
+_SECRET_CLASSES: Final[Mapping[str, type]] = {"SecretStr": str, "SecretBytes": bytes}
 _DECODING: Final = ("Json", "EncodedBytes", "EncodedStr")
 """The items of ``Annotated`` that decode their input, and so refuse or change their own output."""
 _set: Final = object.__setattr__
@@ -229,3 +230,11 @@ def stored_scalar(cls: type) -> Shape | None:
     """Return the codec for a class of pydantic such as ``EmailStr``, or None for any other class."""
     plain_class = _PLAIN_CLASSES.get(cls.__name__) if cls.__module__.startswith("pydantic.") else None
     return None if plain_class is None else SCALARS[plain_class]
+
+
+def secret_text(cls: type) -> Shape | None:
+    """Return the codec for the content of a ``SecretStr`` or ``SecretBytes``, or None for any other class."""
+    for base in cls.__mro__:
+        if base.__module__.startswith("pydantic.") and base.__name__ in _SECRET_CLASSES:
+            return SCALARS[_SECRET_CLASSES[base.__name__]]
+    return None

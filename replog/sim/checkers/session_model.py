@@ -25,6 +25,7 @@ from replog.apply.submission_format import (
 )
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch
+from replog.service.calls.secret_arguments import is_blanked
 from replog.state_machine import Command
 
 from .violations import Violation
@@ -185,6 +186,8 @@ class SessionModel:
                         break
                     if (asked.key, SequenceGap(asked.session, sequence, asked.acknowledged_below)) in actual:
                         break  # it did not fit here, and a later submission in this slot ran it
+                    if is_blanked(payload):
+                        payload = given.command.payload
                     command = Command(payload, slot, self._offset, asked.session, self._time_ms, given.command.version)
                     ran.append(given._replace(command=command))
                     self._offset += 1

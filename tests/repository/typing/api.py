@@ -167,7 +167,7 @@ class Warehouse(replog.Service):
     stock = Stock()
 
     @replog.command
-    def add(self, name: str) -> None:
+    def add(self, name: replog.Secret[str]) -> None:
         try:
             self.stock.counts[name] = 1
         except replog.Duplicate:

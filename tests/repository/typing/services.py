@@ -26,6 +26,12 @@ class App(Flags, version=2):
         self.mail.push(name)  # mistake
         return self.mail.push(self.flags[name])
 
+    @replog.command(since=2)
+    def unlock(self, pin: replog.Secret[int], hint: replog.Secret[str] | None = None) -> int:
+        assert_type(pin, int)
+        assert_type(hint, str | None)
+        return pin
+
 
 async def use(client: replog.Client) -> None:
     assert_type(await client.call(Flags.set, "dark", "on", expect=0), Flag)
@@ -36,6 +42,8 @@ async def use(client: replog.Client) -> None:
     assert_type(await client.call(App.kv.get, "size"), int | None)
     assert_type(await client.call(App.mail.take), Job[Flag] | None)
     await client.call(Store.kv.put, "size", [1])
+    await client.call(App.unlock, 1234, "birthday")
+    await client.call(App.unlock, "1234")  # mistake
     await client.call(Flags.set, "dark", 1)  # mistake
     await client.call(Flags.set, "dark")  # mistake
     await client.call(Flags.set, "dark", "on", expected=0)  # mistake

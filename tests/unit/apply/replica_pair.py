@@ -34,6 +34,8 @@ class Replicas:
             for machine, store in zip(machines, self.stores, strict=True)
         ]
         self.time_ms = 1
+        self.values: list[bytes] = []
+        """What the leaders have proposed."""
         self._sequence = 0
         entries = FoundCluster(NEWEST_CLUSTER_VERSION, 1), OpenSession(KEY)
         for applier in self.appliers:
@@ -46,6 +48,7 @@ class Replicas:
         applier.begin_ahead(first, BALLOT_ZERO, Batch(self.time_ms, list(map(msgspec.msgpack.encode, entries))))
         outcomes = applier.run(never)
         values = applier.take_proposal().values
+        self.values += values
         if is_chosen:
             applier.on_chosen()
             for follower in (one for one in self.appliers if one is not applier):

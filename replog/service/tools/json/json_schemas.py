@@ -3,6 +3,7 @@
 import inspect
 import math
 import re
+from collections.abc import Mapping
 from datetime import datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Final
@@ -10,6 +11,7 @@ from typing import Any, Final
 from replog.service.calls.methods import Method
 from replog.service.values import constraints
 from replog.service.values.record_codecs import Record
+from replog.service.values.secret_values import is_secret_name
 from replog.service.values.value_codecs import Mismatch, Shape
 
 from .json_containers import TAG, Fields, Tagged, Untyped, form_of, is_enum, tag_schema
@@ -73,6 +75,7 @@ class Schemas:
     def of_arguments(self, method: Method) -> Schema:
         """Return the schema of what ``arguments_from_json`` accepts."""
         properties = {name: self.of(method.parameters[name], is_input=True) for name in method.signature.parameters}
+        _mark_passwords(properties, method.parameters)
         return object_schema(properties, [name for name in properties if name in method.required_from_callers])
 
     def _unused_name(self, shape: Shape, is_input: bool) -> str:
@@ -89,6 +92,7 @@ class Schemas:
         if _limits(shape) and not isinstance(form, (Fields, Untyped)):
             schema = _with_limits(shape, schema)
         if isinstance(form, Fields):
+            _mark_passwords(schema["properties"], form.shapes)
             if not is_input:
                 schema["required"] = [name for name in form.shapes if name in form.required or name in form.defaults]
             if inner is not shape:
@@ -99,6 +103,17 @@ class Schemas:
             if text and not text.startswith(f"{inner.classes[0].__name__}("):  # a dataclass makes one up
                 schema["description"] = inspect.cleandoc(text)
         return schema
+
+
+def _mark_passwords(properties: Schema, shapes: Mapping[str, Shape]) -> None:
+    """Give the format ``password`` to the texts that are secret by their names."""
+    for name, shape in shapes.items():
+        if is_secret_name(name) and shape.present.name in ("str", "bytes"):
+            properties[name] = any_of(list(map(_as_password, properties[name].get("anyOf", [properties[name]]))))
+
+
+def _as_password(branch: Schema) -> Schema:
+    return {"format": "password"} | branch if branch.get("type") == "string" else branch
 
 
 def _identity(shape: Shape) -> tuple[Any, ...]:
@@ -127,6 +142,8 @@ def _limited(shape: Shape, branch: Schema, keyword: str, limit: Any) -> Schema |
     """Return one branch of a schema with a constraint, or None if no value of the branch meets it."""
     kind = branch.get("type", "")
     cls = shape.first_class
+    if keyword == "secret":
+        return _as_password(branch)
     branch = {key: value for key, value in branch.items() if key != "examples"}  # they may violate the constraint
     if "enum" in branch:
         kept = [data for data in branch["enum"] if _is_accepted(shape, data)]

@@ -64,7 +64,7 @@ def encode_call(context: QueryContext, given: dict[str, Any]) -> bytes:
             call = pack((*unpack(call), caller, 0, named))
         elif caller:
             call = with_version(call, caller)
-        return pack((method.is_command, call))
+        return pack((method.is_command, method.with_marked_names(call)))
     except (LookupError, TypeError, ValueError) as error:
         return pack(str(error))
 

@@ -468,7 +468,7 @@ MUTANTS = (
     Mutant(
         "the handshake refuses a peer that has prepared another cluster version",
         0,
-        (Change("node/handshake_decision.py", "(CLUSTER_VERSION_LABEL, PYTHON_LABEL)", "(PYTHON_LABEL,)"),),
+        (Change("node/handshake_decision.py", "[CLUSTER_VERSION_LABEL, PYTHON_LABEL]", "[PYTHON_LABEL]"),),
     ),
     Mutant(
         "a node with an empty log votes before it has asked the founders about its identity",

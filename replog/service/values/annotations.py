@@ -534,7 +534,7 @@ def _packed_field_default(shape: Shape, default: Any) -> bytes | None:
 def packed_default(shape: Shape, default: Any) -> bytes | None:
     """Return a field's default value as MessagePack, or None if it does not have the field's type ``shape``."""
     if isinstance(default, ZoneInfo) and any(isinstance(part, Zone) for part in shape.walk()):
-        raise TypeError(f"the default {default!r} would come from each node's own files; pass the zone in the call")
+        return None  # its rules come from each host's own files, so the value is always stored
     try:
         return value_codecs.pack(in_mode(Mode.RELEASED, shape.unstructure, default))
     except Mismatch:

@@ -157,15 +157,26 @@ def test_a_slot_that_every_replica_runs_stores_no_zone_from_their_files() -> Non
     sandbox.call(Offices.add_from_the_host)
 
 
-def test_a_fields_default_cannot_come_from_each_nodes_files() -> None:
+def test_a_zone_that_is_a_default_is_stored_with_its_rules() -> None:
     @attrs.frozen
     class Office:
         zone: tzinfo = ZoneInfo("Europe/Berlin")  # noqa: RUF009
 
-    with pytest.raises(TypeError, match="each node's own files"):
+    class Defaulted(replog.Service):
+        offices = replog.Table[str, Office]()
 
-        class Defaulted(replog.Service):
-            offices = replog.Table[str, Office]()
+        @replog.command
+        def add(self, zone: tzinfo = ZoneInfo("Asia/Tokyo")) -> list[Office]:  # noqa: B008
+            self.offices["default"], self.offices["given"] = Office(), Office(zone)
+            return list(self.offices.values())
+
+    sandbox = Sandbox(Defaulted())
+    offices = sandbox.call(Defaulted.add)
+    assert [datetime(2030, 7, 1, tzinfo=one.zone).utcoffset() for one in offices] == [
+        timedelta(hours=2),
+        timedelta(hours=9),
+    ]
+    assert any(b"CET-1CEST" in value for _, value in sandbox._store.scan(b"", None))
 
 
 def test_the_caller_refuses_a_zone_whose_rules_it_cannot_send() -> None:

@@ -5,6 +5,8 @@ import random
 import re
 import threading
 from collections import deque
+from contextlib import suppress
+from datetime import timedelta
 from typing import ClassVar
 
 import attrs
@@ -13,9 +15,11 @@ import pytest
 
 import replog
 from replog.apply.applier import Applier
+from replog.apply.deploys.versions import LOGGED_RESULTS
 from replog.recipes import KV
 from replog.testing import Sandbox
 from shop_sm.shop import MALFORMED, Shop
+from tests.unit.service.cluster_versions import unfinalized
 
 from .replica_pair import Replicas, request
 
@@ -173,6 +177,72 @@ def test_a_long_query_and_a_later_command_do_not_share_a_cache():
     replicas.call(app.counter.add, "a")
     assert msgspec.msgpack.decode(queries.resume(1))[1] == 0
     assert replicas.call(app.counter.add, "a") == 2
+
+
+def bank(is_cached):
+    class Bank(replog.Service):
+        balances = replog.Table[str, int]()
+        balance_cache: ClassVar = {}
+
+        @replog.query
+        def balance(self, name: str) -> int:
+            stored = self.balances.get(name, 0)
+            return self.balance_cache.setdefault(name, stored) if is_cached else stored
+
+        @replog.command
+        def add(self, name: str, ending: str) -> int:
+            if ending in ("atomic", "replaced"):
+                replaced = self.balance_cache
+                with suppress(replog.Rejected), self.atomic():
+                    self.add(name, "reject")
+                balance = self.balance(name)
+                if ending == "replaced":
+                    balance = self.balances[name] = replaced[name] = balance + 1
+                return balance
+            if ending == "timer":
+                self.after(timedelta(0), self.add, name, "fail")
+                return 0
+            balance = self.balance_cache[name] = self.balance(name) + 1
+            if ending == "before the write":
+                raise replog.Rejected("refused")
+            self.balances[name] = balance
+            if ending != "store":
+                raise {"reject": replog.Rejected, "fail": KeyError}[ending]("refused")
+            return balance
+
+    return Bank
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_cache_forgets_undone_writes_so_that_results_equal_those_without_a_cache(seed):
+    def history(app):
+        replicas, draw, results = Replicas(app()), random.Random(seed), []
+        endings = ("store", "store", "reject", "fail", "before the write", "atomic", "replaced", "timer")
+        for _ in range(15):
+            calls = [request(app.add, draw.choice("ab"), draw.choice(endings)) for _ in range(draw.randint(1, 12))]
+            results += [one.replies for one in replicas.run(replicas.commands(*calls))]
+            results.append(replicas.ask(0, app.balance, draw.choice("ab")))
+        return results
+
+    assert history(bank(is_cached=True)) == history(bank(is_cached=False))
+
+
+@pytest.mark.parametrize(("version", "balance"), [(LOGGED_RESULTS - 1, 2), (LOGGED_RESULTS, 1)])
+@pytest.mark.parametrize("ending", ["reject", "fail", "atomic"])
+def test_an_old_slot_replays_with_the_cache_that_it_had(version, balance, ending):
+    sandbox = unfinalized((app := bank(is_cached=True))(), version)
+    with suppress(replog.Rejected, replog.CommandFailed):
+        sandbox.call(app.add, "a", ending)
+    assert sandbox.call(app.add, "a", "store") == balance
+
+
+def test_a_cache_that_cannot_be_copied_stays_in_place():
+    machine = Book(lambda book: 1 / 0)
+    connection = machine.connection_cache = [threading.Lock()]
+    replicas = Replicas(machine)
+    assert "ZeroDivisionError" in replicas.submit(b"")
+    assert replicas.appliers[0].query(b"") == b"unwritten"
+    assert machine.connection_cache is connection
 
 
 class Book(replog.StateMachine):

@@ -1,12 +1,15 @@
 """``replog upgrade rehearse`` on a small backup and archive."""
 
+import itertools
 from collections.abc import Callable
+from decimal import Decimal
 from pathlib import Path
 
 import msgspec
 import pytest
 
 from replog.apply.applier import Applier
+from replog.apply.deploys.versions import PROCESS_VARIABLES
 from replog.apply.submission_format import ActivateCluster, Certificate
 from replog.backup.segment_file import SegmentWriter
 from replog.paxos.ballot import Slot
@@ -15,7 +18,7 @@ from shop_sm import Shop
 from tests.unit.apply.accounts import Accounts
 from tests.unit.cli.conftest import CommandResult, Replog, replog
 
-from .billing import Log
+from .billing import Billing, Log, call
 from .sample_backups import CLUSTER, ReplicaHistory, save
 
 __all__ = ["replog"]
@@ -146,3 +149,32 @@ def test_a_command_that_changes_an_attribute_is_shown_on_an_archive_without_delt
     assert "slot 4 at offset 1" in result.out
     assert "a command cannot change Counting.count" in result.out
     assert result.code == rehearse(replog, tmp_path, "Failing").code != 0
+
+
+_amounts: dict[Decimal, Decimal] = {}
+
+
+class Numbering(Billing):
+    numbers = itertools.count()
+
+    def rounded(self, amount: Decimal) -> Decimal:
+        next(self.numbers)
+        return amount
+
+
+class Forgetting(Billing):
+    def rounded(self, amount: Decimal) -> Decimal:
+        return _amounts.pop(amount, amount)
+
+
+@pytest.mark.parametrize(("machine", "variable"), [("Numbering", "Numbering.numbers"), ("Forgetting", "_amounts")])
+def test_a_command_that_the_next_cluster_version_refuses_is_shown(
+    replog: Replog, new_log: Callable[..., Log], tmp_path: Path, machine: str, variable: str
+) -> None:
+    log = new_log(Billing(), cluster_version=PROCESS_VARIABLES - 1)
+    log.save()
+    log.submit(call(Billing.create, 1, "ann", Decimal(1)), call(Billing.add, 1, Decimal(2)))
+    log.close_segment()
+    result = rehearse(replog, tmp_path, machine)
+    assert result.code == 1
+    assert variable in result.out

@@ -8,6 +8,11 @@ STORER = "apply/deltas/storer.py"
 PROPOSER = "node/driver/batch_proposer.py"
 HELD = "node/driver/held_replies.py"
 READS = "node/clients/reads.py"
+STATE = "apply/execution/state_access.py"
+LOOP = "apply/execution/command_loop.py"
+GUARD = "apply/execution/attributes.py"
+CACHE_TESTS = ("tests/unit/apply/test_attributes.py",)
+VARIABLE_TESTS = ("tests/unit/apply/test_process_variables.py",)
 
 
 def _mutant(name: str, path: str, old: str, new: str, pitfall: int = 0, tests: tuple[str, ...] = ()) -> Mutant:
@@ -66,6 +71,55 @@ MUTANTS = (
         "L6: a batch is committed with its first part", PROPOSER, "is_last=slot == last", "is_last=not self.unchosen"
     ),
     _mutant("D1: a leader does not check its code", PROPOSER, "applier.check_code()", "pass", 45),
+    _mutant(
+        "D5: a cache keeps the writes of a rejected command",
+        STATE,
+        "        self.forget()\n        self._report_undo()\n",
+        "        self.forget()\n",
+        tests=CACHE_TESTS,
+    ),
+    _mutant(
+        "D5: a cache keeps the writes of an undone block",
+        STATE,
+        "        self._report_undo()\n        return undone",
+        "        return undone",
+        tests=CACHE_TESTS,
+    ),
+    _mutant(
+        "D5: a cache keeps the writes of a failed command",
+        LOOP,
+        "self.caches.are_stale |= self.state.versions.cluster >= LOGGED_RESULTS",
+        "pass",
+        tests=CACHE_TESTS,
+    ),
+    _mutant(
+        "D5: the command after an undone block finds a stale cache",
+        LOOP,
+        "self.needs_cleanup |= self.caches.are_stale",
+        "pass",
+        tests=CACHE_TESTS,
+    ),
+    _mutant(
+        "D5: a command may advance an iterator of its class body",
+        GUARD,
+        " or has_iterators",
+        "",
+        tests=VARIABLE_TESTS,
+    ),
+    _mutant(
+        "D5: a command may invalidate a variable of its module",
+        GUARD,
+        "(isinstance(owner, type) and _watch_module(owner)) or ",
+        "",
+        tests=VARIABLE_TESTS,
+    ),
+    _mutant(
+        "L6: due timers use up the clients' time",
+        PROPOSER,
+        "if self._position.applier.cut_timers():",
+        "if False:",
+        tests=("tests/unit/node/driver/test_batch_proposer.py",),
+    ),
     _mutant(
         "a batch that waits for a flush is no stall",
         "paxos/leader/leader_health.py",

@@ -29,10 +29,17 @@ from typing import Any, Final
 
 import msgspec
 
-from replog.apply.deploys.versions import CONVERTED_REPEATS, IDEMPOTENCY_KEYS, KEYED_FINGERPRINTS, ZONES_IN_KEYED_CALLS
+from replog.apply.deploys.versions import (
+    CONVERTED_REPEATS,
+    IDEMPOTENCY_KEYS,
+    KEYED_FINGERPRINTS,
+    LOGGED_RESULTS,
+    ZONES_IN_KEYED_CALLS,
+)
 from replog.apply.execution.state_access import StagedState
 from replog.apply.idempotency_table import CONFLICT_REPLY, FULL_REPLY, OTHER_VERSION_REPLY, KeyRecord
 from replog.apply.limits import IDEMPOTENCY_LIFETIME_MS
+from replog.service.context import has_cluster_version
 
 from .calls.methods import KeyedRequest, Method, decode_request, encode_result
 from .class_members import Layout, has_migrated_values
@@ -206,7 +213,10 @@ def _normal(shape: Shape, plain: Any, has_zone_names: bool) -> Any:
     normal = partial(_normal, has_zone_names=has_zone_names)
     match shape:
         case Record():
-            return {name: normal(shape.shapes.get(name, ANY), value) for name, value in sorted(plain.items())}
+            ignored = set(shape.dropped)
+            if has_cluster_version(LOGGED_RESULTS):  # another node fills in another default for the same JSON
+                ignored.update(field.name for field in shape.fields if field.is_always_stored)
+            return {name: normal(shape.shapes.get(name, ANY), plain[name]) for name in sorted(plain.keys() - ignored)}
         case value_codecs.Nullable():
             return normal(shape.parts[0], plain)
         case value_codecs.Union():

@@ -113,19 +113,23 @@ class ModelRecord(Record):
 
     def _generate(self, fields: Sequence[Field]) -> None:
         super()._generate(fields)
-        self._defaults = {field.name: field.default for field in fields}
+        self._defaults = {field.attribute: field.default for field in fields}
         vars(self).pop("unstructure", None)
         if not self.skips_constructor:
             vars(self).pop("structure", None)
 
     def _can_skip_constructor(self) -> bool:
         cls: Any = self.classes[0]
-        return cls.__new__ is object.__new__ and not any(slot_setter(cls, field.name) for field in self.fields)
+        has_slot = any(slot_setter(cls, field.attribute) for field in self.fields)
+        has_own_default = any(field.own_default is not None for field in self.fields)
+        return cls.__new__ is object.__new__ and not (has_slot or has_own_default)
 
     def _filling_lines(self, attributes: Mapping[str, str], code: SourceCode) -> list[str]:
         stored = (
             f"{code.name_of(OrderedSet, 'OrderedSet')}({code.name_of(set(attributes), 'names')}.intersection(plain))"
         )
+        if any(field.renamed_to for field in self.fields):
+            stored = f"{code.name_of(self, 'record')}._fields_set(plain)"
         slots = {"__pydantic_fields_set__": stored, **dict.fromkeys(self.unused_slots, "None")}
         return super()._filling_lines({**attributes, **slots}, code)
 
@@ -140,8 +144,14 @@ class ModelRecord(Record):
 
     def structure(self, plain: Any) -> Any:
         model = self._structure(plain)
-        _set(model, "__pydantic_fields_set__", OrderedSet(self._defaults.keys() & plain))
+        _set(model, "__pydantic_fields_set__", self._fields_set(plain))
         return model
+
+    def _fields_set(self, plain: Mapping[str, Any]) -> OrderedSet:
+        """Return a model's ``model_fields_set``. In a row, it has each field that lacks the default of the class."""
+        if self._allowed is None:
+            return OrderedSet(field.attribute for field in self.fields if not field.has_own_default_in(plain))
+        return OrderedSet(field.attribute for field in self.fields if field.name in plain)
 
     def unstructure(self, value: Any) -> Any:
         cls = type(value)
@@ -155,8 +165,10 @@ class ModelRecord(Record):
         plain = self._unstructure(same)
         if self._allowed is None or running.get(None) is not None or mode.get() is Mode.RELEASED:
             return plain  # equal rows, timers and defaults must have one encoding
-        kept = (name for name in self._defaults if name in plain or name in value.model_fields_set)
-        return {name: plain[name] if name in plain else unpack(self._defaults[name] or b"") for name in kept}
+        given = value.model_fields_set
+        omitted = [field for field in self.fields if field.name not in plain]
+        defaults = {field.name: unpack(field.default or b"") for field in omitted if field.attribute in given}
+        return dict(sorted((defaults | plain).items())) if defaults else plain
 
     def _check_names(self, value: Any) -> None:
         if missing := self._defaults.keys() - vars(value).keys():

@@ -63,6 +63,7 @@ class Schemas:
         has_defaults = any(
             field.default is not None or field.has_input_default for one in records for field in one.fields
         )
+        has_defaults |= any(one.fillers for one in records)
         is_input = is_input and (has_defaults or any(map(_limits, shape.walk()[1:])))
         parts = frozenset(map(_identity, shape.walk()))  # each use has its own shapes, and classes may share a name
         key = (shape.name, isinstance(shape, Tagged), is_input, parts)

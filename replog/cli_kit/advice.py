@@ -14,7 +14,7 @@ named_endpoints: ContextVar[tuple[str, ...]] = ContextVar("named_endpoints", def
 _CHANGING = (
     r"replog (join|rejoin|submit|leader|call [^`]+|compact(?! [^-])|log append|table (import|set|delete))",
     r"replog timer (cancel|retry)",
-    r"replog (member (add|promote|remove|replace|set-address)|upgrade (finalize|activate|abort|reindex))",
+    r"replog (member (add|promote|remove|replace|set-address)|upgrade (activate|abort|reindex))",
     r"shop (customer|order|product|stock) (?!list|show|export)\w+",
 )
 _QUOTED = re.compile(rf"`(?![^`]*--endpoints)(({'|'.join(_CHANGING)})( [^`]*)?)`")

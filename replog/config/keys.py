@@ -27,9 +27,6 @@ TABLES: Final[Mapping[str, type]] = {
 }
 """The options class for each table of the configuration file."""
 
-REMOVED_KEYS: Final = ("code_fingerprint", "node.verify_always", "node.verify_wait_s", "node.verify_backoff_s_max")
-"""The settings that only the previous release has. The error for one says to remove it."""
-
 
 def settings() -> Iterator[tuple[str, Any]]:
     """Yield the key and type of every setting, in documentation order. Keys in a table have the form ``table.key``."""

@@ -22,7 +22,7 @@ from replog.node.interface.authorization import Role, rules_checked
 from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId, parse_node
 
-from .keys import REMOVED_KEYS, TABLES
+from .keys import TABLES
 
 _BOUNDS: Final = {">": "above", ">=": "at least"}
 
@@ -201,8 +201,6 @@ def _of_a_field(error: BaseException, place: tuple[str, ...]) -> Problem:
 
 
 def _unknown(name: str, kind: type) -> str:
-    if name in (key.rpartition(".")[2] for key in REMOVED_KEYS):
-        return f"{name} is no longer a setting, because only the leader runs a command; remove it."
     names = [field.name for field in attrs.fields(kind)]
     homes = [table for table, other in TABLES.items() if hasattr(attrs.fields(other), name)]
     if homes:

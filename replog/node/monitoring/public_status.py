@@ -7,13 +7,8 @@ import attrs
 from replog.wire.status import NodeStatus, ToldEvent
 
 HIDDEN: Final = "(hidden here, because it may name a row; see `replog status` or the node's log)"
-_EVENTS_THAT_NAME_ROWS: Final = frozenset(
-    {"index_mismatch", "migration_paused", "preparation_delayed", "results_differ", "trial_warned"}
-)
-"""The events whose ``reason`` may quote a key, a value or an exception of the application.
-
-Only release 0.13 logs ``results_differ``. The status page also shows the events of peers that still run it.
-"""
+_EVENTS_THAT_NAME_ROWS: Final = frozenset({"index_mismatch", "migration_paused", "preparation_delayed", "trial_warned"})
+"""The events whose ``reason`` may quote a key, a value or an exception of the application."""
 
 
 def without_data(status: NodeStatus) -> NodeStatus:

@@ -203,5 +203,4 @@ def step(state: replog.TimerState, migration: replog.Migration) -> type[replog.C
 
 async def upgrade(client: replog.Client) -> None:
     assert_type(await client.upgrade_status(), replog.UpgradeStatus)
-    assert_type(await client.finalize_upgrade(), replog.UpgradeResult)
     assert_type((await client.activate_version(2, timeout=60.0)).is_migrating, bool)

@@ -18,6 +18,8 @@ ANNOUNCED_REMOVALS = (
     r"flag replog serve --record(-contents|-bytes-max)?: removed",
     r"flag replog sim --replay-record: removed",
     r"name replog\.run_replica: parameter recorder was removed or renamed",
+    r"(command|flag|variable \w+ of) replog upgrade finalize( \S+)?: removed",
+    r"name replog\.\S+\.finalize_upgrade: removed",
 )
 """Patterns of the breaking changes that the changelog's upgrade steps name. Each must match a change."""
 

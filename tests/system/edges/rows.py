@@ -247,10 +247,7 @@ NUMBERED: Sequence[tuple[tuple[str, ...], tuple[str, ...]]] = (
     (("replog", "table", "scan", "t", *NOBODY, "--limit=@"), ()),
     (("replog", "table", "list", *AWAY, "--timeout=@"), ("1e3",)),
     (("replog", "upgrade", "activate", *NOBODY, "--", "@"), ()),
-    *(
-        (("replog", "upgrade", name, *AWAY, "--timeout=@"), ("1e3",))
-        for name in ("status", "finalize", "abort", "reindex")
-    ),
+    *((("replog", "upgrade", name, *AWAY, "--timeout=@"), ("1e3",)) for name in ("status", "abort", "reindex")),
     (("replog", "dev", "--replicas=@"), ()),
     (("replog", "dev", "--base-port=@"), ()),
     (("replog", "sim", "--seeds=@", "--steps", "10"), ()),

@@ -84,7 +84,6 @@ async def test_a_web_process_expires_orders_until_version_2(tmp_path: Path, monk
             await cluster[1].stop()
             cluster[1].machine = Shop()
             await cluster[1].start()
-            await log.finalize_upgrade()
             await log.activate_version(2)
         assert version.active == 2
         await let_expire("by-the-timer")

@@ -30,7 +30,6 @@ NOTES = Journal.notes
 async def journal(path, service=Journal, **options):
     async with running_cluster(path, machine=lambda _: service(), **options) as cluster, cluster.client() as client:
         with trio.fail_after(4 * DEADLINE_S):
-            await client.finalize_upgrade()
             if service is Journal2:
                 await client.activate_version(2)
             yield cluster, client

@@ -137,7 +137,6 @@ def test_a_stop_during_an_outage_waits_for_only_one_unstarted_job(library: str) 
 @pytest.mark.slow
 async def test_a_client_that_closes_right_after_break_gives_back_first(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, machine=lambda _: App()) as cluster, cluster.client() as client:
-        await client.finalize_upgrade()
         for value in "abc":
             await client.call(App.mail.push, value)
         async with cluster.client() as own:

@@ -37,12 +37,3 @@ def test_an_invalid_status_report_raises_frame_error(report: bytes) -> None:
     """An invalid status report from a peer raises ``FrameError``."""
     with pytest.raises(FrameError, match="report"):
         decode_status(report)
-
-
-@pytest.mark.parametrize("halt", [{"tied_slot": 9}, {"awaited_members": ["n3"]}, {"needed_code": "3f2a"}])
-def test_the_halt_of_a_leader_of_release_0_13_becomes_a_problem(halt: dict[str, object]) -> None:
-    running = {"tied_slot": 0, "awaited_members": [], "needed_code": "", "code": "9c41"}
-    for versions, is_halted in ((running, False), (running | halt, True)):
-        report = {"node": "n1", "cluster_id": "aa", "role": "leader", "versions": versions}
-        status = decode_status(json.dumps(report).encode())
-        assert (bool(status.problem), bool(status.versions.code_problem)) == (is_halted, is_halted)

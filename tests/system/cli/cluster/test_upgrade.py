@@ -11,6 +11,7 @@ import trio
 
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.wire.version_negotiation import RELEASE
+from tests.polling import eventually
 from tests.unit.apply.accounts import AccountsV2
 from tests.unit.cli.conftest import CommandResult
 from tests.unit.node.in_process_cluster import running_cluster
@@ -25,13 +26,9 @@ async def test_an_upgrade_from_the_command_line(tmp_path: Path) -> None:
         return CommandResult(done.returncode, done.stdout.decode(), done.stderr.decode())
 
     async with running_cluster(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
-        finalized = await run("upgrade", "finalize", "--json")  # the leader raises the version by itself
-        assert (finalized.code, finalized.fields["cluster_version"]) == (0, NEWEST_CLUSTER_VERSION)
+        await eventually(lambda: cluster[1].node.applier.versions.cluster == NEWEST_CLUSTER_VERSION)
         shown = (await run("upgrade", "status")).out
         assert f"in force: cluster version {NEWEST_CLUSTER_VERSION}, state machine version 1" in shown
-        assert "finalize" not in shown
-        again = await run("upgrade", "finalize", "--json")
-        assert (again.code, again.fields["has_changed"]) == (0, False)
         assert [(await run("upgrade", "activate", version)).code for version in (0, 3, 2)] == [2, 4, 0]
 
         fields = (await run("upgrade", "status", "--json")).fields
@@ -39,5 +36,5 @@ async def test_an_upgrade_from_the_command_line(tmp_path: Path) -> None:
         assert (fields["machine_version"], fields["next_steps"], member["release"]) == (2, [], RELEASE)
         line = "state machine: tests.unit.apply.accounts:AccountsV2 with versions 1 to 2; version 2 in force"
         shown = " ".join((await run("status")).out.split())
-        assert (line in shown, "finalize" in shown) == (True, False)
+        assert line in shown
         assert (await run("status", "--json")).fields["members"][0]["versions"] == member["versions"]

@@ -18,19 +18,14 @@ async def test_the_blocking_client_has_the_same_methods(tmp_path: Path) -> None:
         with blocking.connect([address]) as client:
             with pytest.raises(TypeError, match="version"):
                 client.activate_version("2")
-            finalized = client.finalize_upgrade().cluster_version
-            return [finalized, client.upgrade_status().cluster_version, client.activate_version(2).machine_version]
+            return [client.activate_version(2).machine_version, client.upgrade_status().cluster_version]
 
     async with running_cluster(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
-        assert await trio.to_thread.run_sync(upgrade, cluster[1].address) == [
-            NEWEST_CLUSTER_VERSION,
-            NEWEST_CLUSTER_VERSION,
-            2,
-        ]
+        assert await trio.to_thread.run_sync(upgrade, cluster[1].address) == [2, NEWEST_CLUSTER_VERSION]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("words", [("status",), ("finalize",), ("activate", 2), ("activate",), ("abort",)])
+@pytest.mark.parametrize("words", [("status",), ("activate", 2), ("activate",), ("abort",)])
 def test_upgrade_commands_exit_with_3_if_no_node_is_reachable(replog: Replog, words: tuple[object, ...]) -> None:
     (port,) = reserved_ports(1)
     done = replog("upgrade", *words, "--endpoints", f"127.0.0.1:{port}", "--timeout", 0.2)

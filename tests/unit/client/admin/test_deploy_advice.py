@@ -12,7 +12,7 @@ LOGGED = NodeVersions(cluster_max=NEWEST_CLUSTER_VERSION, cluster_version=NEWEST
 OTHER = attrs.evolve(LOGGED, has_other_code=True)
 REFUSED = attrs.evolve(OTHER, code_problem="the table rooms lacks the field size")
 REFUSAL = f"its code does not fit the stored data, so it does not lead: {REFUSED.code_problem}"
-OLD_RELEASE = NodeVersions(cluster_max=16, cluster_version=16)
+OLD_RELEASE = NodeVersions(cluster_max=NEWEST_CLUSTER_VERSION - 1, cluster_version=NEWEST_CLUSTER_VERSION - 1)
 NEW_RELEASE = attrs.evolve(OLD_RELEASE, cluster_max=NEWEST_CLUSTER_VERSION)
 
 
@@ -68,10 +68,11 @@ def test_a_node_that_needs_a_snapshot_degrades_the_cluster_with_its_whole_reason
     assert (report.verdict, report.next_steps) == ("degraded", ("n3: it needs a snapshot.",))
 
 
-def test_a_halted_leader_of_the_previous_release_does_not_look_healthy():
-    halted = up(1, versions=attrs.evolve(OLD_RELEASE, code_problem="it has halted"), problem="it has halted")
-    report = report_of(halted, up(2, versions=OLD_RELEASE), up(3, versions=OLD_RELEASE))
-    assert (report.verdict, report.can_write, report.next_steps) == ("degraded", False, ("n1: it has halted.",))
+def test_a_leader_of_the_previous_release_with_refused_code_does_not_look_healthy():
+    refused = up(1, versions=attrs.evolve(OLD_RELEASE, code_problem="it does not fit"), problem="it does not fit")
+    report = report_of(refused, up(2, versions=OLD_RELEASE), up(3, versions=OLD_RELEASE))
+    assert (report.verdict, report.can_write) == ("degraded", False)
+    assert report.next_steps[-1].startswith("restart n1 with the code that last led")
     assert "writes OK" not in report.summary
 
 
@@ -90,7 +91,7 @@ def test_an_old_node_of_a_raised_cluster_can_only_go_forward():
     assert "cannot go back" in step
 
 
-def test_nodes_of_one_release_get_no_advice_to_upgrade_or_finalize():
+def test_nodes_of_one_release_get_no_advice_to_upgrade():
     for versions in (OLD_RELEASE, NEW_RELEASE):
         assert not report_of(*(up(number, versions=versions) for number in (1, 2, 3))).next_steps
 

@@ -14,7 +14,7 @@ from tests.unit.node.in_process_cluster import running_cluster
 
 def test_every_text_that_may_name_a_row_is_hidden_and_the_others_stay() -> None:
     secret = "users['ann'] differs"
-    reasons = {"results_differ": secret, "migration_paused": secret, "index_mismatch": secret, "link_dial": "refused"}
+    reasons = {"trial_warned": secret, "migration_paused": secret, "index_mismatch": secret, "link_dial": "refused"}
     events = [ToldEvent(at_ms=1, level="info", event=name, facts={"reason": text}) for name, text in reasons.items()]
     status = NodeStatus(node="n1", cluster_id="ab", problem=f"{secret}; its clock is ahead", events=events)
     versions = attrs.evolve(status.versions, migration_error=secret, code_problem=secret, index_problem=secret)

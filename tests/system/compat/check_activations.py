@@ -14,7 +14,7 @@ from tests.verification.changes.deployment import classes_of, pair_of, small_ste
 from .cluster import WAIT_S_MAX, Cluster
 from .datasets import check_replicas_agree
 from .programs.delayed_node import STEPS_MAX
-from .releases import PROGRAMS, RELEASES, TODAY, Release, Tree
+from .releases import LAST_CERTIFIED, PROGRAMS, RELEASES, TODAY, Release, Tree
 
 pytestmark = pytest.mark.timeout(900)
 ROWS = 400
@@ -86,9 +86,9 @@ def test_a_paused_preparation_is_corrected_and_backed_up_again(cluster: Cluster,
     check_replicas_agree(cluster)
 
 
-def test_generated_histories_replay_with_the_same_digests(old: Tree, previous: Tree) -> None:
+def test_generated_histories_replay_with_the_same_digests(old: Tree, tree_of: Callable[[Release], Tree]) -> None:
     """They have logged dry runs, paused preparations, dropped tables, handlers and lossy conversions."""
-    histories = old.run(PROGRAMS / "histories.py", previous.path, 100, is_fresh=True).splitlines()
+    histories = old.run(PROGRAMS / "histories.py", tree_of(LAST_CERTIFIED).path, 100, is_fresh=True).splitlines()
     assert histories
     for seed, slots in map(json.loads, histories):
         store = MemoryStateStore()

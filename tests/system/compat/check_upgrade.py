@@ -6,13 +6,15 @@ from pathlib import Path
 
 import pytest
 
+from replog.storage.datadir.revealed_file import REVEALED_FILE
 from replog.wire.version_negotiation import RELEASE
 
 from .cluster import MACHINES, WAIT_S_MAX, Cluster
 from .datasets import Expected, archive_log, check_replicas_agree, check_state, dump_state
-from .load import REPLIES_PER_STEP, finish_upgrade, restart, start, under_load
-from .releases import PREVIOUS, PROGRAMS, RELEASES, TODAY, Release, Tree
+from .load import REPLIES_PER_STEP, cluster_version, finish_upgrade, restart, start, under_load
+from .releases import LAST_CERTIFIED, PREVIOUS, PROGRAMS, RELEASES, TODAY, Release, Tree
 
+UNFLUSHED_COMMANDS = 2000
 SUBMIT = """
 import sys, trio, replog
 
@@ -35,10 +37,6 @@ def failure_of(tree: Tree, *words: object) -> tuple[int, str]:
         finally:
             process.kill()
     return process.returncode, " ".join(errors.split())
-
-
-def cluster_version(cluster: Cluster) -> int:
-    return cluster.upgrade(TODAY, "status")["cluster_version"]
 
 
 def use_features(cluster: Cluster, *clients: Tree) -> None:
@@ -105,55 +103,43 @@ def test_no_call_fails_during_an_upgrade(name: str, is_killed: bool, previous: T
             finish_upgrade(cluster, load, nodes[minority:], is_killed=is_killed)
 
 
-def wait_until_spare(cluster: Cluster, node: str) -> None:
-    """Wait until the members other than ``node`` have applied every chosen slot, and need no snapshot."""
-
-    def is_spare() -> bool:
-        members = cluster.status(TODAY)["members"]
-        chosen_through = max(member["chosen_through"] or 0 for member in members)
-        others = [member for member in members if member["node"] != node]
-        return all(one["applied_through"] == chosen_through and not one["problem"] for one in others)
-
-    cluster.wait_until(f"the others no longer need {node}", is_spare)
-
-
 @pytest.mark.timeout(900)
-def test_a_rollout_that_also_changes_results_loses_nothing(previous: Tree, tmp_path: Path) -> None:
-    """Each node stops only once the others have caught up, which needs a pause in the load.
-
-    Otherwise the last old node could stop with a slot that no member can reproduce. The cluster would then wait for its
-    operator to start the previous release again.
-    """
+def test_a_long_unflushed_log_without_results_replays_after_a_kill(
+    tree_of: Callable[[Release], Tree], tmp_path: Path
+) -> None:
+    """The old nodes never flush. The new ones have a write buffer that those slots fill many times."""
+    old = tree_of(LAST_CERTIFIED)
     with Cluster(tmp_path, "ledger", 3) as cluster:
-        start(cluster, previous)
-        cluster.state_machine = "ledger:Padded"
-        cluster.configure()
-        with under_load(cluster, old=previous, new=TODAY) as load:
-            cluster.may_exit = set(cluster.addresses)
-            for node in cluster.addresses:
-                with load.paused():
-                    wait_until_spare(cluster, node)
-                    cluster.stop_node(node)
-                cluster.start_node(node, TODAY)
-                load.wait_for_progress()
-                log = tmp_path / f"{node}.log"
-                cluster.wait_until("it has followed", lambda: "state_refuted" in log.read_text() or node != "n1")  # noqa: B023
+        cluster.settings = "[node]\nflush_interval_s = 3600\n"
+        start(cluster, old)
+        expected = Expected.after({"count": "0"}, old.run(*cluster.workload("load", "old", UNFLUSHED_COMMANDS)))
+        cluster.kill()
+        (tmp_path / "n3" / REVEALED_FILE).unlink()  # as after a reboot, so this node replays while it serves
+        cluster.settings = "[node]\nunflushed_keys_max = 100\n"
+        cluster.start(TODAY)
+        assert len(expected.acknowledged) == UNFLUSHED_COMMANDS
+        check_state("ledger", dump_state(TODAY, cluster), expected)
+        check_replicas_agree(cluster)
+        cluster.stop()
 
 
 @pytest.mark.timeout(900)
-def test_the_upgrade_frees_a_cluster_that_has_halted_on_a_random_result(previous: Tree, tmp_path: Path) -> None:
+def test_the_upgrade_frees_a_cluster_that_has_halted_on_a_random_result(
+    tree_of: Callable[[Release], Tree], tmp_path: Path
+) -> None:
+    old = tree_of(LAST_CERTIFIED)
     with Cluster(tmp_path, "ledger", 3) as cluster:
         cluster.state_machine = "ledger:Salted"
-        cluster.init(previous)
+        cluster.init(old)
         cluster.configure()
         for node in cluster.addresses:  # nodes that doubt their own fingerprints would follow the leader's result
             config = tmp_path / f"{node}.toml"
             config.write_text(f'code_fingerprint = "same"\n{config.read_text()}')
-            cluster.start_node(node, previous)
-        cluster.wait_until_healthy(previous)
-        before = previous.run(*cluster.workload("step", "old", REPLIES_PER_STEP))
-        stuck = cluster.spawn(previous, "stuck.out", *cluster.workload("step", "salted", 1))
-        cluster.wait_until("it halts", lambda: cluster.status(previous)["verdict"] == "halted")
+            cluster.start_node(node, old)
+        cluster.wait_until_healthy(old)
+        before = old.run(*cluster.workload("step", "old", REPLIES_PER_STEP))
+        stuck = cluster.spawn(old, "stuck.out", *cluster.workload("step", "salted", 1))
+        cluster.wait_until("it halts", lambda: cluster.status(old)["verdict"] == "halted")
         stuck.kill()
         cluster.stop()
         cluster.start(TODAY)
@@ -166,7 +152,7 @@ def test_the_upgrade_frees_a_cluster_that_has_halted_on_a_random_result(previous
 
 
 @pytest.mark.timeout(900)
-def test_an_archive_of_the_previous_release_goes_on_and_restores_to_both_sides_of_the_switch(
+def test_an_archive_of_the_previous_release_goes_on_and_restores_to_both_sides_of_the_upgrade(
     previous: Tree, tmp_path: Path
 ) -> None:
     backup, points = tmp_path / "saved.backup", {}

@@ -1,6 +1,5 @@
 """Clients of several releases that keep a cluster busy while its nodes restart."""
 
-import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -42,17 +41,6 @@ class Load:
             "every client makes progress", lambda: all(map(int.__ge__, self._replies(), goals, strict=False))
         )
 
-    @contextmanager
-    def paused(self) -> Iterator[None]:
-        """Freeze the clients during the block."""
-        for client in self._clients.values():
-            client.send_signal(signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            for client in self._clients.values():
-                client.send_signal(signal.SIGCONT)
-
     def finish(self) -> Expected:
         """Stop the clients, check that no call failed, and return what the cluster must hold."""
         self._stop_file.touch()
@@ -92,13 +80,17 @@ def start(cluster: Cluster, tree: Tree) -> None:
         tree.run(*cluster.workload("seed"))
 
 
+def cluster_version(cluster: Cluster) -> int:
+    return cluster.upgrade(TODAY, "status")["cluster_version"]
+
+
 def finish_upgrade(cluster: Cluster, load: Load, nodes: list[str], *, is_killed: bool = False) -> None:
-    """Upgrade the remaining ``nodes``. Once a quorum is new, any election may raise the version and stop the others."""
+    """Upgrade the remaining ``nodes``. Once a quorum is new, an election may raise the version and stop the others."""
     cluster.may_exit = set(nodes)
     for node in nodes:
         cluster.stop_node(node, is_killed=is_killed)
         cluster.start_node(node, TODAY)
         cluster.wait_until_caught_up(node)
         load.wait_for_progress()
-    assert cluster.upgrade(TODAY, "finalize")["cluster_version"] == NEWEST_CLUSTER_VERSION
+    cluster.wait_until("the version is raised", lambda: cluster_version(cluster) == NEWEST_CLUSTER_VERSION)
     cluster.wait_until_healthy(TODAY)

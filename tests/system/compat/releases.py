@@ -67,6 +67,8 @@ RELEASES = (
 """Oldest first. To add a release, add a row."""
 PREVIOUS = RELEASES[-1]
 """The only release whose nodes and clients talk to today's."""
+LAST_CERTIFIED = next(release for release in RELEASES if release.cluster_version == 16)
+"""Release 0.13, the last one whose nodes each ran every command and compared their digests."""
 
 
 def live_cases(long_machines: Sequence[str]) -> list[Any]:

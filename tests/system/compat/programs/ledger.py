@@ -31,13 +31,6 @@ class Ledger(replog.StateMachine):
         return json.dumps({key.decode(): value.decode() for key, value in page}).encode()
 
 
-class Padded(Ledger):
-    """A build with other replies, which a client reads as the same numbers."""
-
-    def apply(self, state: replog.State, command: replog.Command) -> bytes:
-        return b"0" + super().apply(state, command)
-
-
 class Salted(Ledger):
     """Pads its reply at random if the command's name starts with ``salted``."""
 

@@ -25,6 +25,7 @@ from replog.node.monitoring.event_loop_stalls import LONG_S
 from replog.node.settings import NodeOptions, ReplicaConfig
 from replog.paxos.options import PaxosOptions
 from replog.process.resource_limits import COMMAND_MEMORY_BYTES
+from replog.service.tables.item_index import ITEMS_MAX
 from replog.state_machine import (
     KEY_BYTES_MAX,
     TIMER_NAME_BYTES_MAX,
@@ -57,6 +58,7 @@ def limit_of(what: str) -> str:
         ("A key", f"1 to {KEY_BYTES_MAX} bytes"),
         ("A value", f"{VALUE_BYTES_MAX:,} bytes"),
         ("Keys that one command puts or deletes", f"{WRITES_MAX:,}"),
+        ("Items of one row in an index from `index_each`", f"{ITEMS_MAX:,}"),
         ("Values above 1 KiB that one command puts", f"{WRITES_BYTES_MAX:,} bytes"),
         ("A command's reply", f"{REPLY_BYTES_MAX:,} bytes"),
         ("Rejections in one slot, beyond 1 KiB each", f"{SLOT_UNCOUNTED_BYTES_MAX:,} bytes"),

@@ -18,6 +18,8 @@ from .index_summary import names_used_by
 
 SAMPLED_ROWS: Final = 16
 """How many rows of a table a starting node looks up in its indexes. Reading all of them would delay the start."""
+FAILED: Final = [b""]
+"""Stands for the entries of a row for which the index function fails."""
 
 
 def bytecode_of(index: StoredIndex) -> tuple[object, ...]:
@@ -38,32 +40,44 @@ def stored_indexes(frame: Frame) -> Iterator[StoredIndex]:
     return (index for index in map(StoredIndex, frame.layout.indexes) if index.source(frame) == b"")
 
 
-def entry_for(frame: Frame, index: StoredIndex, key: bytes, data: bytes) -> bytes | None:
-    """Return the entry that a stored row must have, ``b""`` if the index function fails, or None if decoding does."""
-    entry = None
+def clear_entry_caches(layout: Layout) -> None:
+    """Make the indexes forget the rows of earlier passes. Call this before each pass that checks stored entries."""
+    for index in layout.indexes:
+        index._entry_cache.clear()
+
+
+def entries_for(frame: Frame, index: StoredIndex, key: bytes, data: bytes) -> list[bytes] | None:
+    """Return the entries that a stored row must have, ``FAILED`` if the function fails, or None if decoding does."""
+    entries = None
     try:
         row = frame.layout.stored_tables[index.table.name].decode_row(data)
-        entry = b""
-        return index.entry(key, row)
+        entries = FAILED
+        return index.entries(key, row)
     except LOCAL_ERRORS:
         raise
     except Exception:
-        return entry
+        return entries
 
 
 def lacks_entry(frame: Frame, index: StoredIndex, stored_key: bytes, data: bytes) -> bool:
-    """Return whether the index lacks the entry of a row."""
-    entry = entry_for(frame, index, stored_key[len(index.table.prefix) :], data)
-    if entry is None or (entry and frame.state.get(entry) is not None):
+    """Return whether the index lacks an entry of a row."""
+    entries = entries_for(frame, index, stored_key[len(index.table.prefix) :], data)
+    if entries is not FAILED and None not in map(frame.state.get, entries or ()):
         return False
     return frame.state.get(stored_key) == data  # a running cluster may have changed the row
 
 
 def is_stale_entry(frame: Frame, index: StoredIndex, entry: bytes, key: bytes) -> bool:
     """Return whether a stored entry belongs to no row, or to a row that now has another value."""
-    data = frame.state.get(index.table.prefix + key)
-    if data is not None and entry_for(frame, index, key, data) in (entry, None):
+    if index.cache.has(key, entry):
         return False
+    data = frame.state.get(index.table.prefix + key)
+    if data is not None and not index.cache.is_current(key, data):
+        if (entries := entries_for(frame, index, key, data)) is None:
+            return False
+        index.cache.add(key, data, entries)
+        if entry in entries:
+            return False
     return frame.state.get(entry) is not None and frame.state.get(index.table.prefix + key) == data
 
 
@@ -78,7 +92,9 @@ def all_entries_match(frame: Frame, index: StoredIndex) -> bool:
     unmatched = dict(frame.state.scan(index.prefix))
     prefix = index.table.prefix
     for stored_key, data in frame.state.scan(prefix):
-        is_found = unmatched.pop(entry_for(frame, index, stored_key[len(prefix) :], data) or b"", None) is not None
-        if not is_found and lacks_entry(frame, index, stored_key, data):
+        entries = entries_for(frame, index, stored_key[len(prefix) :], data)
+        found = [unmatched.pop(entry, None) for entry in entries or ()]
+        if None in found and lacks_entry(frame, index, stored_key, data):
             return False
+    index.cache.clear()
     return not any(is_stale_entry(frame, index, entry, key) for entry, key in unmatched.items())

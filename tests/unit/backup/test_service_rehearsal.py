@@ -28,6 +28,11 @@ class Unique(library.Service, version=2, previous=Billing):
 class UniqueAmounts(Billing, version=2):
     by_amount = Billing.invoices.index(lambda row: row.amount, unique=True, since=2)
     by_nothing = Billing.invoices.index(lambda row: None, unique=True, since=2)
+    by_letter = Billing.invoices.index_each(lambda row: set(row.customer) - {"b", "o"}, since=2)
+
+
+class UniqueLetters(Billing, version=2):
+    by_letter = Billing.invoices.index_each(lambda row: set(row.customer), unique=True, since=2)
 
 
 class Crashing(library.Service, version=2, previous=Billing):
@@ -91,6 +96,7 @@ class Dated(BillingV2):
     [
         (Unique, "invoices[1]: the unique index by_customer has the same value for invoices[3]"),
         (Crashing, 'version 2 cannot use invoices[2] = {"customer": "bob", "amount": "7"}: KeyError'),
+        (UniqueLetters, "invoices[1]: the unique index by_letter has the same value for invoices[3]"),
         (Dated, "calls date.today()"),
         (Negating, "the invariant positive is false"),
     ],

@@ -88,8 +88,8 @@ def filled(monkeypatch, cluster_version=11):
 @pytest.mark.parametrize(("cluster_version", "is_bounded"), [(10, False), (11, True)])
 def test_no_lookup_computes_the_entries_of_other_rows(monkeypatch, cluster_version, is_bounded):
     sandbox, entries, most = filled(monkeypatch, cluster_version), [], 0
-    entry = Index._entry
-    monkeypatch.setattr(Index, "_entry", lambda *arguments: entries.append(1) or entry(*arguments))
+    entry = Index._entries
+    monkeypatch.setattr(Index, "_entries", lambda *arguments: entries.append(1) or entry(*arguments))
     for _ in steps(sandbox):
         entries.clear()
         assert sandbox.call(First.named, "name 7") == [7]

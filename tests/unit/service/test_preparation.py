@@ -232,7 +232,7 @@ def test_an_entry_without_its_row_makes_the_migration_rebuild_a_kept_index():
     sandbox.call(Texts.put, 1, "a")
     right = sandbox.rows(b"")
     sandbox.restart(indexed(version=2, previous=old)())
-    sandbox._store.write({old.by_text._entry_of(9, "a"): keys.encode(9)})
+    sandbox._store.write({old.by_text._entries(keys.encode(9), "a")[0]: keys.encode(9)})
     assert run(sandbox) == ""
     assert sandbox.rows(b"") == right
 

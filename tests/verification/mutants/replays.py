@@ -41,7 +41,7 @@ MUTANTS = (
     _mutant(
         "a rehearsed activation accepts a repeated value in a unique index",
         "service/tools/replay/row_check.py",
-        "if index._is_unique and value is not None and position == previous_position:",
+        "if position and position == previous_position:",
         "if False:",
         REHEARSAL,
     ),

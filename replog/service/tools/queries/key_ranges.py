@@ -136,11 +136,11 @@ def _leading(shape: Shape, text: str, subject: str) -> Any:
 
 
 def _indexed_shape(frame: Frame, table: Table[Any, Any], index: Index[Any, Any, Any]) -> Shape:
-    values = []
+    values: list[Any] = []
     for is_reverse in (False, True):
         for key in islice(index._keys(frame, index._prefix, reverse=is_reverse), _SAMPLED_ROWS):
             with suppress(Exception):  # the scan reports a row that cannot be decoded
-                values.append(index._function_for(key)(table._decode_row(frame.state.get(table._prefix + key, b""))))
+                values += index._values(key, table._decode_row(frame.state.get(table._prefix + key, b""))).values()
     return _common_shape(values)
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from replog.service.schema.description import INDEX, ROW_VERSION, UNTIL, Schema
+from replog.service.schema.description import INDEX, OVER_ITEMS, ROW_VERSION, UNTIL, Schema
 from replog.service.schema.facts import REMOVED, Facts, Type, differences, facts_under, type_at
 from replog.service.schema.index_summary import matches, names_in
 from replog.service.schema.table_check import TableProblem
@@ -301,7 +301,9 @@ def _report_index(comparison: Comparison, problem: TableProblem) -> None:
     elif "previous" not in comparison.keywords:
         comparison.require_version()
         table = comparison.attribute_of(problem.table)
-        comparison.edit(name, "add keywords", f"{name.rpartition('.')[2]} = {table}.index(..., since={target})")
+        has_items = comparison.now.tables[problem.table][problem.path].text.endswith(OVER_ITEMS)
+        method = "index_each" if has_items else "index"
+        comparison.edit(name, "add keywords", f"{name.rpartition('.')[2]} = {table}.{method}(..., since={target})")
     comparison.report("missing", f"index {name}", problem.problem, advice)
 
 

@@ -101,9 +101,10 @@ def replog_cluster() -> Iterator[Callable[..., Cluster]]:
 
 @pytest.fixture
 def replog_sim(pytestconfig: pytest.Config) -> Callable[..., SimulationReport]:
-    """Simulate a state machine under faults, and fail the test on a violation: ``replog_sim(Flags, seeds=20)``.
+    """Search for a broken invariant, and fail the test on a violation: ``replog_sim(Flags, seeds=20)``.
 
-    ``seeds`` is a number or a range. Other keyword arguments go to ``replog.sim.run_seeds``.
+    ``seeds`` is a number or a range. Other keyword arguments go to ``replog.sim.run_seeds``. The test also passes if
+    the report's ``verdict`` is INCONCLUSIVE.
     """
     from .sim.runner import STEPS_DEFAULT, replay_command, run_seeds
 
@@ -112,11 +113,7 @@ def replog_sim(pytestconfig: pytest.Config) -> Callable[..., SimulationReport]:
         run = partial(run_seeds, state_machine=name, processes=1, violations_max=1)
         report = run(range(seeds) if isinstance(seeds, int) else seeds, **options)
         for seed, checker, sentence in report.violations:
-            replicas = options.get("replicas")
-            steps = options.get("steps", STEPS_DEFAULT)
-            command = replay_command(
-                replicas, name, steps, changes=options.get("changes"), deploy=options.get("deploy")
-            )
+            command = replay_command(name, options.get("steps", STEPS_DEFAULT), options.get("deploy"))
             again = f"{_python_path(pytestconfig.invocation_params.dir)}{command} {seed}"
             pytest.fail(f"seed {seed}, {checker}: {sentence}\nreplay: {again}", pytrace=False)
         return report

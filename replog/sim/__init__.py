@@ -1,11 +1,11 @@
-"""A deterministic simulator in which one seed decides a cluster's network, disks, clocks, clients and faults.
+"""A random search for broken invariants: calls, pauses, outages, deploys and migration steps in a sandbox.
 
-It runs the production consensus core, ``Applier`` and client sessions, with no real sockets, disks or clocks. To test
-your own state machine, call ``run_seeds``. A ``Service`` needs nothing more; another state machine needs a
+To test your own state machine, call ``run_seeds``. A ``Service`` needs nothing more; another state machine needs a
 ``Workload``.
 """
 
-from .runner import SeedResult, SimulationReport, replay, run_seed, run_seeds
+from .report import SeedResult, SimulationReport
+from .runner import replay, run_seed, run_seeds
 from .service_workload import ServiceWorkload
 from .workload import Workload, load_workload
 

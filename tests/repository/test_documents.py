@@ -68,7 +68,7 @@ def test_every_format_version_constant_is_documented() -> None:
 
 def checkers() -> Iterator[str]:
     """Yield every literal that the simulator passes as a ``checker`` argument."""
-    trees = [ast.parse(path.read_text()) for path in (ROOT / "replog/sim").rglob("*.py")]
+    trees = [ast.parse(path.read_text()) for path in files("replog/sim", "tests/simulator")]
     nodes = [node for tree in trees for node in ast.walk(tree)]
     places = {"Violation": 0}
     for node in nodes:

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from replog.sim.scheduler import Scheduler
-from replog.sim.swarm import MEMBERSHIP_CHANGE_RATE
+from tests.simulator.scheduler import Scheduler
+from tests.simulator.swarm import MEMBERSHIP_CHANGE_RATE
 from tests.verification.mutants.__main__ import read_witnesses
 from tests.verification.mutants.catalogue import CATALOGUE
 
@@ -27,7 +27,7 @@ def test_no_unit_test_starts_a_process() -> None:
 @pytest.mark.slow
 def test_ci_runs_every_seed_that_catches_a_mutant() -> None:
     """A seed catches its mutant only with the membership that ``make mutants`` gives it."""
-    pattern = r"replog sim --seeds (\d+):(\d+)(?: --membership (\w+))?$"
+    pattern = r"\$\(SIMULATE\) --seeds (\d+):(\d+)(?: --membership (\w+))?$"
     runs = set()
     for first, end, membership in re.findall(pattern, (ROOT / "Makefile").read_text(), re.MULTILINE):
         for seed in range(int(first), int(end)):

@@ -89,7 +89,7 @@ def check_core() -> None:
     subprocess.run([sys.executable, "-c", pretty_log], check=True)  # `replog serve` on a terminal
     run("shop demo")
     trio.run(use_cluster, "with-trio")
-    run("replog sim --seeds 0:2 --steps 1000 --jobs 1")
+    run("replog sim --state-machine replog.recipes:Store --seeds 0:2 --steps 200 --jobs 1")
 
 
 def check_extras() -> None:

@@ -72,13 +72,13 @@ def test_the_fixtures_work_and_are_loaded_lazily(tmp_path: Path) -> None:
 @pytest.mark.processes
 def test_the_printed_replay_command_repeats_the_failure_from_the_project_root(tmp_path: Path) -> None:
     (tmp_path / "tests").mkdir()
-    test = "def test_it(replog_sim):\n    replog_sim(Bank, seeds=range(1, 2), replicas=1, steps=300, changes=False)\n"
+    test = "def test_it(replog_sim):\n    replog_sim(Bank, seeds=range(1, 2), steps=300)\n"
     (tmp_path / "tests" / "test_bank.py").write_text(BANK + test)
     path = os.pathsep.join([sysconfig.get_path("scripts"), os.environ["PATH"]])
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PATH": path}
     run = partial(subprocess.run, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
     printed = run([sys.executable, "-m", "pytest", "-q", "-p", "replog.pytest_plugin", "tests"]).stdout
     command = printed.partition("\nreplay: ")[2].partition("\n")[0]
-    assert "--replicas 1 --state-machine test_bank:Bank --steps 300 --membership fixed" in command, printed
+    assert "--state-machine test_bank:Bank --steps 300" in command, printed
     replayed = run(["sh", "-c", command])
     assert "sandbox.call(Bank.add, amount=" in replayed.stdout, replayed.stderr

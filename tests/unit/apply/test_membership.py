@@ -4,8 +4,8 @@ from replog.apply.applier import Applier
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.values import encode_value
-from replog.sim.workload import RegisterWorkload
 from replog.storage.state.memory_store import MemoryStateStore
+from tests.simulator.workload import RegisterWorkload
 
 N1, N2, N3, N4 = (NodeId(n) for n in range(1, 5))
 FOUNDERS, SECOND = Membership(1, (N1, N2, N3)), Membership(2, (N1, N2, N4), (), NodeId(5))

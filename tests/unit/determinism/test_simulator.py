@@ -2,11 +2,13 @@
 
 import os
 from datetime import timedelta
+from functools import partial
 
 import pytest
 
 import replog
-from replog.sim import run_seeds
+from replog import sim
+from tests import simulator
 
 
 class Plain(replog.StateMachine):
@@ -41,9 +43,12 @@ class Yearly(replog.Service):
         ("Yearly", None, "calls os.listdir() in a timer"),
     ],
 )
-def test_a_side_effect_is_a_violation(machine: str, deploy: str | None, expected: str) -> None:
+@pytest.mark.parametrize(
+    "run_seeds", [sim.run_seeds, partial(simulator.run_seeds, replicas=3)], ids=["search", "cluster"]
+)
+def test_a_side_effect_is_a_violation(run_seeds, machine: str, deploy: str | None, expected: str) -> None:
     names = {"state_machine": f"{__name__}:{machine}", "deploy": deploy and f"{__name__}:{deploy}"}
-    ((_, checker, sentence),) = run_seeds(range(1, 8), replicas=3, processes=1, violations_max=1, **names).violations
+    ((_, checker, sentence),) = run_seeds(range(1, 8), processes=1, violations_max=1, **names).violations
     assert checker == "determinism"
     assert sentence.startswith("tests/unit/determinism/test_simulator.py:")
     assert expected in sentence

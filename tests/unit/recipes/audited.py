@@ -1,6 +1,6 @@
 """A service that wraps the recipes and records their results, so that the simulator can check their guarantees.
 
-replog sim --state-machine tests.unit.recipes.audited:Audited --seeds 0:200
+python -m tests.simulator --state-machine tests.unit.recipes.audited:Audited --seeds 0:200
 """
 
 from collections import Counter

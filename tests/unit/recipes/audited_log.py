@@ -1,6 +1,6 @@
 """A service that keeps a copy of its log in a table, so that the simulator can check trims and checkpoints.
 
-replog sim --state-machine tests.unit.recipes.audited_log:AuditedLog --seeds 0:200
+python -m tests.simulator --state-machine tests.unit.recipes.audited_log:AuditedLog --seeds 0:200
 """
 
 from datetime import timedelta

@@ -10,8 +10,8 @@ from replog.apply.deploys.versions import CALL_TIMES, UNCUT_SCANS
 from replog.apply.limits import TIMERS_PER_SLOT_MAX
 from replog.recipes import KV, Queue, RevisionMismatch
 from replog.service.calls.method_lookup import method_of
-from replog.sim import run_seed
 from replog.testing import Sandbox
+from tests.simulator import run_seed
 from tests.unit.service.cluster_versions import unfinalized
 
 SECOND = timedelta(seconds=1)

@@ -13,13 +13,13 @@ from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions
-from replog.sim.checkers.protocol import ProtocolChecker
 from replog.sim.disk import SimDisk
-from replog.sim.host.host import Host
-from replog.sim.host.options import HostOptions
-from replog.sim.network import Network, NetworkFaultParameters
-from replog.sim.scheduler import Scheduler
-from replog.sim.workload import RegisterWorkload
+from tests.simulator.checkers.protocol import ProtocolChecker
+from tests.simulator.host.host import Host
+from tests.simulator.host.options import HostOptions
+from tests.simulator.network import Network, NetworkFaultParameters
+from tests.simulator.scheduler import Scheduler
+from tests.simulator.workload import RegisterWorkload
 
 
 class Failover(NamedTuple):

@@ -12,7 +12,8 @@ import pytest
 
 import replog
 from replog.service.calls.method_lookup import method_of
-from replog.sim.shrinking import _Shrinker
+from replog.sim.example import StepWriter
+from replog.sim.steps import Call, Setup, StepSandbox
 
 
 class Colour(enum.Enum):
@@ -57,5 +58,6 @@ def test_the_source_of_a_call_encodes_to_the_same_request(method: Any, args: Any
         def call(self, called: Any, /, *args: Any, **kwargs: Any) -> bytes:
             return method_of(called).encode_timer(args, kwargs)
 
-    source = _Shrinker(Calls, datetime.now(UTC))._source(method_of(method).encode_call(args, kwargs))
+    setup = Setup([Calls], datetime.now(UTC))
+    source = StepWriter(setup, StepSandbox(setup, 1)).source(Call(method_of(method).encode_call(args, kwargs)), set())
     assert eval(source, {**globals(), "sandbox": Recorder()}) == Recorder().call(method, *args, **kwargs)

@@ -4,7 +4,7 @@ from itertools import combinations
 
 import pytest
 
-from replog.sim.host.options import DiskFaultParameters
+from tests.simulator.host.options import DiskFaultParameters
 from tests.unit.paxos.build import N1, N2, N3
 
 from .wide_area import WideArea

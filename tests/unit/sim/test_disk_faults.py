@@ -5,11 +5,11 @@ from types import SimpleNamespace
 import pytest
 
 from replog.paxos.membership import Membership
-from replog.sim.checkers.membership import MembershipChecker
-from replog.sim.faults.disk import DiskFaults
-from replog.sim.faults.membership import MemberFaults
-from replog.sim.faults.targets import FaultTargets
-from replog.sim.scheduler import Scheduler
+from tests.simulator.checkers.membership import MembershipChecker
+from tests.simulator.faults.disk import DiskFaults
+from tests.simulator.faults.membership import MemberFaults
+from tests.simulator.faults.targets import FaultTargets
+from tests.simulator.scheduler import Scheduler
 
 NODES = {1, 2, 3}
 

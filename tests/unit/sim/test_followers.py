@@ -3,12 +3,12 @@
 import pytest
 
 from replog.paxos.ballot import Slot
-from replog.sim.checkers.protocol import ViolationFound
-from replog.sim.clients.links import LinkFaultParameters
-from replog.sim.clients.subscriber import Subscriber
-from replog.sim.runner import Simulation
-from replog.sim.workload import RegisterWorkload
 from replog.wire.client_messages import Entries, LogEntry
+from tests.simulator.checkers.protocol import ViolationFound
+from tests.simulator.clients.links import LinkFaultParameters
+from tests.simulator.clients.subscriber import Subscriber
+from tests.simulator.runner import Simulation
+from tests.simulator.workload import RegisterWorkload
 
 
 @pytest.mark.parametrize(

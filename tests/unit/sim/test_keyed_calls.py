@@ -4,12 +4,12 @@ import pytest
 
 from replog.apply import limits
 from replog.service import idempotency
-from replog.sim import run_seed
+from tests.simulator import run_seed
 from tests.unit.seeds import long_except
 
 pytestmark = pytest.mark.slow
 
-LEDGER = "replog.sim.keyed_calls:Ledger"
+LEDGER = "tests.simulator.keyed_calls:Ledger"
 
 
 @pytest.mark.parametrize("seed", long_except(range(4), {0, 2}))  # seed 0 also replays the log under other hash seeds

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 import replog
-from replog.sim import run_seed, shrinking
+from tests.simulator import run_seed, sandbox_checks
 from tests.unit.seeds import known_first
 
 ACCOUNTS = 3
@@ -59,7 +59,7 @@ class Second(First, version=2):
 
 @pytest.mark.slow
 def test_atomic_blocks_and_an_old_form_hold_through_an_activation(monkeypatch):
-    monkeypatch.setattr(shrinking, "EXTRA_COMMANDS", 1)  # the sandbox that runs them starts at version 2
+    monkeypatch.setattr(sandbox_checks, "EXTRA_STEPS", 0)  # only the cluster counts here
     wanted = {"undone", ("old form", 1), ("old form", 2), ("new form", 2)}
     for seed in known_first([6], range(40)):
         seen.clear()

@@ -8,8 +8,8 @@ from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpen
 from replog.apply.submission_format import Commands, OpenSession, SessionSettings, Submission
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch
-from replog.sim.checkers.session_model import Place, Ran, SessionModel
 from replog.state_machine import Command
+from tests.simulator.checkers.session_model import Place, Ran, SessionModel
 
 KEY = b"k" * 16
 SESSION = 1 << 20

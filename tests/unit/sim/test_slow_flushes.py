@@ -4,7 +4,7 @@ import attrs
 import pytest
 
 from replog.node.interface.state_store_jobs import Flush
-from replog.sim.host.storage_io import SimStatePort
+from tests.simulator.host.storage_io import SimStatePort
 
 from .wide_area import WideArea
 

@@ -2,8 +2,8 @@
 
 from replog.apply.deploys.versions import PARKED_TIMERS
 from replog.apply.timers.timer_table import PARKED_MS, Timer
-from replog.sim.checkers.timers import TimerModel
 from replog.state_machine import Command
+from tests.simulator.checkers.timers import TimerModel
 
 
 def test_a_failed_timer_stays_parked_if_a_migration_step_succeeds_next():

@@ -45,7 +45,7 @@ import signal, sys
 for seed in range(int(sys.argv[1]), int(sys.argv[2])):
     print(seed, flush=True)
     signal.alarm(int(sys.argv[4]))
-    from replog.sim import run_seed  # after the alarm, because a mutant may hang in the import
+    from tests.simulator import run_seed  # after the alarm, because a mutant may hang in the import
     result = run_seed(seed, changes=sys.argv[3] == "members")
     if result.violation is not None:
         print("", *result.violation, sep="\\t", flush=True)

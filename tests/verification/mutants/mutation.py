@@ -37,7 +37,7 @@ class Mutant(NamedTuple):
     tests: tuple[str, ...] = ()
 
 
-UNCHECKED = Change("sim/swarm.py", "are_invariants_checked=True", "are_invariants_checked=False")
+UNCHECKED = Change("../tests/simulator/swarm.py", "are_invariants_checked=True", "are_invariants_checked=False")
 """Disables the core's own invariant checks, because an outside check must catch each mutant."""
 
 

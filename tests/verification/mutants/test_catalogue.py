@@ -112,10 +112,11 @@ def test_an_endless_seed_catches_a_mutant_and_a_long_search_does_not(
     """The seeds together exceed the time limit. Only a seed that exceeds it alone is a witness."""
     monkeypatch.setattr(detection, "_SEED_S_MAX", 4)
     monkeypatch.setattr(detection, "SEEDS_MAX", detection.SEEDS_FIRST)
-    files = {"replog/__init__.py": "", "replog/sim.py": SLOW_SIMULATOR, detection.SCENARIOS: "def test_it(): pass"}
+    files = {"replog/__init__.py": "", "tests/__init__.py": "", "tests/simulator.py": SLOW_SIMULATOR}
+    files[detection.SCENARIOS] = "def test_it(): pass"
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    mutant = Mutant("endless", 0, (Change("sim.py", "SEED = None", f"SEED = {endless_seed}"),))
+    mutant = Mutant("endless", 0, (Change("../tests/simulator.py", "SEED = None", f"SEED = {endless_seed}"),))
     verdict = judge(mutant, "core", tmp_path)
     assert (verdict.witness, verdict.is_caught) == (witness, witness is not None)

@@ -23,7 +23,7 @@ def test_the_simulator_runs_in_a_deleted_working_directory(tmp_path: Path) -> No
     """The simulator runs even if the shell's working directory has been deleted."""
     gone = tmp_path / "gone"
     gone.mkdir()
-    script = f"rmdir {gone} && exec {sys.executable} -m replog sim --seeds 0:1 --steps 300"
+    script = f"rmdir {gone} && exec {sys.executable} -m replog sim --state-machine shop_sm:Shop --seeds 0:1 --steps 30"
     environment = {**os.environ, "PYTHONPATH": str(Path(replog.__file__).parent.parent)}
     done = subprocess.run(["sh", "-c", script], cwd=gone, capture_output=True, text=True, check=False, env=environment)
     assert (done.returncode, "defect" in done.stderr) == (0, False), done.stderr

@@ -64,9 +64,9 @@ def test_a_state_machine_in_the_working_directory_is_found(replog: Replog) -> No
 @pytest.mark.slow
 def test_a_deploy_from_one_class_to_another_is_simulated(replog: Replog) -> None:
     machines = ("--state-machine", "module_of_mine:Counter", "--deploy", "module_of_mine:Doubling")
-    done = replog("sim", *machines, "--seeds", "1:5", "--replicas", 3, "--membership", "fixed", "--jobs", 1)
+    done = replog("sim", *machines, "--seeds", "1:5", "--jobs", 1)
     assert done.code == 0, done.out
-    assert "the lead passed between module_of_mine:Doubling and the earlier code" in done.out
+    assert "the code changed between module_of_mine:Doubling and the earlier code" in done.out
 
 
 @pytest.mark.slow
@@ -87,8 +87,7 @@ def test_the_documented_counters_get_valid_commands(replog: Replog, tmp_path: Pa
     (tmp_path / "counter_of_the_pages.py").write_text(next(block for block in blocks if "class Counter(" in block))
     done = replog("sim", "--state-machine", "counter_of_the_pages:Counter", "--seeds", 7, "--steps", 500, "--jobs", 1)
     assert (done.code, done.out.splitlines()[-1]) == (0, "CLEAN: 1 seed, no violation"), done.out
-    assert re.search(r"^of them failed in the state machine +0$", done.out, re.M)
-    assert not re.search(r"^commands applied, all replicas +0$", done.out, re.M)
+    assert re.search(r"; 0 of [1-9][\d,]+ commands raised an exception$", done.out, re.M)
 
 
 @pytest.mark.parametrize("name", ["module_of_mine:Nothing", "module_of_mine:Missing", "nowhere:Counter", "Counter"])

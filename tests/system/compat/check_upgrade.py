@@ -103,6 +103,23 @@ def test_no_call_fails_during_an_upgrade(name: str, is_killed: bool, previous: T
             finish_upgrade(cluster, load, nodes[minority:], is_killed=is_killed)
 
 
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_a_forgotten_learner_stops_and_loses_nothing(previous: Tree, tmp_path: Path) -> None:
+    """The sole voter raises the version as soon as it is upgraded."""
+    with Cluster(tmp_path, "ledger", 1) as cluster:
+        start(cluster, previous)
+        cluster.join("n2", previous, is_voter=False)
+        with under_load(cluster, old=previous, new=TODAY) as load:
+            cluster.may_exit = {"n2"}
+            cluster.stop_node("n1")
+            cluster.start_node("n1", TODAY)
+            log = tmp_path / "n2.log"
+            cluster.wait_until("n2 names the cause", lambda: "cluster versions up to" in log.read_text())
+            load.wait_for_progress()
+            finish_upgrade(cluster, load, ["n2"])
+
+
 @pytest.mark.timeout(900)
 def test_a_long_unflushed_log_without_results_replays_after_a_kill(
     tree_of: Callable[[Release], Tree], tmp_path: Path

@@ -114,7 +114,8 @@ def watch_invalidations(functions: Iterable[FunctionType]) -> bool:
 def _invalidations_in(path: str, variables: dict[str, Any]) -> dict[int, str]:
     """Return the result of ``find_invalidations`` for a file, which is empty if its source cannot be read."""
     linecache.checkcache(path)
-    source = "".join(linecache.getlines(path, variables))
+    has_loader = variables.get("__spec__") is not None  # otherwise linecache warns
+    source = "".join(linecache.getlines(path, variables if has_loader else None))
     words = re.findall(r"\w+", " ".join(map(" ".join, _CANDIDATE.findall(source))))
     if any(can_be_invalidated(variables.get(word)) for word in words):
         with suppress(SyntaxError, RecursionError):  # the file has changed since its import, or is deeply nested

@@ -9,11 +9,9 @@ def declarations(before: Facts, after: Facts) -> dict[str, str]:
     added = [path for path in after if path not in before and not is_dropped(after[path])]
     for path, problem in outermost(list(differences(before, after))):
         record, _, name = path.rpartition(".")
-        if path in advice or not _is_field(before, after, record, name):
+        if path not in before or not _is_field(before, after, record, name):
             continue
-        cls = after[record].code.partition(" = ")[0].rpartition("TypedDict ")[2]
-        if path not in before:
-            continue
+        cls = _code(after[record]).partition(" = ")[0]
         old = before[path]
         if is_dropped(old):
             advice[path] = f"Rows may have the dropped field. Keep it in `@replog.dropped` above {cls}, unchanged."
@@ -29,6 +27,11 @@ def declarations(before: Facts, after: Facts) -> dict[str, str]:
             line = _annotation(path, old, after[path], "")
             advice[path] = f"Stored rows and older clients leave the old default out. Write {line} in {cls}."
     return advice
+
+
+def _code(fact: Fact) -> str:
+    """Return the annotation and default of a field. A schema file leaves that out if it equals the text."""
+    return (fact.code or fact.text).removeprefix("TypedDict ")
 
 
 def _is_field(before: Facts, after: Facts, record: str, name: str) -> bool:
@@ -52,7 +55,7 @@ def _successor(before: Facts, after: Facts, path: str, added: list[str]) -> str:
 
 def _annotation(path: str, old: Fact, new: Fact, stored_name: str) -> str:
     """Return the annotation that gives a field its old stored name, if one is passed, and its old default."""
-    hint, _, default = old.code.removeprefix("TypedDict ").partition(" = ")
+    hint, _, default = _code(old).partition(" = ")
     arguments = [f'"{stored_name}"'] if stored_name else []
     if old.text != new.text:
         arguments.append(f"default={default}")
@@ -62,7 +65,7 @@ def _annotation(path: str, old: Fact, new: Fact, stored_name: str) -> str:
 def _dropping(cls: str, name: str, old: Fact) -> str:
     if not old.required_by:
         return f'To discard its values, write `@replog.dropped("{name}")` above {cls}.'
-    hint = old.code.removeprefix("TypedDict ")
+    hint = _code(old)
     return (
         f"To discard its values, write `@replog.dropped({name}=...)` above {cls}, with the {hint} that older code gets."
     )

@@ -20,6 +20,7 @@ from typing_extensions import is_typeddict
 
 from . import constraints, pydantic_models, value_codecs
 from .codec_rules import Mode, in_mode, is_field_default
+from .field_changes import Stored, dropped_fields, without_stored
 from .lazy_annotations import annotations_of, unhide_types
 from .pydantic_validation import Declaration, IterableAsList, RecordValidator
 from .record_codecs import Field, Keyed, Record
@@ -38,6 +39,7 @@ from .record_kinds import (
 from .secret_values import SecretText
 from .time_zones import ZONE, Zone
 from .value_codecs import ANY, NONE, SCALARS, Constraint, Mismatch, Shape
+from .varying_values import has_varying_declaration, has_varying_default
 
 _SUPPORTED: Final = (
     "None, bool, int, float, str, bytes, Decimal, UUID, datetime, date, time, timedelta, tzinfo (for a ZoneInfo), an "
@@ -222,6 +224,11 @@ class Resolver:
             models = (key[0] for key in self._records if is_model(key[0]))
             origin = pydantic_models.referenced_model(hint.type_ref, models)
         if origin in _QUALIFIERS and arguments:
+            if any(isinstance(one, Stored) for one in arguments):
+                raise TypeError(
+                    f"{where} has replog.Stored in the wrong place; it must annotate a whole field of a record, as in "
+                    '`owner: Annotated[int | None, replog.Stored("assignee")]`'
+                )
             parsed = [one for one in arguments if isinstance(one, value_codecs.Parsed)]
             inner = parsed[0] if parsed else self.shape(arguments[0], where)
             return constraints.constrained(inner, arguments[1:]) if self._is_strict else inner
@@ -309,6 +316,8 @@ class Resolver:
             return value_codecs.Items(made, _hashable(item, where) if made in (set, frozenset) else item, accepted)
         if cls in (dict, frozendict, abc.Mapping, abc.MutableMapping):
             key, value = (self.shape(argument, where) for argument in arguments or (Any, Any))
+            if any(isinstance(part, Record) and part.dropped for part in key.walk()):
+                raise TypeError(f"{where} has a dict key with a dropped field, so two stored keys could become one")
             return value_codecs.Pairs(_hashable(key, where), value, frozendict if cls is frozendict else dict)
         return self._record(cls, arguments, where) if is_record(cls) or is_typeddict(cls) else None
 
@@ -342,6 +351,7 @@ class Resolver:
                 place = f"{where}: the field {cls.__name__}.{name}"
                 if (hint := hints.get(name, own_hint)) is ABSENT:
                     raise TypeError(f"{place} needs a type annotation")
+                hint, stored = without_stored(hint)
                 inner = self.binding(variables.get(_declaring_class(cls, name), {}))
                 declared.append((DeclaredField(name, alias, hint, is_required, default), inner))
                 is_field = self._is_strict and is_field_info(default)  # as in ``count: int = Field(5, gt=0)``
@@ -354,21 +364,60 @@ class Resolver:
                     pydantic_models.check_field(cls, shape, place)
                     if self._is_strict:
                         pydantic_models.check_argument_field(hint, place)
-                packed = _packed_field_default(shape, default)
-                is_mutable = packed is not None and any(mutable_ids(default))
-                if packed is None and default is not ABSENT and (converting := inner._converting()):
-                    packed = _packed_field_default(converting.shape(hint, place), default)
-                    is_mutable = packed is not None  # the constructor's default has the replaced type
+                packed, is_mutable = inner._packed_default(hint, shape, default, place)
                 field = Field(name, alias, shape, packed is None if kind else is_required, packed, is_mutable)
-                fields.append(field._replace(has_input_default=is_field and has_constant_default(default)))
+                field = field._replace(has_input_default=is_field and has_constant_default(default))
+                if packed is not None and default and has_varying_default(cls, name):
+                    field = field._replace(own_default=packed, is_always_stored=True)
+                if len(stored) > 1:
+                    raise TypeError(f"{place} has two replog.Stored; pass the name and the default to one")
+                fields.append(inner._with_stored(field, hint, stored[0], place) if stored else field)
             if isinstance(record, Keyed):
                 record.once_required = _once_required(cls, hints, fields)
-            record.define(fields, is_strict=self._is_strict, checked=checked_fields(cls) if kind else [])
+            checked = checked_fields(cls) if kind else []
+            fillers = self._fillers(cls, where)
+            has_declarations = fillers or any(field.own_default is not None for field in fields)
+            if has_declarations and has_varying_declaration(cls):
+                raise TypeError(
+                    f"{where}: a value in replog.Stored or replog.dropped of {cls.__name__} must be a constant"
+                )
+            record.define(fields, is_strict=self._is_strict, checked=checked, fillers=fillers)
         except BaseException:
             self._records.clear()  # other records may refer to this incomplete one
             raise
         known_classes[cls.__name__] = cls
         return record
+
+    def _packed_default(self, hint: Any, shape: Shape, default: Any, where: str) -> tuple[bytes | None, bool]:
+        """Return a field's packed default, or None if it has none, and whether each record needs a decoded copy."""
+        packed = _packed_field_default(shape, default)
+        if packed is None and default is not ABSENT and (converting := self._converting()):
+            packed = _packed_field_default(converting.shape(hint, where), default)
+            return packed, packed is not None  # the constructor's default has the replaced type
+        return packed, packed is not None and any(mutable_ids(default))
+
+    def _with_stored(self, field: Field, hint: Any, stored: Stored, where: str) -> Field:
+        """Return a field with the name and the default that a ``Stored`` gives it."""
+        if stored.name:
+            field = field._replace(name=stored.name, renamed_to=field.attribute)
+        if stored.default is ABSENT:
+            return field
+        packed, _ = self._packed_default(hint, field.shape, stored.default, where)
+        if packed is None:
+            raise TypeError(f"{where} has the stored default {stored.default!r:.100}, which is no {field.shape.name}")
+        if not (field.is_required or field.default):
+            raise TypeError(f"{where} is not required, so it cannot have a stored default")
+        field = field._replace(own_default=field.default or b"", default=packed)
+        return field._replace(is_required=False, is_default_mutable=True, is_always_stored=False)
+
+    def _fillers(self, cls: type, where: str) -> list[Field]:
+        """Return the dropped fields of a class that have a value for older code."""
+        fillers = []
+        for name, value in dropped_fields(cls).items():
+            if value is not ABSENT:
+                shape = self.shape(type(value), f"{where}: the value for the dropped field {cls.__name__}.{name}")
+                fillers.append(Field(name, name, shape, True, value_codecs.pack(shape.unstructure(value))))
+        return fillers
 
     def _validator(
         self, record: Record, cls: Any, arguments: tuple[Any, ...], fields: Sequence[tuple[DeclaredField, Resolver]]
@@ -391,7 +440,7 @@ class Resolver:
 
     def _empty_record(self, cls: Any, where: str) -> Record:
         if (kind := kind_of(cls)) is None:
-            return Keyed(cls.__name__)
+            return Keyed(cls.__name__, dropped_fields(cls))
         if is_pydantic_dataclass(cls):
             return pydantic_models.DataclassRecord(cls, is_frozen=kind.is_frozen(cls))
         if not is_model(cls):
@@ -518,7 +567,11 @@ def _is_not_required(hint: Any) -> bool:
 
 def _once_required(cls: Any, hints: Mapping[str, Any], fields: Sequence[Field]) -> frozenset[str]:
     """Return the keys whose ``NotRequired`` cluster version 10 overlooks: it is inside ``Annotated`` in a string."""
-    optional = (field.name for field in fields if not field.is_required and field.name in cls.__required_keys__)
+    optional = (
+        field.name
+        for field in fields
+        if not (field.must_be_given or field.renamed_to) and field.name in cls.__required_keys__
+    )
     return frozenset(name for name in optional if typing.get_origin(hints[name]) is typing.Annotated)
 
 

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
 from importlib.util import resolve_name
+from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple, TypeIs
 
@@ -179,13 +180,22 @@ def _definitions_of(definition: Any) -> tuple[ModuleType, list[_Definition]]:
     is_module = isinstance(definition, ModuleType)
     module = definition if is_module else sys.modules.get(definition.__module__, sys)
     try:
-        found: list[_Definition] = [_parse(inspect.getsource(module))]
-    except OSError, TypeError, SyntaxError:
+        found: list[_Definition] = [_parse(_source_of(module))]
+    except OSError, SyntaxError:
         return module, []
     for name in [] if is_module else definition.__qualname__.replace(".<locals>", "").split("."):
         statements = (statement for one in found for statement in _flat(one.body))
         found = [one for one in statements if isinstance(one, _NAMED) and one.name == name]
     return module, found
+
+
+def _source_of(module: ModuleType) -> bytes:
+    """Read the file of a module through its loader, which also knows a zip archive. A module may have no file."""
+    file = getattr(module, "__file__", None)
+    get_data = getattr(getattr(module.__spec__, "loader", None), "get_data", None)
+    if file is None:
+        return b""
+    return Path(file).read_bytes() if get_data is None else bytes(get_data(file))
 
 
 def _scope_of(definition: Any) -> _Scope:

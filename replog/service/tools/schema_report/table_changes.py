@@ -180,7 +180,7 @@ def _rewritten_indexes(comparison: Comparison, skipped_tables: Iterable[str] = (
         for name, before in comparison.old.tables.items()
         if name not in skipped_tables and (now := comparison.now.tables.get(name)) and not _migrates(comparison, name)
         for path, fact in facts_under(before, INDEX).items()
-        if path in now and not matches(fact.code, functions[path])
+        if path in now and now[path].code != fact.code and not matches(fact.code, functions[path])
     ]
 
 

@@ -166,6 +166,11 @@ NEEDING_DECLARATIONS = {
     "renamed part": {"visits =": "traffic ="},
     "renamed rejection": {"SoldOut": "OutOfStock"},
 }
+WITH_VERSION = {"Service)": "Service, version=2)"}
+"""Asks for a migration of a change that also has a declaration of one line."""
+ONE_LINE = {"model with an alias", "renamed result field", "renamed row field", "renamed nested field"}
+ONE_LINE |= {"row field with another default", "new query for a migrated field", "value of recipes"}
+ONE_LINE |= {"removed table and renamed row field"}
 SAFE = {
     "model": MODEL | {"    stock: int = 0\n": "    stock: int = 0\n    weight: pydantic.PositiveInt = 1\n"},
     "row field": {"    stock: int = 0\n": '    stock: int = 0\n    colour: str = ""\n'},
@@ -258,6 +263,10 @@ def project(tmp_path: Path, replog: Replog, monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.parametrize("change", NEEDING_DECLARATIONS)
 def test_the_printed_advice_is_enough_to_ship_a_change(project: Project, change: str) -> None:
     project.edit(NEEDING_DECLARATIONS[change])
+    if change in ONE_LINE:
+        short = project.check()
+        assert (short.code, "replog.Stored(" in short.out, "version=2" in short.out) == (1, True, True), short.out
+        project.edit(WITH_VERSION)
     first, by_file = project.check("--json"), project.check(project.file, "--json")
     assert (first.code, by_file.code) == (1, 1), first.out + first.err
     assert first.fields["edits"] == by_file.fields["edits"]
@@ -282,7 +291,7 @@ def test_an_addition_is_reported_and_needs_nothing(project: Project, change: str
 
 @pytest.mark.slow
 def test_a_proposed_migration_does_not_validate_stored_rows(project: Project) -> None:
-    project.edit(MODEL | {"title: str": "caption: str = pydantic.Field(min_length=9)"})
+    project.edit(MODEL | WITH_VERSION | {"title: str": "caption: str = pydantic.Field(min_length=9)"})
     project.cluster.upgrade(project.follow(project.check().out).Shop())
     assert [item.title for item in project.cluster.call(project.old.Shop.catalog)] == ["first"]
 
@@ -346,7 +355,7 @@ def test_a_command_that_comes_back_needs_no_version(project: Project, keeper: st
 
 @pytest.mark.slow
 def test_an_ordinary_change_takes_three_steps(project: Project) -> None:
-    project.edit(NEEDING_DECLARATIONS["renamed row field"])
+    project.edit(NEEDING_DECLARATIONS["renamed row field"] | WITH_VERSION)
     project.follow(project.check().out)
     for source in ((), (project.file,)):
         restart, activate, clients = project.check(*source, "--json").fields["steps"]
@@ -365,8 +374,10 @@ def test_the_cluster_shows_an_index_function_that_changes_one_row(project: Proje
 
 
 @pytest.mark.slow
-def test_a_removed_field_gets_the_advice_to_keep_the_old_class(project: Project) -> None:
+def test_a_removed_field_gets_one_line_or_in_a_version_the_advice_to_keep_the_old_class(project: Project) -> None:
     project.edit({"    tags: tuple[Tag, ...] = ()\n": "", ', tags=(Tag("new"),)': ""})
+    assert '@replog.dropped("tags")' in project.check(project.file).out
+    project.edit(WITH_VERSION)
     printed = project.check(project.file).out
     assert ("previous=" in printed, "down=" in printed) == (True, False)
 
@@ -730,7 +741,7 @@ def test_a_change_without_a_declaration_is_explained(project: Project, replaceme
 
 @pytest.mark.slow
 def test_a_finished_migration_is_replaced_by_a_row_version(project: Project) -> None:
-    project.edit({"address": "recipient"})
+    project.edit({"address": "recipient"} | WITH_VERSION)
     project.cluster.upgrade(project.follow(project.check().out).Shop())
     project.write(re.sub(r" +\w+\.migrate\(.*\n", "", project.source))
     module = project.follow(project.check().out)

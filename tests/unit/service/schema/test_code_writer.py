@@ -41,6 +41,11 @@ MODEL = "class A(pydantic.BaseModel, frozen=True, arbitrary_types_allowed=True):
 Load = Callable[[str, str], Any]
 
 
+def with_version(source: str) -> str:
+    """Ask for a migration. Without a new version, the advice for a renamed field is one line."""
+    return source.replace("Service)", "Service, version=2)")
+
+
 @pytest.fixture
 def load(monkeypatch: pytest.MonkeyPatch) -> Load:
     def load(name: str, source: str) -> Any:
@@ -80,7 +85,8 @@ def test_a_rename_within_a_type_is_converted_both_ways(classes: str, hint: str, 
     deployed, stored = Deployed("Values", 1, schema_at(old.Values._replog_layout, 1)), eval(value, vars(old))
     sandbox = Sandbox(old.Values())
     sandbox.call(old.Values.put, stored)
-    report = compare(load("values", source := source.replace("former", "latter")).Values._replog_layout, deployed)
+    source = with_version(source.replace("former", "latter"))
+    report = compare(load("values", source).Values._replog_layout, deployed)
     printed = "\n".join(_lines(report, "a file"))
     assert ("class AV1(pydantic.BaseModel" in printed) == ("pydantic" in classes)
     if "children" in classes:  # the conversion of a record inside itself is left to the user
@@ -127,7 +133,7 @@ def flags(names: str) -> str:
 )
 def test_a_guess_that_can_lose_data_is_marked(old: str, new: str, can_lose_data: bool, load: Load) -> None:
     before = load("values_v1", SOURCE.format(classes=old, hint="A")).Values._replog_layout
-    after = load("values", SOURCE.format(classes=new, hint="A")).Values._replog_layout
+    after = load("values", with_version(SOURCE.format(classes=new, hint="A"))).Values._replog_layout
     edits = compare(after, Deployed("Values", 1, schema_at(before, 1))).edits
     (up,) = (line for edit in edits for line in edit.code.splitlines() if "up=" in line)
     assert ("TODO(" in up) == can_lose_data, up

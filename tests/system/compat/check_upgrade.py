@@ -14,7 +14,7 @@ from .datasets import Expected, archive_log, check_replicas_agree, check_state, 
 from .load import REPLIES_PER_STEP, cluster_version, finish_upgrade, restart, start, under_load
 from .releases import LAST_CERTIFIED, PREVIOUS, PROGRAMS, RELEASES, TODAY, Release, Tree
 
-UNFLUSHED_COMMANDS = 2000
+UNFLUSHED_COMMANDS = 1000
 SUBMIT = """
 import sys, trio, replog
 

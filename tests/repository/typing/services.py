@@ -1,5 +1,6 @@
 """A program on typed services. mypy and pyright must reject exactly the lines that end in ``# mistake``."""
 
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import assert_type
 
@@ -24,13 +25,35 @@ class App(Flags, version=2):
         self.flags[name] = "on"  # mistake
         self.by_value.find(5)  # mistake
         self.mail.push(name)  # mistake
-        return self.mail.push(self.flags[name])
+        self.mail.push(self.flags[name], priority="high")  # mistake
+        return self.mail.push(self.flags[name], priority=1)
 
     @replog.command(since=2)
     def unlock(self, pin: replog.Secret[int], hint: replog.Secret[str] | None = None) -> int:
         assert_type(pin, int)
         assert_type(hint, str | None)
         return pin
+
+
+@dataclass(frozen=True)
+class Issue:
+    project: int
+    tags: frozenset[str]
+    watchers: list[int] | None
+
+
+class Issues(replog.Service):
+    issues = replog.Table[int, Issue]()
+    by_tag = issues.index_each(lambda issue: issue.tags)
+    by_watcher = issues.index_each(lambda issue: issue.watchers)
+    by_pair = issues.index_each(lambda key, issue: ((tag, -key) for tag in issue.tags), unique=True)
+
+
+assert_type(Issues.by_tag, replog.Index[int, Issue, str])
+assert_type(Issues.by_watcher, replog.Index[int, Issue, int])
+assert_type(Issues.by_pair, replog.Index[int, Issue, tuple[str, int]])
+Issues.by_tag.find(["bug"])  # mistake
+Issues.issues.index_each(lambda issue: issue.project)  # mistake
 
 
 async def use(client: replog.Client) -> None:
@@ -61,6 +84,7 @@ async def use(client: replog.Client) -> None:
     async for job in App.mail.jobs(client):
         async with job:
             assert_type(job.value, Flag)
+            assert_type(job.priority, int)
 
 
 def use_blocking(client: replog.blocking.Client, sandbox: Sandbox) -> None:

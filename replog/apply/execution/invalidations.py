@@ -5,7 +5,7 @@ mirror: it evicts keys that are not arguments, clears itself when it is full, or
 """
 
 import ast
-from collections.abc import Collection, Iterator, Mapping, MutableMapping, MutableSet
+from collections.abc import Iterator, Mapping, MutableMapping, MutableSequence, MutableSet
 from typing import Final, NamedTuple
 
 _REMOVING: Final = ("pop", "discard", "remove", "difference_update")
@@ -44,7 +44,7 @@ def find_invalidations(module: ast.Module, variables: Mapping[str, object]) -> d
 
 
 def _is_container(value: object) -> bool:
-    return issubclass(type(value), Collection) and not issubclass(type(value), str | bytes | tuple)
+    return issubclass(type(value), MutableMapping | MutableSet | MutableSequence)
 
 
 def _is_invalidation(removal: _Change, changes: list[_Change], arguments: set[str], containers: set[str]) -> bool:

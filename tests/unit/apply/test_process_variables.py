@@ -202,6 +202,14 @@ def test_a_timer_fails_too():
     assert ["_seen" in timer.error for timer in sandbox.parked_timers] == [True]
 
 
+def test_an_iterator_is_watched_in_a_module_that_invalidates_nothing():
+    source = "class App(Service):\n ids = count()\n @command\n def new(self) -> int: return next(self.ids)"
+    variables = {"__name__": "app", "Service": replog.Service, "command": replog.command, "count": itertools.count}
+    exec(source, variables)
+    app = variables["App"]
+    assert "App.ids" in str(Replicas(app()).call(app.new))
+
+
 def test_an_ordinary_program_runs_without_a_guard(tmp_path):
     path = tmp_path / "ordinary.py"
     path.write_text("import replog\nmemo = {}\nclass App(replog.Service):\n def f(self, a): memo.pop(next(iter(memo)))")

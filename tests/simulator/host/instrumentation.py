@@ -184,6 +184,14 @@ class WatchedApplier(Applier):
 
     def cut(self) -> None:
         super().cut()
+        self._note_cut()
+
+    def cut_timers(self) -> bool:
+        if is_cut := super().cut_timers():
+            self._note_cut()
+        return is_cut
+
+    def _note_cut(self) -> None:
         if self._run is not None and not self._run.is_cut:
             self._run.is_cut = True
             self._host.count["batch_cut"] += 1

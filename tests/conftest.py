@@ -38,7 +38,6 @@ FORKED = tuple(
         "system/processes/test_member",
         "system/processes/test_partitions.py",
         "system/processes/test_random_results.py",
-        "system/processes/test_recording.py",
         "system/processes/test_reformatted_majority.py",
         "system/processes/test_schema_check.py",
         "system/processes/test_service",

@@ -325,6 +325,7 @@ def _run_as_main(
         time.sleep(0.02)  # as in a fresh interpreter, a file that the test has just written is older than its import
         change_times.IMPORT_TIMES.note()
     gc.enable()
+    sys.orig_argv[1:] = ["-P"] * is_safe_path + program  # a stuck node restarts with these
     if program[0] == "-m":
         sys.argv[:] = program[1:]
         runpy.run_module(program[1], run_name="__main__", alter_sys=True)

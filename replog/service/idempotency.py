@@ -40,8 +40,9 @@ from replog.apply.execution.state_access import StagedState
 from replog.apply.idempotency_table import CONFLICT_REPLY, FULL_REPLY, OTHER_VERSION_REPLY, KeyRecord
 from replog.apply.limits import IDEMPOTENCY_LIFETIME_MS
 from replog.service.context import has_cluster_version
+from replog.state_machine import Command
 
-from .calls.methods import KeyedRequest, Method, decode_request, encode_result
+from .calls.methods import ENVELOPE_START, KeyedRequest, Method, decode_envelope, decode_request, encode_result
 from .class_members import Layout, has_migrated_values
 from .context import Frame, entered
 from .values import value_codecs
@@ -116,6 +117,14 @@ def run_once(
         return reply
     state.discard_writes()
     return FULL_REPLY
+
+
+def is_recorded(state: StagedState, command: Command) -> bool:
+    """Return whether a command has an idempotency key with a record, so that its method would not run."""
+    if not command.payload.startswith(ENVELOPE_START):
+        return False
+    scoped_key, _ = decode_envelope(command.payload)
+    return state.find_key_record(_hash(*scoped_key), command.time_ms) is not None
 
 
 def _called_method(request: KeyedRequest, layout: Layout, version: int, cluster_version: int) -> Method | None:

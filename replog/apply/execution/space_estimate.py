@@ -16,7 +16,6 @@ from replog.apply.timers.timer_table import Timer, TimerTable
 from replog.state_machine import Command
 from replog.storage.state.interface import StateStore
 
-from .activity import Activity
 from .fixed_stack import call_with_moved_limit, in_place
 from .state_access import StagedState
 
@@ -79,8 +78,7 @@ def estimate_timer_space(trial: Trial, timers: TimerTable, template: Command) ->
 class Trial:
     """Runs commands without effect, and adds up their writes."""
 
-    def __init__(self, apply: _Apply, store: StateStore, timers: TimerTable, activity: Activity) -> None:
-        self._activity = activity
+    def __init__(self, apply: _Apply, store: StateStore, timers: TimerTable) -> None:
         self._apply = apply
         self._store = store
         self._timers = timers
@@ -110,8 +108,7 @@ class Trial:
         growth_before = self._growth_bytes
         state = StagedState(self._store, self._timers)
         state.begin()
-        with self._activity.trying():
-            has_succeeded = call_with_moved_limit(try_command, self._apply, state, command)
+        has_succeeded = call_with_moved_limit(_try_command, self._apply, state, command)
         if has_succeeded:
             for key, value in state.staged.items():
                 self._count(self._row_sizes, key, _row_bytes(key, self._store.get(key)), _row_bytes(key, value))
@@ -138,7 +135,7 @@ class Trial:
         sizes[key] = new_bytes
 
 
-def try_command(apply: _Apply, state: StagedState, command: Command) -> bool:
+def _try_command(apply: _Apply, state: StagedState, command: Command) -> bool:
     """Run a command, and return whether it has succeeded."""
     try:
         apply(state, command)

@@ -52,7 +52,9 @@ class SuspendableCall[T]:
         self._suspended.acquire()
         self._owner_limit = get_limit()
         """The recursion limit to restore for the owner, which a lower one could crash."""
-        self._has_thread = self._is_cancelled = self._is_overdue = False
+        self._has_thread = self._is_cancelled = False
+        self.is_overdue = False
+        """Whether the call unwinds by itself, beside its owner."""
         self._result: T | None = None
         self._error: BaseException | None = None
 
@@ -79,11 +81,11 @@ class SuspendableCall[T]:
             Interrupted: The owner has cancelled the call, or has not resumed it in time. In the second case the owner
                 may be running, so the call must unwind without using the owner's objects.
         """
-        if not (self._is_cancelled or self._is_overdue):
+        if not (self._is_cancelled or self.is_overdue):
             set_limit(self._owner_limit)
             self._suspended.release()
-            self._is_overdue = not self._wait_for_owner()
-        if self._is_cancelled or self._is_overdue:
+            self.is_overdue = not self._wait_for_owner()
+        if self._is_cancelled or self.is_overdue:
             raise Interrupted
 
     def _wait_for_owner(self) -> bool:
@@ -121,7 +123,7 @@ class SuspendableCall[T]:
             self._result = Context().run(self._call)
         except BaseException as error:
             self._error = error
-        if self._is_overdue:  # this also drops the traceback, whose frames may hold a generator that has a lock
+        if self.is_overdue:  # this also drops the traceback, whose frames may hold a generator that has a lock
             self._result = None
             self._error = RuntimeError(_OVERDUE)
             self._resumed.acquire()

@@ -22,6 +22,7 @@ from replog.service.values.secret_values import (
     is_secret_name,
     masked_error,
     masked_rejection,
+    named_shapes,
 )
 from replog.service.values.value_codecs import (
     ANY,
@@ -97,6 +98,15 @@ class SecretArguments:
                 if form.marked_names:
                     found[form.name] = form.marked_names.union(found.get(form.name, ()))
         return found
+
+    @cached_property
+    def are_declared(self) -> bool:
+        """Whether any parameter or nested field is secret by its type or by its name."""
+        names: set[str] = set()
+        for form in self._forms():
+            with suppress(TypeError):
+                names.update(name for name, _ in named_shapes(form.parameters))
+        return bool(self._marked) or any(map(is_secret_name, names))
 
     @cached_property
     def _hints(self) -> list[bytes]:

@@ -62,11 +62,16 @@ def has_mark(shape: Shape) -> bool:
 
 def marked_names(parameters: Mapping[str, Shape]) -> frozenset[str]:
     """Return the names of the parameters and nested fields that have a mark."""
+    return frozenset(name for name, shape in named_shapes(parameters) if has_mark(shape))
+
+
+def named_shapes(parameters: Mapping[str, Shape]) -> list[tuple[str, Shape]]:
+    """Return the parameters and the fields that are nested in them, each with its name."""
     named = list(parameters.items())
     for shape in parameters.values():
         for part in shape.walk():
             named += part.shapes.items() if isinstance(part, Record) else ()
-    return frozenset(name for name, shape in named if has_mark(shape))
+    return named
 
 
 def masked_error(text: str, secrets: Iterable[object], public: str = "") -> str:

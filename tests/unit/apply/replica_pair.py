@@ -26,8 +26,8 @@ def request(method, *arguments) -> bytes:
 class Replicas:
     """One applier for each machine, with one open session. The first one reports to ``activity``."""
 
-    def __init__(self, *machines: StateMachine) -> None:
-        self.activity = Activity()
+    def __init__(self, *machines: StateMachine, activity: Activity | None = None) -> None:
+        self.activity = activity or Activity()
         self.stores = [MemoryStateStore() for _ in machines]
         self.appliers = [
             Applier(machine, store, activity=self.activity if machine is machines[0] else None)

@@ -141,7 +141,7 @@ def answered(link: Link, store: MemoryStateStore, request: bytes) -> list[NodeMe
     clients = new_clients()
     clients.open(link)
     clients.reads.answer_soon(caller(link), Query(1, True, [request, b"good"]))
-    assert clients.reads.answer(lambda asked: answer_query(applier, asked), lambda: False) is False
+    assert clients.reads.answer(lambda *asked: answer_query(applier, *asked), lambda: False) is False
     out = list(clients._outboxes[link].messages)
     clients.send()
     assert not link.is_closed

@@ -169,7 +169,7 @@ def test_a_frame_at_the_size_limit_is_accepted() -> None:
         (0, 0xA6, "not a replog frame"),
         (1, FRAME_VERSION + 1, "use the same release everywhere"),
         (2, 0, "kind 0 is not expected"),
-        (2, 6, "kind 6 is not expected"),
+        (2, 7, "kind 7 is not expected"),
         (3, 1, "not a replog frame"),
         (9, GOOD[9] ^ 1, "checksum"),
         (len(GOOD) - 1, GOOD[-1] ^ 1, "checksum"),

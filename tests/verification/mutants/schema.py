@@ -28,7 +28,7 @@ MUTANTS = (
     _mutant(
         "a timer that is set after the leader's check is not noticed",
         "apply/deploys/version_gate.py",
-        "CHECKED_ACTIVATIONS and self.activation_problem(view, version)",
+        "CHECKED_ACTIVATIONS and self._breaks_timers(version, run)",
         "CHECKED_ACTIVATIONS and False",
     ),
     _mutant(

@@ -51,8 +51,8 @@ MUTANTS = (
     _mutant(
         "an activation ignores a change of membership",
         GATE,
-        "if entry.membership_version == membership_version",
-        "if entry.membership_version",
+        "self._activated(entry.version, run) if is_checked else before",
+        "self._activated(entry.version, run)",
         APPLIER_TESTS,
     ),
     _mutant(

@@ -11,6 +11,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
+from replog.apply.execution.incidents import Incidents
 from replog.net.dial import connected_socket
 from replog.net.link import Link
 from replog.net.memory_budget import MemoryBudget
@@ -54,7 +55,9 @@ async def running_transport(node, route):
     """Run the transport of n1 with ``route`` to n2. Yield it and its port."""
     options = TransportOptions(greeting_timeout_s=DEADLINE_S)
     log = ConnectionFailureLog(Mock(), trio.current_time)
-    transport = Transport(N1.node, node, options, log, MemoryBudget(10**9), TlsPolicy(TLS_OFF), member_count=2)
+    transport = Transport(
+        N1.node, node, options, log, MemoryBudget(10**9), TlsPolicy(TLS_OFF), Incidents(), member_count=2
+    )
     transport.follow({N2.node: route})
     with trio.fail_after(DEADLINE_S):
         async with listening() as listener, trio.open_nursery() as nursery:

@@ -1,0 +1,34 @@
+"""Says which requests are repeats of one call, so that the nodes can refuse a call that has run away (S4)."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from xxhash import xxh3_64_intdigest
+
+from .methods import ENVELOPE_START, decode_envelope
+from .secret_arguments import SecretArguments
+
+_SECRET_BITS: Final = 0xFF00
+"""The part of a secret's hash that counts. The nodes store a call's identity, so it must not confirm a guess."""
+
+
+def identifier(secret_arguments: SecretArguments) -> Callable[[bytes], tuple[bytes, int, int]]:
+    """Return a service's ``MachineHooks.identify``. One without secret parameters pays nothing for them."""
+
+    def identify_without_secrets(request: bytes) -> tuple[bytes, int, int]:
+        request, _, key = _identify(request)
+        blanked = secret_arguments.blank(request)
+        variant = xxh3_64_intdigest(request) & _SECRET_BITS if blanked.secrets else 0
+        return blanked.payload, variant, key
+
+    return identify_without_secrets if secret_arguments.are_declared else _identify
+
+
+def _identify(request: bytes) -> tuple[bytes, int, int]:
+    """Take a request out of the envelope that has its idempotency key."""
+    if request.startswith(ENVELOPE_START):
+        with suppress(ValueError):  # the service reports a malformed request
+            scoped_key, inner = decode_envelope(request)
+            return inner, 0, xxh3_64_intdigest(repr(scoped_key).encode())
+    return request, 0, 0

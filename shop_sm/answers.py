@@ -1,5 +1,7 @@
 """The responses to the shop's queries, as a closed union. Each paged response carries the next page's cursor."""
 
+import enum
+
 import msgspec
 
 from .commands import THE_REST
@@ -399,6 +401,63 @@ class StockDoubts(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=21
     doubts: dict[str, str]
 
 
+class Verdict(enum.Enum):
+    """How the shop treats an imported stock figure."""
+
+    FIRST = "first"
+    NEW = "new"
+    CONFIRMED = "confirmed"
+    """It repeats the last figure, and no order has changed that. Like the first two, it sets the stock."""
+    REPEATED = "repeated"
+    """It repeats the last figure despite later orders. It can only lower the stock."""
+    REVERTED = "reverted"
+    """It repeats a figure that a later one has replaced. It can only lower the stock."""
+    KNOWN = "known"
+    """It repeats the last figure, and its file is no newer than what the shop knows. It changes nothing."""
+    OLDER_FILE = "older file"
+    ADJUSTED_HERE = "adjusted here"
+    OWN_EXPORT = "own export"
+    """Like the previous two, it is skipped."""
+    OUTDATED = "outdated"
+    """Its file may be older than an imported order. It is refused."""
+
+
+class FigureEffect(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """What an ``ImportFigure`` does to a product. Free units are those that no order holds, and may be negative.
+
+    Attributes:
+        free: The free units afterwards.
+        free_by_figure: The free units if the figure counted in full.
+        own_units: The units of this shop's own orders, which the figure includes.
+        is_marked: Whether the product is one to count afterwards.
+        is_restocked_here: Whether it replaces a cancellation or return in this shop, which the old shop may not know.
+    """
+
+    verdict: Verdict
+    free: int
+    free_by_figure: int
+    own_units: int = 0
+    is_marked: bool = False
+    is_restocked_here: bool = False
+
+
+class FigureEffects(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=26):
+    effects: list[FigureEffect]
+
+
+class PendingLine(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A line of an imported order. Unless ``is_certain``, the old shop may have subtracted or cancelled it since."""
+
+    sku: str
+    name: str
+    units: int
+    is_certain: bool
+
+
+class PendingGoods(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=27):
+    lines: list[PendingLine]
+
+
 Answer = (
     NotFound
     | InvalidQuery
@@ -421,6 +480,8 @@ Answer = (
     | FullAudit
     | ShelvesAnswer
     | StockDoubts
+    | FigureEffects
+    | PendingGoods
 )
 
 _encoder = msgspec.msgpack.Encoder()

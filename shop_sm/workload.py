@@ -30,11 +30,13 @@ from .commands import (
     ImportDatedProduct,
     ImportDetailedOrder,
     ImportedLine,
+    ImportFigure,
     ImportOrder,
     ImportProduct,
     ImportUnclearOrder,
     MarkRead,
     MarkToCount,
+    NoteOrder,
     Once,
     OpenFeed,
     OrderTimes,
@@ -61,6 +63,7 @@ from .commands import (
     WithdrawProduct,
     encode_command,
 )
+from .limits import LOG_TIME_MS_MAX
 from .model.keys import EVENT
 from .order_status import Status
 from .queries import (
@@ -90,6 +93,7 @@ from .shop import Shop
 
 PRICES = {"tea": 250, "pot": 1_999, "cup": 499, "gift": 0}
 SKUS = list(PRICES)
+VASE = PutProduct("vase", "Vase", 900, "USD")
 OPENING = 4
 PAY_WITHIN_MS = 1_500
 _RUSH_PERIOD = 16
@@ -137,7 +141,9 @@ class ShopWorkload:
         if kind == 8:
             return of_version_4(random, client, number)
         if kind == 9:
-            return Batch(random.choice([by_card, by_card, counted_goods, sessions])(random, client, number))
+            return Batch(
+                random.choice([by_card, by_card, counted_goods, newer_exports, sessions])(random, client, number)
+            )
         return Batch([*steps, *goods(random.choice(SKUS), client, number)])
 
 
@@ -300,6 +306,30 @@ def counted_goods(random: random_module.Random, client: int, number: int) -> lis
             included_tax_minor=114,
             departure=departure,
         ),
+        *random.sample(steps, 3),
+    ]
+
+
+def newer_exports(random: random_module.Random, client: int, number: int) -> list[SingleCommand]:
+    """Return a round of the old shop's exports, and steps in this shop for the same product."""
+    order = f"#vase-{client}-{number}"
+    saved_ms = 10**12 + 100 + number
+    subtracted = random.choice([(saved_ms, LOG_TIME_MS_MAX), (saved_ms - 1, saved_ms)])
+    times = OrderTimes(subtracted, None, saved_ms, saved_ms)
+    lines = [ImportedLine(VASE.sku, 1, VASE.price_minor)]
+    status = random.choice([Status.PLACED, Status.PAID])
+    steps: list[SingleCommand] = [
+        NoteOrder(order, saved_ms + 1, random.choice([None, (saved_ms, saved_ms)])),
+        ReplaceOrder(ImportDetailedOrder(order, "", lines, "USD", saved_ms, status=Status.CANCELLED, times=times)),
+        CancelOrder(order),
+        PlaceOrder(f"vase-{client}-{number}", customer_of(client), [Wanted(VASE.sku, 1)], 0, PAY_WITHIN_MS),
+        ImportFigure(VASE, stock=random.randint(-1, 6), saved_ms=saved_ms + 2, pending_units=number % 3),
+    ]
+    return [
+        ImportFigure(
+            VASE, stock=random.randint(0, 6), saved_ms=saved_ms, is_new_export=random.choice([None, False, True])
+        ),
+        ImportDetailedOrder(order, "", lines, "USD", saved_ms, status=status, times=times),
         *random.sample(steps, 3),
     ]
 

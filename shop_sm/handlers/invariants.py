@@ -168,6 +168,13 @@ def check_order_file(view: StateView, key: bytes, value: bytes, books: Books) ->
     yield from ()
 
 
+def check_order_note(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
+    records.decode_order_note(value)
+    stored = view.get(keys.ORDER + key[1:])
+    if stored is None or not isinstance(records.decode_order(stored), records.ImportedOrder):
+        yield f"the note in {key!r} is not of an imported order"
+
+
 def check_customer(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     customer = records.decode_customer(value)
     books.book("customer count", b"", 1)  # S9
@@ -374,6 +381,7 @@ CHECKS: dict[bytes, Callable[[StateView, bytes, bytes, Books], Iterator[str]]] =
     keys.LAST_COUNT: check_last_count,
     keys.STOCK_FIGURE: check_stock_figure,
     keys.ORDER_FILE: check_order_file,
+    keys.ORDER_NOTE: check_order_note,
     keys.CUSTOMER: check_customer,
     keys.FORMER_ID: check_former_id,
     keys.PAYMENT: check_payment,

@@ -11,7 +11,7 @@ from replog.state_machine import State, StateView
 from shop_sm.commands import Interval, OrderTimes
 from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
-from shop_sm.model.records import OrderFile, StockFigure
+from shop_sm.model.records import OrderFile, StockFigure, WatchedFigure
 
 from . import catalogue
 
@@ -59,18 +59,33 @@ def is_older_than_orders(view: StateView, saved_ms: int) -> bool:
 
 
 def record_figure(state: State, sku: str, saved_ms: int, *, is_repeat: bool) -> None:
-    """Record a figure's file. A repeated figure in a newer file may be a new export, or the old one saved again."""
+    """Record a figure's file, unless it repeats the figure of a file that is at least as new."""
     known = find_figure(state, sku)
-    first_saved_ms = saved_ms
-    if known is not None and is_repeat:
-        if saved_ms <= known.last_saved_ms:
-            return
-        first_saved_ms = known.first_saved_ms
-    number, last = last_order_file(state)
+    if known is None or not is_repeat or saved_ms > known.last_saved_ms:
+        state.put(keys.stock_figure(sku), records.encode(dated_figure(state, sku, saved_ms, is_repeat=is_repeat)))
+
+
+def dated_figure(view: StateView, sku: str, saved_ms: int, *, is_repeat: bool) -> StockFigure:
+    """Date a figure by its file. A repeated figure in a newer file may be a new export, or the old one saved again."""
+    known = find_figure(view, sku)
+    first_saved_ms = known.first_saved_ms if known is not None and is_repeat else saved_ms
+    number, last = last_order_file(view)
     came_after_its_orders = known is None and last is not None and not last.had_figures
-    has_last_orders = came_after_its_orders and is_of_first_export(state, saved_ms, number)
-    figure = StockFigure(first_saved_ms, saved_ms, number if has_last_orders else number + 1)
-    state.put(keys.stock_figure(sku), records.encode(figure))
+    has_last_orders = came_after_its_orders and is_of_first_export(view, saved_ms, number)
+    return StockFigure(first_saved_ms, saved_ms, number if has_last_orders else number + 1)
+
+
+def was_first_saved_before(view: StateView, sku: str, at_ms: int) -> bool:
+    figure = find_figure(view, sku)
+    return figure is not None and figure.first_saved_ms < at_ms
+
+
+def note_later_order(state: State, sku: str) -> None:
+    """Record that an order has changed the old shop's stock of a product since its figure was first exported."""
+    figure = find_figure(state, sku)
+    if isinstance(figure, WatchedFigure) and not figure.has_later_orders:
+        figure.has_later_orders = True
+        state.put(keys.stock_figure(sku), records.encode(figure))
 
 
 def is_of_first_export(view: StateView, saved_ms: int, order_file: int) -> bool:

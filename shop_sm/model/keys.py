@@ -5,6 +5,7 @@
     q <sku>                          LastCount          present once the product's shelves have been counted
     h <sku>                          StockFigure        dates the last imported stock figure
     j <number>                       OrderFile          dates each imported file of orders
+    y <order>                        OrderNote          whether the old shop has subtracted an open order's goods
     c <customer>                     Customer
     g <digest of a customer id>      customer id        the opaque ID that replaces a forgotten personal one
     n <name>                         customer id        keeps names unique
@@ -39,6 +40,7 @@ ADJUSTMENT = b"a"
 LAST_COUNT = b"q"
 STOCK_FIGURE = b"h"
 ORDER_FILE = b"j"
+ORDER_NOTE = b"y"
 CUSTOMER = b"c"
 FORMER_ID = b"g"
 NAME = b"n"
@@ -135,6 +137,10 @@ def stock_figure(sku: str) -> bytes:
 
 def order_file(number: int) -> bytes:
     return ORDER_FILE + number.to_bytes(DUE_BYTES, "big")
+
+
+def order_note(order: str) -> bytes:
+    return ORDER_NOTE + order.encode()
 
 
 def imported_stock(number: int) -> str:

@@ -69,3 +69,7 @@ def test_cluster_version_16_gives_the_recorded_replies_and_rows() -> None:
 
 def test_cluster_version_17_gives_the_recorded_replies_and_rows() -> None:
     assert digest_of_history(4, 17, "tracked_history.xz") == "248453258073984c"
+
+
+def test_cluster_version_18_gives_the_recorded_replies_and_rows() -> None:
+    assert digest_of_history(4, 18, "tracked_history.xz") == "248453258073984c"

@@ -35,6 +35,7 @@ def test_the_commands_of_version_1_never_change() -> None:
         commands.OrderTimes,
         *get_args(commands.FinalizedCommand),
         *get_args(commands.MarkingCommand),
+        *get_args(commands.FigureCommand),
     )
     classes = inspect.getmembers(commands, inspect.isclass)
     structs = [(name, kind) for name, kind in classes if issubclass(kind, msgspec.Struct) and kind not in later]

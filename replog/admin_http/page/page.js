@@ -318,6 +318,7 @@ const SENTENCES = {
   peer_connected: ({ peer }) => `connected to ${peer}`,
   peer_disconnected: ({ peer }) => `lost its connection to ${peer}`,
   peer_silent: ({ peer }) => `receives nothing from ${peer}`,
+  peer_unreachable: ({ peer, reason }) => `can't reach ${peer}${reason ? `: ${reason}` : ""}`,
   link_dial: ({ other, reason }) => `can't reach ${other}: ${reason}`,
   disk_stalled: ({ seconds }) => `has waited for its disk for ${Number(seconds).toFixed(1)} s`,
   storage_full: () => "is out of space and refuses commands",
@@ -333,8 +334,11 @@ const SENTENCES = {
 };
 const UNTOLD = new Set(["leader_changed", "leader_lost", "became_candidate", "admin_listening", "link_greeting"]);
 
+// An event without its own sentence gives its name, the other node that it is about, and its reason.
 function sentence(name, { event, facts }) {
-  const words = SENTENCES[event]?.(facts) ?? [event.replaceAll("_", " "), facts.reason].filter(Boolean).join(": ");
+  const other = facts.peer ?? facts.to ?? facts.target ?? facts.other;
+  const what = event.replaceAll("_", " ") + (other ? ` (${other})` : "");
+  const words = SENTENCES[event]?.(facts) ?? [what, facts.reason].filter(Boolean).join(": ");
   return `${name} ${words}`;
 }
 

@@ -63,6 +63,18 @@ def check_backup_age(page: Page, endpoint: str, folder: Path) -> None:
     fact.filter(has_text=re.compile(r"^[\d.]+ (s|min) ago$")).wait_for()
 
 
+def check_events_name_their_peer(page: Page) -> None:
+    """Replace the nodes' events with two about n9, of which only the first has a sentence of its own."""
+    status = page.request.get(f"{page.url}status.json").json()
+    facts = {"peer_unreachable": {"peer": "n9", "reason": "refused"}, "reach_transfer": {"to": "n9"}}
+    events = [{"event": name, "level": "info", "at_ms": 10**12, "facts": facts[name]} for name in facts]
+    for name, node in status["nodes"].items():
+        node["events"] = events if name == status["asked"] else []
+    page.route("**/status.json", lambda route: route.fulfill(json=status))
+    page.locator("#events li", has_text="n9").nth(1).wait_for()
+    page.unroute("**/status.json")
+
+
 def watch(pages: dict[str, str], leader: str, cluster: LocalCluster, backups: Path) -> list[str]:
     """Kill the leader, and check the status pages of a follower and of the dead node.
 
@@ -83,6 +95,7 @@ def watch(pages: dict[str, str], leader: str, cluster: LocalCluster, backups: Pa
         page.locator("figure .now", has_text="ms").first.wait_for()
         check_backup_age(page, cluster.endpoint(leader), backups)
         shot(page, "healthy")
+        check_events_name_their_peer(page)
         complaints, visitor.complaints = visitor.complaints, []
         cluster.kill(leader)
         page.locator("body.degraded").wait_for()

@@ -201,6 +201,10 @@ class StockDoubtsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, t
     records: list[ImportDetailedOrder | ImportDatedProduct]
 
 
+class ProductsToCountQuery(ProductSearchQuery, frozen=True, tag=26):
+    """Read the same page as ``ProductSearchQuery``, but return only its products that are marked as ones to count."""
+
+
 Query = (
     ProductQuery
     | ProductsQuery
@@ -227,6 +231,7 @@ Query = (
     | FullAuditQuery
     | ShelvesQuery
     | StockDoubtsQuery
+    | ProductsToCountQuery
 )
 
 _encoder = msgspec.msgpack.Encoder()

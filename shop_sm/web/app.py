@@ -24,7 +24,15 @@ from replog import Client, __version__, connect
 from .api.dispatch import PROBLEM_JSON, Endpoint, Role, Service, encode, headers_of
 from .api.endpoints import OPERATIONS
 from .api.openapi import describe
-from .pages import back_office, back_office_customers, back_office_orders, cart_forms, catalogue, storefront
+from .pages import (
+    back_office,
+    back_office_counts,
+    back_office_customers,
+    back_office_orders,
+    cart_forms,
+    catalogue,
+    storefront,
+)
 from .pages.images import picture
 from .pages.request_handling import error_page, page_endpoint
 from .preconditions import check_preconditions, etag_for
@@ -70,6 +78,8 @@ PAGES = (
     ("POST", "/desk/orders/{order}/shipping-refund", back_office_orders.refund_shipping, Role.MERCHANT),
     ("GET", "/desk/orders/{order}/refund", back_office_orders.confirm_manual_refund, Role.MERCHANT),
     ("POST", "/desk/orders/{order}/refund", back_office_orders.record_manual_refund, Role.MERCHANT),
+    ("GET", "/desk/orders/{order}/forget", back_office_customers.confirm_forgetting_guest, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}/forget", back_office_customers.forget_guest, Role.MERCHANT),
     ("GET", "/desk/customers/{customer}/forget", back_office_customers.confirm_forgetting, Role.MERCHANT),
     ("POST", "/desk/customers/{customer}/forget", back_office_customers.forget_customer, Role.MERCHANT),
     ("POST", "/desk/terms", back_office.set_terms, Role.MERCHANT),
@@ -78,6 +88,8 @@ PAGES = (
     ("GET", "/desk/products/{sku}", back_office.show_product, Role.MERCHANT),
     ("POST", "/desk/products/{sku}", back_office.put_product, Role.MERCHANT),
     ("POST", "/desk/products/{sku}/stock", back_office.adjust_stock, Role.MERCHANT),
+    ("GET", "/desk/products/{sku}/count", back_office_counts.show_count, Role.MERCHANT),
+    ("POST", "/desk/products/{sku}/count", back_office_counts.book_count, Role.MERCHANT),
     ("POST", "/desk/products/{sku}/withdraw", back_office.withdraw_product, Role.MERCHANT),
 )
 """The HTML routes, as (method, path, handler, required role)."""

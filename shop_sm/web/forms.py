@@ -2,7 +2,7 @@
 
 import re
 
-from shop_sm.limits import QUANTITY_MAX, SHIP_TO_BYTES_MAX
+from shop_sm.limits import ADJUSTMENT_MAX, QUANTITY_MAX, SHIP_TO_BYTES_MAX
 from shop_sm.model.money import parse_money
 from shop_sm.model.validation import normalize_name
 
@@ -52,6 +52,13 @@ def parse_pieces(text: str) -> int:
         raise Problem(
             422, "InvalidField", f"{text[:20]!r} is not a valid quantity; write a whole number, such as 12 or -3."
         )
+    return int(text)
+
+
+def parse_count(text: str) -> int:
+    """Parse the number of units that a count has found."""
+    if WHOLE.fullmatch(text.strip()) is None or int(text) > ADJUSTMENT_MAX:
+        raise Problem(422, "InvalidField", f"{text[:20]!r} is not a valid count; write 0 to {ADJUSTMENT_MAX:,}.")
     return int(text)
 
 

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from replog.errors import OutcomeUnknown, Overloaded, ReplogError, SessionExpired, Unavailable
+from replog.errors import COMMAND_ADVICE, OutcomeUnknown, Overloaded, ReplogError, SessionExpired, Unavailable
 from shop_sm import results
 from shop_sm.answers import NotFound
 from shop_sm.results import Refusal
@@ -32,15 +32,21 @@ class ProblemDocument(msgspec.Struct):
 
 
 class Problem(Exception):
-    """An exception that ends a request with a problem document or an error page."""
+    """An exception that ends a request with a problem document or an error page.
 
-    def __init__(self, status: int, code: str, detail: str, *, instance: str = "", retry_after_s: int = 0) -> None:
+    ``cause`` is what the cluster's client has reported, if the cluster has failed. Error pages show it to merchants.
+    """
+
+    def __init__(
+        self, status: int, code: str, detail: str, *, instance: str = "", retry_after_s: int = 0, cause: str = ""
+    ) -> None:
         super().__init__(detail)
         self.status = status
         self.code = code
         self.detail = detail
         self.instance = instance
         self.retry_after_s = retry_after_s
+        self.cause = cause
 
     def document(self) -> ProblemDocument:
         title = TITLES.get(self.status, "Refused")
@@ -101,12 +107,18 @@ def failed(
 
     ``instance`` is the URL at which the client can check the outcome. ``again`` is the advice on retrying.
     """
+    cause = str(error).removesuffix(COMMAND_ADVICE)
     if isinstance(error, Unavailable | Overloaded):
         return Problem(
-            503, type(error).__name__, f"Nothing was done: {error}", instance=instance, retry_after_s=RETRY_AFTER_S
+            503,
+            type(error).__name__,
+            f"Nothing was done: {error}",
+            instance=instance,
+            retry_after_s=RETRY_AFTER_S,
+            cause=cause,
         )
     if isinstance(error, OutcomeUnknown | SessionExpired):
         where = f" Check the outcome at {instance}." if instance else ""
         detail = f"The request may or may not have been applied.{where} {again}."
-        return Problem(504, "OutcomeUnknown", detail, instance=instance, retry_after_s=RETRY_AFTER_S)
+        return Problem(504, "OutcomeUnknown", detail, instance=instance, retry_after_s=RETRY_AFTER_S, cause=cause)
     return Problem(500, type(error).__name__, str(error))

@@ -1,14 +1,17 @@
 """The forms that change a cart, on the cart page and on a product's page.
 
 "Add to cart" adds to what the cart holds by then. Its ``addition`` field is random, so a repeat adds once.
-The other forms set quantities. Their ``seen:SKU`` fields hold the quantities shown, so an outdated page is refused.
+The cart's form sets quantities. Its ``seen:SKU`` fields hold the quantities shown, so it writes only what the visitor
+has changed, and an outdated page is refused.
 """
 
 from starlette.responses import Response
 
+from shop_sm.answers import ProductAnswer
 from shop_sm.commands import FillCart, Once, Wanted
 from shop_sm.limits import QUANTITY_MAX
 from shop_sm.model.validation import short
+from shop_sm.queries import ProductQuery
 from shop_sm.results import CartChanged, CartDiffers, InvalidField, Refusal, UnknownSku
 from shop_sm.web.forms import parse_hidden, parse_quantity
 from shop_sm.web.problems import Problem
@@ -16,11 +19,12 @@ from shop_sm.web.problems import Problem
 from .catalogue import product_page
 from .request_handling import SignInFirst, View, problem_for
 from .storefront import CART_DIFFERS, cart_page, unavailable_in
+from .wording import obstacle_to_buying
 
 ADDITIONS = "additions"
 """The cookie with the idempotency keys of a guest's latest additions."""
 ADDITIONS_KEPT = 10
-ADDITION_TRIES_MAX = 5
+TRIES_MAX = 5
 UPDATED = "Cart updated."
 ADDED_BEFORE = "You have already added this from the same page, so it was not added again."
 
@@ -52,28 +56,38 @@ def fields_by_sku(form: dict[str, str], prefix: str) -> dict[str, str]:
 
 
 async def set_quantities(view: View) -> str:
-    """Set the quantities in the form's ``quantity:SKU`` fields, unless the cart differs from what the page showed."""
+    """Set the quantities that the visitor has changed. Try again if another request changes the cart in between."""
     form = view.form
     typed = fields_by_sku(form, "quantity:")
     if form.get("remove"):
         typed[form["remove"]] = "0"
     wanted = {sku: parse_quantity(text) for sku, text in typed.items()}
-    revision = parse_hidden(form["revision"]) if "revision" in form else -1  # a product page has none
-    if revision > 0:  # a form from a customer's cart needs a login, even after a logout
-        await fill_customer_cart(view, wanted, revision)
-        return UPDATED
-    held = {line.product.sku: line.quantity for line in (await view.cart()).lines}
-    for sku, seen in fields_by_sku(form, "seen:").items():
-        if held.get(sku, 0) not in (parse_hidden(seen), wanted.get(sku)):  # a repeat finds the wanted quantity
+    seen = {sku: parse_hidden(text) for sku, text in fields_by_sku(form, "seen:").items()}
+    changes = {sku: quantity for sku, quantity in wanted.items() if quantity != seen.get(sku)}
+    for _ in range(TRIES_MAX):
+        cart = await view.cart()
+        if is_outdated(seen, changes, {line.product.sku: line.quantity for line in cart.lines}):
             raise Problem(409, "CartDiffers", CART_DIFFERS)
-    await (fill_customer_cart(view, wanted, revision) if view.visitor else fill_guest_cart(view, wanted))
+        if view.visitor is None:
+            await fill_guest_cart(view, changes)
+            return UPDATED
+        result = await view.run(FillCart(view.customer, [Wanted(*line) for line in changes.items()], cart.revision))
+        if not isinstance(result, CartDiffers):
+            break
+    if isinstance(result, Refusal):
+        raise problem_for(result)
     return UPDATED
 
 
-async def fill_customer_cart(view: View, wanted: dict[str, int], revision: int) -> None:
-    result = await view.run(FillCart(view.customer, [Wanted(*line) for line in wanted.items()], revision))
-    if isinstance(result, Refusal):
-        raise problem_for(result)
+def is_outdated(seen: dict[str, int], changes: dict[str, int], held: dict[str, int]) -> bool:
+    """Return whether the cart, which has the quantities ``held``, contradicts a page that showed ``seen``.
+
+    An earlier click on the same page is no contradiction. The page shows 1 tea, 1 mug and 1 cup. "Update cart" sets 3
+    teas, and "Remove" takes the mug. "Check out" then finds the 3 teas that its form has too, and leaves the mug out.
+    """
+    if seen and not changes and seen.keys().isdisjoint(held):  # the cart has been ordered, or is somebody else's
+        return True
+    return any(held.get(sku, 0) not in (quantity, changes.get(sku, 0)) for sku, quantity in seen.items())
 
 
 async def fill_guest_cart(view: View, wanted: dict[str, int]) -> None:
@@ -87,9 +101,12 @@ async def fill_guest_cart(view: View, wanted: dict[str, int]) -> None:
 async def add(view: View) -> str:
     """Add the form's quantity of its product to the cart, once. Return the message for the visitor."""
     sku = view.form.get("product", "")
-    line = Wanted(sku, parse_quantity(view.form.get(f"quantity:{sku}", "")))
+    line = Wanted(sku, parse_quantity(view.form.get("quantity", "")))
     if not line.quantity:
         raise Problem(422, "InvalidField", "Enter a quantity of at least 1.")
+    product = await view.ask(ProductQuery(sku), ProductAnswer, consistency="stale")
+    if obstacle := obstacle_to_buying(product, line.quantity):
+        raise Problem(409, "OutOfStock", f"{obstacle} Nothing was added.")
     return await (add_for_customer if view.visitor else add_for_guest)(view, line, view.form_key.hex())
 
 
@@ -110,7 +127,7 @@ async def add_for_customer(view: View, line: Wanted, key: str) -> str:
 
     Each try has its own key. A repeated form gets the stored result of each, and so stops at the one that succeeded.
     """
-    for number in range(ADDITION_TRIES_MAX):
+    for number in range(TRIES_MAX):
         cart = await view.cart()
         quantity = line.quantity + sum(one.quantity for one in cart.lines if one.product.sku == line.sku)
         fill = FillCart(view.customer, [Wanted(line.sku, quantity)], cart.revision)

@@ -87,20 +87,20 @@ async def product(view: View) -> Response:
 
 
 async def product_page(view: View, sku: str, status: int = 200, trouble: str = "") -> Response:
-    """Render the page of a product and its variants."""
+    """Render the page of a product. Its form offers all variants, and ``sku`` is the selected one."""
     found = await view.ask(queries.ProductQuery(sku), answers.ProductAnswer, consistency="stale")
-    shown = await variants_of(view, family_of(sku))
-    cart = await view.cart()
-    in_cart = next((line.quantity for line in cart.lines if line.product.sku == sku), 0)
-    terms = await terms_of(view, found.currency)
+    variants = await variants_of(view, family_of(sku))
+    common_name, choices = variant_names(variants)
+    offered = variants or ([] if found.is_withdrawn else [found])
+    currencies = sorted({one.currency for one in offered})
     return await view.page(
         "product.html",
         status,
         product=found,
-        choices=variant_names(shown)[1],
-        cart=cart,
-        in_cart=in_cart,
-        terms=terms,
+        name=common_name or found.name,
+        choices=choices,
+        offered=offered,
+        terms=[await terms_of(view, currency) for currency in currencies],
         trouble=trouble,
     )
 

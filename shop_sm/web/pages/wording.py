@@ -2,18 +2,20 @@
 
 import datetime
 from collections import Counter
+from collections.abc import Mapping
 from itertools import takewhile
 
 from markupsafe import Markup
 
 from shop_sm import results
-from shop_sm.answers import NotFound, OrderAnswer, ProductAnswer
+from shop_sm.answers import LineAnswer, NotFound, OrderAnswer, ProductAnswer
 from shop_sm.handlers.order_search import CREDIT_NOTE, RETURNED, STATUS_LABELS, main_label
 from shop_sm.limits import ADJUSTMENT_MAX, QUANTITY_MAX
 from shop_sm.model.bookings import prices_at_import
 from shop_sm.model.money import format_money
 from shop_sm.model.validation import normalize_name
 from shop_sm.order_status import Action, Status
+from shop_sm.web.problems import Problem
 
 STATUS_WORDS = {
     Status.PLACED: "Awaiting payment",
@@ -78,8 +80,37 @@ def called(product: ProductAnswer) -> str:
     return product.name if normalize_name(product.name) else product.sku
 
 
+def line_name(line: LineAnswer, products: Mapping[str, ProductAnswer]) -> str:
+    """Return the name of an order's line. An imported order's products need not be in the catalogue."""
+    return line.name or (called(products[line.sku]) if line.sku in products else line.sku)
+
+
+def customer_of(order: OrderAnswer) -> str:
+    """Return the name of an order's customer. An import names a customer after the ID, so use the recipient's name."""
+    recipient = order.ship_to.partition("\n")[0].strip()
+    if not order.customer:
+        return f"{recipient} (guest)" if recipient else "Guest"
+    if order.customer_name.startswith(f"Customer {order.customer}"):
+        return recipient or order.customer
+    return order.customer_name or order.customer
+
+
+def outage_of(problem: Problem) -> str:
+    """Say which part of the shop has failed, for a ``Problem`` with the status 503 or 504."""
+    if not problem.cause:
+        return problem.detail
+    return f"The shop's database is {'overloaded' if problem.code == 'Overloaded' else 'not answering'}."
+
+
 def shortage(name: str, on_hand: int) -> str:
     return f"{name} has only {on_hand} left in stock." if on_hand else f"{name} is sold out."
+
+
+def obstacle_to_buying(product: ProductAnswer, quantity: int) -> str:
+    """Return why that many units of a product cannot be ordered, or an empty string."""
+    if product.is_withdrawn:
+        return f"{product.name} is no longer available."
+    return shortage(product.name, product.on_hand) if product.on_hand < quantity else ""
 
 
 def status_of(order: OrderAnswer) -> str:
@@ -116,6 +147,8 @@ def explain(refusal: results.Refusal | NotFound) -> str:
             return INVALID_FIELDS[field]
         case results.TransitionRefused(order=order, action=Action.SHIP_UNCHARGED):
             return f"The card for order {order} has not been charged yet: do not ship it."
+        case results.TransitionRefused(order=order, action=Action.FORGET_ADDRESS):
+            return f"Order {order} keeps its address until it is shipped or cancelled."
         case results.OrderChanged():
             return "This order has changed since the page was shown, so nothing was saved. Review it and try again."
         case results.TransitionRefused(order=order, status=status):

@@ -29,7 +29,13 @@ _FOLLOW_UPS = (
 """These record money that has moved, or free reserved stock, so they wait for their turn during an overload."""
 SEARCHES_AT_ONCE = 2
 """A node runs four long queries for one connection. The other two places stay free for the reads of payments."""
-_SEARCHES = (queries.OrdersQuery, queries.ProductSearchQuery, queries.LowStockQuery, queries.RefundsDueQuery)
+_SEARCHES = (
+    queries.OrdersQuery,
+    queries.ProductSearchQuery,
+    queries.LowStockQuery,
+    queries.RefundsDueQuery,
+    queries.ShelvesQuery,
+)
 """The queries that can read far more records than they return."""
 _is_after_change = ContextVar("is_after_change", default=False)
 

@@ -63,9 +63,14 @@ class Answer:
 
     def fields(self, action: str) -> dict[str, str]:
         """Return the prefilled fields of the form that submits to ``action``."""
-        form = re.search(rf'<form[^>]*action="{re.escape(action)}".*?</form>', self.text, re.DOTALL)
+        if button := re.search(rf'form="([^"]*)" formaction="{re.escape(action)}"', self.text):
+            start = rf'<form[^>]*id="{button[1]}"'
+        else:
+            start = rf'<form[^>]*action="{re.escape(action)}"'
+        form = re.search(f"{start}.*?</form>", self.text, re.DOTALL)
         assert form, f"no form to {action}"
         inputs = [one for one in re.findall(r"<input[^>]*>", form.group()) if " disabled" not in one]
+        inputs = [one for one in inputs if 'type="radio"' not in one or " checked" in one]
         pairs = [(re.search(r'name="([^"]*)"', one), re.search(r'value="([^"]*)"', one)) for one in inputs]
         return {name.group(1): html.unescape(value.group(1)) if value else "" for name, value in pairs if name}
 

@@ -210,7 +210,7 @@ def run_back_office(browser_shop: BrowserShop, screen: str, page: Page) -> None:
     page.get_by_label("Password").fill(PASSWORD)
     page.get_by_role("button", name="Log in").click()
     check_page(browser_shop, page, f"{screen}-desk", "Dashboard")
-    for url in ("products", "products/JUG%2001%2FW", "orders/%232001", "orders"):
+    for url in ("products", "products/JUG%2001%2FW", "products/JUG%2001%2FW/count", "orders/%232001", "orders"):
         page.goto(f"{browser_shop.address}/desk/{url}")
         check_page(browser_shop, page, f"{screen}-desk-{url.replace('/', '-')}")
     page.get_by_role("searchbox").fill(screen.upper())

@@ -9,10 +9,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import trio
+from starlette.requests import Request
 
 from replog import local_cluster
+from replog.errors import Unavailable
 from shop_sm import ShopClient
 from shop_sm.order_status import Status
+from shop_sm.web.pages.request_handling import error_page
+from shop_sm.web.problems import failed
 from shop_sm.web.services.demo_catalogue import load_demo_catalogue
 from shop_sm.web.services.retrying_client import RetryingShop
 
@@ -128,6 +132,25 @@ def a_503_after_a_lost_reply_is_not_shown(shop: BrowserShop, proxy: Proxy) -> No
     wait_for_confirmation(page)
 
 
+def an_outage_is_named_while_the_form_is_retried(shop: BrowserShop, proxy: Proxy) -> None:
+    def after_the_check(forward: Callable[[], Reply]) -> Reply:
+        is_checked.wait(600)
+        return forward()
+
+    _, page = shop.customer("outage")
+    is_checked = threading.Event()
+    request = Request({"type": "http", "method": "POST", "raw_path": b"/cart", "headers": []})
+    outage = error_page(failed(Unavailable("no leader")), request)
+    proxy.faults += [lambda _: (503, [], bytes(outage.body)), after_the_check]
+    pay(page)
+    try:
+        page.locator(".waiting", has_text="database is not answering").wait_for()
+        shop.shot(page, "outage")
+    finally:
+        is_checked.set()
+    wait_for_confirmation(page)
+
+
 def the_web_process_stops_before_the_next_page(shop: BrowserShop, proxy: Proxy) -> None:
     def restart(forward: Callable[[], Reply]) -> Reply:
         reply = forward()
@@ -189,6 +212,7 @@ STORIES = [
     failures_are_retried,
     the_page_survives_a_lasting_failure,
     a_503_after_a_lost_reply_is_not_shown,
+    an_outage_is_named_while_the_form_is_retried,
     the_web_process_stops_before_the_next_page,
 ]
 

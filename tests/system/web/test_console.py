@@ -6,6 +6,7 @@
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -13,12 +14,15 @@ from anyio.from_thread import start_blocking_portal
 
 import replog
 import replog.blocking
+from replog.gateway.console.rendering import render
+from replog.gateway.problems import Kind, Problem
 from tests.polling import DEADLINE_S
 from tests.ports import reserved_ports
 from tests.system.http_gateway.http_caller import gateway_process
 from tests.unit.gateway.console_service import MARKUP, Billing, fill
 from tests.unit.gateway.test_console import PAGES
 
+from .test_browser_input import HOLD_FETCH
 from .test_node_page import CHROMIUM, PHONE, shot
 
 if TYPE_CHECKING:
@@ -27,6 +31,7 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.web, pytest.mark.processes, pytest.mark.timeout(600)]
 DESKTOP = {"viewport": {"width": 1280, "height": 800}}
 TOKENS = {"operator": "o" * 32, "viewer": "v" * 32}
+NO_LEADER = "no leader has answered in time."
 Visit = Callable[..., "Page"]
 
 
@@ -96,6 +101,13 @@ def run(page: Page, title: str) -> str:
     return page.locator("#outcome").inner_text().partition("\n")[2].strip()
 
 
+def fail_with_503(route: Route) -> None:
+    """Answer with the console's page for a cluster without a quorum."""
+    caller = SimpleNamespace(name="operator", roles=["read"])
+    page = render("problem", service="Billing", caller=caller, problem=Problem(Kind.UNAVAILABLE, NO_LEADER))
+    route.fulfill(status=503, content_type="text/html", body=bytes(page.body))
+
+
 @pytest.mark.parametrize("screen", ["desktop", "phone"])
 def test_every_page_fits_the_screen_and_shows_text_as_text(visit: Visit, url: str, screen: str) -> None:
     page = visit("", screen=PHONE if screen == "phone" else DESKTOP)
@@ -132,9 +144,14 @@ def test_pages_show_changes_and_keep_what_the_user_has_typed(visit: Visit, clien
 
     page.route("**/console/table*", lambda route: route.abort())
     page.get_by_text("Not live").wait_for()
+    assert page.get_by_role("alert").inner_text() == "The gateway does not answer."
+    page.route("**/console/table*", fail_with_503)
+    page.get_by_role("alert").filter(has_text=NO_LEADER).wait_for()
+    assert page.get_by_role("link", name=f"new {MARKUP}").is_visible()
     shot(page, "console-desktop-stale")
     page.unroute("**/console/table*")
     page.get_by_text("Live", exact=True).wait_for()
+    assert page.get_by_role("alert").count() == 0
 
     page.get_by_role("link", name="Locks").click()
     client.call(Billing.locks.release, "nightly report", "web-1")
@@ -184,6 +201,32 @@ def test_a_double_click_or_a_repeat_after_a_lost_reply_runs_once(visit: Visit) -
     page.get_by_role("button", name="Run").dblclick(delay=100)
     page.locator("#outcome pre", has_text="3").wait_for()
     assert run(page, "Applied") == "4"
+
+
+def test_a_form_works_once_it_replaces_an_error_page(visit: Visit) -> None:
+    page = visit("method?name=visit")
+    page.route("**/console/method*", fail_with_503, times=1)
+    assert page.reload().status == 503
+    page.get_by_label("page").fill("after an outage")
+    assert run(page, "Applied") == "1"
+
+
+def test_a_call_with_other_arguments_waits_for_the_running_one(visit: Visit) -> None:
+    page = visit("method?name=visit")
+    page.evaluate(HOLD_FETCH)
+    for name in ("first", "second", "second"):
+        page.get_by_label("page").fill(name)
+        page.keyboard.press("Enter")
+    page.evaluate("release()")
+    page.locator("[aria-busy=false]").wait_for()
+    assert run(page, "Applied") == "2"
+
+
+def test_a_form_keeps_its_input_without_the_script(visit: Visit) -> None:
+    page = visit("method?name=visit", screen=DESKTOP | {"java_script_enabled": False})
+    page.get_by_label("page").fill("typed")
+    page.get_by_role("button", name="Run").click()
+    assert page.get_by_label("page").input_value() == "typed"
 
 
 def test_an_event_source_gets_each_record_once_although_every_process_restarts(browser: Browser) -> None:

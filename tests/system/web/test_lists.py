@@ -77,7 +77,7 @@ async def test_the_link_back_ends_on_the_first_page_of_a_long_list(
 async def test_each_choice_is_distinct(site: ShopSite, names: list[str], choices: list[str]) -> None:
     site.log.shop.do(c.Batch([c.PutProduct(f"a~{number}", name, 100, "EUR") for number, name in enumerate(names)]))
     page = await site.visit().get("/products/a~0")
-    assert re.findall(r'href="/products/[^>]*>([^<]*)<', page.text) == choices
+    assert re.findall(r'type="radio"[^>]*>\s*<span><bdi>([^<]*)<', page.text) == choices
     assert "Shirt €1.00" in (await site.visit().get("/")).words
 
 

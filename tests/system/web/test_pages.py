@@ -632,8 +632,8 @@ async def test_renaming_a_withdrawn_product_keeps_it_withdrawn(site: ShopSite) -
         assert site.log.shop.product("sencha").is_withdrawn == is_withdrawn
 
 
-async def test_variants_are_linked_and_the_catalogue_shows_the_lowest_price(site: ShopSite) -> None:
-    """The catalogue shows the lowest price among a product's variants, and each variant's page links to all of them.
+async def test_variants_are_offered_and_the_catalogue_shows_the_lowest_price(site: ShopSite) -> None:
+    """The catalogue shows the lowest price among a product's variants, and each variant's page offers all of them.
 
     A product whose SKU is the variants' common prefix counts as a variant too.
     """
@@ -645,7 +645,13 @@ async def test_variants_are_linked_and_the_catalogue_shows_the_lowest_price(site
     assert "Teapot for two, ink glaze \N{EURO SIGN}64.00" in shelf.words
     for sku in ("mug", "mug~blue"):
         page = await visit.get(f"/products/{sku}")
-        assert re.findall(r'href="/products/([^"]*)"', page.text) == ["mug", "mug~blue", "mug~moss", "mug~rust"]
+        assert re.findall(r'"radio" name="product" value="([^"]*)"', page.text) == [
+            "mug",
+            "mug~blue",
+            "mug~moss",
+            "mug~rust",
+        ]
+        assert page.fields("/cart")["product"] == sku
 
 
 @pytest.mark.slow

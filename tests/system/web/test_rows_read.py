@@ -51,6 +51,7 @@ QUERIES: dict[str, queries.Query] = {
     "product": queries.ProductQuery(BEST_SELLER),
     "products": queries.ProductsQuery(),
     "product search": queries.ProductSearchQuery(RARE_WORD),
+    "products to count": queries.ProductsToCountQuery(""),
     "low stock": queries.LowStockQuery(5),
     "stock": queries.StockQuery(BEST_SELLER),
     "adjustments": queries.AdjustmentsQuery(BEST_SELLER, limit=10),
@@ -147,6 +148,11 @@ MERCHANT_REQUESTS: dict[str, Any] = {
     "POST /desk/products/mug": PRODUCT | {"price": "8"},
     "POST /desk/products/mug/withdraw": {"revision": "2"},
     f"POST /desk/products/{BEST_SELLER}/stock": {"delta": "1", "reference": "found"},
+    "GET /desk/products?only=to_count": None,
+    f"GET /desk/products/{BEST_SELLER}/count": None,
+    f"POST /desk/products/{BEST_SELLER}/count": {"units": "100000"},
+    "GET /desk/orders/{shipped}/forget": None,
+    "POST /desk/orders/{shipped}/forget": {},
     "GET /api/orders?q=": None,
     "GET /api/orders?q=nowhere": None,
     "GET /api/orders?status=placed": None,
@@ -186,6 +192,8 @@ def exemptions(orders: int) -> dict[tuple[str, str], Exemption]:
         step_rows * orders // SEARCHED_PER_QUERY_MAX,
     )
     low_stock = Exemption("An index by stock would add writes to every line of every order.", products + 10)
+    to_count = Exemption("No index has the marked products, so the query reads each product once.", products + 10)
+    count = Exemption("A count reads two rows for each open order, which is one in nine.", orders // 4)
     return {
         ("product search", "ProductSearchQuery"): product_search,
         (f"GET /?q={RARE_WORD}", "ProductSearchQuery"): product_search,
@@ -193,6 +201,9 @@ def exemptions(orders: int) -> dict[tuple[str, str], Exemption]:
         ("GET /desk/orders?q=nowhere", "OrdersQuery"): order_search,
         ("order search", "OrdersQuery"): search_step,
         ("GET /api/orders?q=nowhere", "OrdersQuery"): search_step,
+        ("products to count", "ProductsToCountQuery"): to_count,
+        ("GET /desk", "ProductsToCountQuery"): to_count,
+        ("GET /desk/products?only=to_count", "ProductsToCountQuery"): to_count,
         ("low stock", "LowStockQuery"): low_stock,
         ("GET /desk", "LowStockQuery"): low_stock,
         ("GET /desk/orders?status=refund_due", "OrdersQuery"): Exemption(
@@ -209,8 +220,11 @@ def exemptions(orders: int) -> dict[tuple[str, str], Exemption]:
         (f"POST /desk/customers/{REGULAR}/forget", "commands"): Exemption(
             "Each of the customer's orders may have an address.", 3 * orders // 100
         ),
-        ("shelves", "ShelvesQuery"): Exemption(
-            "A count reads two rows for each open order, which is one in nine.", orders // 4
+        ("shelves", "ShelvesQuery"): count,
+        (f"GET /desk/products/{BEST_SELLER}/count", "ShelvesQuery"): count,
+        (f"POST /desk/products/{BEST_SELLER}/count", "ShelvesQuery"): count,
+        (f"POST /desk/products/{BEST_SELLER}/count", "StatusOrdersQuery"): Exemption(
+            "A count looks for the product in each open order, and reads its customer too.", orders // 2
         ),
         ("full audit", "FullAuditQuery"): Exemption(
             "It checks every record and the records that it names.", 20 * orders
@@ -291,7 +305,7 @@ class LivedInSite:
         token = self._authenticator.token_for(user_of(self.shop.ask(queries.LoginQuery(customer))))
         browser = FakeBrowser(self._app, {"session": token}, {"authorization": f"Bearer {token}"})
         method, url = re.sub(r"\{(\w+)\}", lambda found: self._new_order(found[1]), request).split()
-        if request == "POST /checkout":
+        if method == "POST" and url.endswith(("/checkout", "/count")):
             body = (await browser.get(url)).fields(url) | body
         self.machine.entry = request
         with trio.move_on_after(1 if url == "/events" else float("inf")):

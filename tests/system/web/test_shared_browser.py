@@ -25,7 +25,8 @@ def test_every_form_names_its_owner_first() -> None:
         (template.name, action)
         for template in Path(shop_sm.web.__file__).with_name("templates").iterdir()
         for action in re.findall(
-            r'<form method="post" action="([^"]*)"[^>]*>(?!{{ (?:parts\.)?owned_by)', template.read_text("utf-8")
+            r'<form method="post" action="([^"]*)"[^>]*>(?!{{ (?:parts\.)?(?:owned_by|for_order)\(owner)',
+            template.read_text("utf-8"),
         )
     }
     assert unowned == UNOWNED
@@ -55,7 +56,7 @@ async def test_an_old_tab_does_not_write_into_the_next_cart(site: ShopSite, page
     await log_in(browser, "Ann")
     await browser.post("/cart", **{"quantity:sencha": "1"})
     form = (await browser.get(page)).fields("/cart")
-    form |= {name: "5" for name in form if name.startswith("quantity:")}
+    form |= {name: "5" for name in form if name.startswith("quantity")}
     before = (await bob.get("/api/cart")).json
     await browser.post("/sign-out")
     if is_before_login:

@@ -5,13 +5,13 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from replog.errors import OutcomeUnknown, Unavailable
+from replog.errors import OutcomeUnknown, Overloaded, Unavailable
 from shop_sm import commands as c
 from shop_sm.queries import AdjustmentsQuery, OrderQuery
 
 from .asgi_clients import PASSWORD, Answer, FakeBrowser, ShopSite
 from .test_pages import ADDRESS, buy, order_of, to_the_check_out
-from .test_unseen_effects import SENCHA, quantity, someone
+from .test_unseen_effects import quantity, someone
 
 pytestmark = pytest.mark.slow
 ORDER = "/desk/orders/o"
@@ -33,7 +33,7 @@ async def test_one_page_adds_each_different_quantity_once(site: ShopSite, who: s
     form = (await visit.get("/products/sencha")).fields("/cart")
     added = set()
     for units in random.Random(1).choices([1, 3, 9], k=8):
-        words = await words_after(visit, await visit.post("/cart", **form | {SENCHA: str(units)}))
+        words = await words_after(visit, await visit.post("/cart", **form | {"quantity": str(units)}))
         assert ("Cart updated" in words) == (units not in added)
         added.add(units)
         assert await quantity(visit) == sum(added)
@@ -55,6 +55,7 @@ async def test_back_from_a_return_offers_no_refund_that_would_not_be_made(site: 
     await merchant.post(f"{ORDER}/return", **(await merchant.get(REVIEW)).fields(f"{ORDER}/return"))
     back = await merchant.get(REVIEW)
     assert (back.status, "Confirm return" in back.words, back.fields(f"{ORDER}/return")["units"]) == (409, False, "2")
+    assert back.fields(f"{ORDER}/return")["units-sencha"] == "0"
 
 
 async def test_an_old_confirmation_does_not_mark_another_refund_of_the_same_amount(site: ShopSite) -> None:
@@ -114,3 +115,34 @@ async def test_the_link_to_an_order_that_was_not_placed_leads_to_the_checkout(si
     await to_the_check_out(bob, "Bob")
     assert (await bob.get(f"/orders/{order}")).status == 404
     assert (await bob.get(f"/orders/{order_of(site, await buy(site.visit())).order}")).status == 404
+
+
+async def test_a_refund_that_the_shop_refuses_is_not_reported_as_recorded(
+    site: ShopSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    merchant, url = await site.merchant(), f"{ORDER}/refund"
+    ship_three(site)
+    site.log.shop.do(c.ReturnLines("o", "back", [c.Wanted("sencha", 1)]))
+    form = (await merchant.get(url)).fields(url)
+    monkeypatch.setattr("shop_sm.web.pages.back_office_orders.mark_as_refunded", lambda *_: c.RefundLines("o", "other"))
+    assert "was not recorded" in await words_after(merchant, await merchant.post(url, **form))
+
+
+async def test_the_account_page_allows_as_many_wrong_passwords_as_the_login(site: ShopSite) -> None:
+    ann, form = await site.customer(), {"password": "a wrong horse", "new_password": "another horse"}
+    statuses = [(await ann.post("/account", **form)).status for _ in range(11)]
+    assert statuses == [401] * 10 + [429]
+
+
+@pytest.mark.parametrize(
+    ("error", "words"), [(Unavailable, "not answering"), (OutcomeUnknown, "not answering"), (Overloaded, "overloaded")]
+)
+async def test_an_outage_names_its_cause_and_only_a_merchant_sees_the_details(
+    site: ShopSite, monkeypatch: pytest.MonkeyPatch, error: type[Exception], words: str
+) -> None:
+    merchant, ann = await site.merchant(), await site.customer()
+    monkeypatch.setattr("shop_sm.web.pages.request_handling.WITHIN_S", 0.01)
+    monkeypatch.setattr(site.log, "submit", AsyncMock(side_effect=error("10.0.0.2 is down")))
+    for visit in (merchant, ann):
+        page = await visit.post("/cart", **{"quantity:sencha": "1"})
+        assert (f"database is {words}" in page.words, "10.0.0.2" in page.words) == (True, visit is merchant)

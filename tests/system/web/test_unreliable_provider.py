@@ -199,6 +199,44 @@ async def test_the_pages_show_a_pending_capture_and_a_failed_refund(tmp_path: Pa
     assert shop.ask(OrderQuery("o")).status is Status.REFUNDED
 
 
+class BrokenGateway(TestProvider):
+    """A provider whose authorisations go wrong in the way that ``fault`` names, until that is empty."""
+
+    fault = ""
+
+    async def authorise(self, reference: str, amount_minor: int, currency: str, card: str) -> str:
+        if self.fault == "refuses":
+            return "The card was declined."
+        answer = await super().authorise(reference, amount_minor, currency, card)
+        if self.fault == "fails":
+            raise ConnectionError
+        if self.fault == "hangs":
+            await anyio.sleep_forever()
+        return answer
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("fault", "status", "words"),
+    [("refuses", 402, "declined"), ("fails", 503, "provider is not responding"), ("hangs", 503, "provider is not")],
+)
+async def test_the_page_explains_a_failed_authorisation_and_its_form_then_pays_once(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, fault: str, status: int, words: str
+) -> None:
+    bank = BrokenGateway(tmp_path / "payments.jsonl")
+    site = await open_site(tmp_path, provider=bank, version=NEWEST_VERSION)
+    customer, shop = await site.merchant(), site.log.shop
+    shop.do(c.CheckOut("o", "m-1", [c.Wanted("sencha", 1)], ship_to="1 Quay"))
+    form = (await customer.get("/orders/o")).fields("/orders/o/pay")
+    bank.fault = fault
+    with trio.fail_after(3_600):
+        failed = await customer.post("/orders/o/pay", **form)
+    assert (failed.status, words in failed.words, site.payments()) == (status, True, set())
+    bank.fault = ""
+    await customer.post("/orders/o/pay", **failed.fields("/orders/o/pay"))
+    assert site.payments("authorised") == site.payments() == {shop.ask(OrderQuery("o")).payment}
+
+
 async def test_payments_settle_during_an_upgrade(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     shop, bank = (
         ShopUnderTest(version=NEWEST_VERSION, cluster=TRACKED_ORDERS),

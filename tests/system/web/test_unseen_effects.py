@@ -32,11 +32,11 @@ async def someone(site: ShopSite, who: str) -> FakeBrowser:
 @pytest.mark.parametrize("who", ["guest", "customer"])
 async def test_each_tab_adds_its_quantity_once(site: ShopSite, who: str) -> None:
     visit, rng = await someone(site, who), random.Random(1)
-    tabs = [(await visit.get("/products/sencha")).fields("/cart") | {SENCHA: str(2**n)} for n in range(5)]
+    tabs = [(await visit.get("/products/sencha")).fields("/cart") | {"quantity": str(2**n)} for n in range(5)]
     submitted = set()
     for form in rng.choices(tabs, k=15):
         assert (await visit.post("/cart", **form)).status == 303
-        submitted.add(int(form[SENCHA]))
+        submitted.add(int(form["quantity"]))
         assert await quantity(visit) == sum(submitted)
 
 
@@ -56,11 +56,10 @@ async def test_an_addition_that_races_another_is_applied_once(site: ShopSite, mo
 
 
 @pytest.mark.parametrize("who", ["guest", "customer"])
-@pytest.mark.parametrize("url", ["/cart", "/products/sencha"])
-async def test_an_older_tab_does_not_overwrite_a_quantity(site: ShopSite, who: str, url: str) -> None:
+async def test_an_older_tab_does_not_overwrite_a_quantity(site: ShopSite, who: str) -> None:
     visit = await someone(site, who)
     await visit.post("/cart", **{SENCHA: "1"})
-    older = (await visit.get(url)).fields("/cart")
+    older = (await visit.get("/cart")).fields("/cart")
     for _ in range(2):
         assert (await visit.post("/cart", **older | {SENCHA: "5"})).status == 303
     answer = await visit.post("/cart", **older)
@@ -73,15 +72,16 @@ async def test_a_refused_quantity_stays_on_its_form(site: ShopSite, who: str) ->
     product = (await visit.get("/products/sencha")).fields("/cart")
     await visit.post("/cart", **{SENCHA: "1", "quantity:kyusu": "1"})
     cart = (await visit.get("/cart")).fields("/cart") | {"quantity:kyusu": "2"}
-    for form, typed in [(cart, ""), (product, ""), (product, str(QUANTITY_MAX))]:
-        answer = await visit.post("/cart", **form | {SENCHA: typed})
+    site.log.shop.do(c.AdjustStock("sencha", QUANTITY_MAX, "plenty"))
+    for form, name, typed in [(cart, SENCHA, ""), (product, "quantity", ""), (product, "quantity", str(QUANTITY_MAX))]:
+        answer = await visit.post("/cart", **form | {name: typed})
         assert (answer.status, 'role="alert"' in answer.text, await quantity(visit)) == (422, True, 1)
         shown = answer.fields("/cart")
-        assert [shown.get(name) for name in ("product", "quantity:kyusu")] == [
+        assert [shown.get(kept) for kept in ("product", "quantity:kyusu")] == [
             form.get("product"),
             form.get("quantity:kyusu"),
         ]
-        assert shown[SENCHA] == typed
+        assert shown[name] == typed
     assert (await visit.post("/cart", **cart | {SENCHA: ""}, remove="sencha")).status == 303
 
 

@@ -1,0 +1,75 @@
+"""A second click on a page takes effect after the first, although the page does not show the first one's result yet."""
+
+import itertools
+
+import pytest
+
+from shop_sm import commands as c
+from shop_sm.order_status import Status
+from shop_sm.queries import OrderQuery
+
+from .asgi_clients import FakeBrowser, ShopSite
+from .test_unseen_effects import someone
+
+pytestmark = pytest.mark.slow
+SKUS = ("sencha", "matcha", "kyusu")
+CLICKS = ("sencha", "matcha", "update", "checkout")
+"""A SKU stands for its line's "Remove"."""
+
+
+async def cart_of(visit: FakeBrowser) -> dict[str, int]:
+    form = (await visit.get("/cart")).fields("/cart")
+    return {sku: int(form[f"seen:{sku}"]) for sku in SKUS if f"seen:{sku}" in form}
+
+
+@pytest.mark.parametrize("who", ["guest", "customer"])
+async def test_all_clicks_on_one_cart_page_take_effect_in_any_order(site: ShopSite, who: str) -> None:
+    visit = await someone(site, who)
+    for clicks in itertools.permutations(CLICKS, 3):
+        expected = dict.fromkeys(SKUS, 1)
+        await visit.post("/cart", **{f"quantity:{sku}": "1" for sku in SKUS})
+        form = (await visit.get("/cart")).fields("/cart")
+        for click in clicks:
+            if click == "update":
+                form["quantity:kyusu"] = "2"
+                expected["kyusu"] = 2
+            expected.pop(click, None)
+            answer = await visit.post("/cart", **form, **{"remove": click} if click in SKUS else {click: "yes"})
+            assert answer.headers.get("location") == ("/checkout" if click == "checkout" else "/cart"), clicks
+        assert await cart_of(visit) == expected, clicks
+
+
+@pytest.mark.parametrize("who", ["guest", "customer"])
+async def test_a_page_adds_the_selected_variant_unless_it_is_sold_out(site: ShopSite, who: str) -> None:
+    visit = await someone(site, who)
+    form = (await visit.get("/products/mug~blue")).fields("/cart") | {"quantity": "2"}
+    refused = await visit.post("/cart", **form | {"product": "mug~rust"})
+    shown = refused.fields("/cart")
+    assert ("rust is sold out" in refused.words, shown["product"], shown["quantity"]) == (True, "mug~rust", "2")
+    await visit.post("/cart", **form | {"product": "mug~moss"})
+    assert (await visit.get("/cart")).fields("/cart") == {
+        "owner": form["owner"],
+        "quantity:mug~moss": "2",
+        "seen:mug~moss": "2",
+    }
+
+
+async def test_paying_and_shipping_accept_an_address_that_the_same_page_has_saved(site: ShopSite) -> None:
+    merchant, shop = await site.merchant(), site.log.shop
+    shop.do(c.CheckOut("o", "m-1", [c.Wanted("sencha", 1)], ship_to="1 Quay"))
+    for page, action, status in (("/orders/o", "/pay", Status.PAID), ("/desk/orders/o", "", Status.SHIPPED)):
+        form = (await merchant.get(page)).fields(page + action) | {"ship_to": f"2 {status.name} Road"}
+        await merchant.post(f"{page}/address", **form)
+        await merchant.post(page + action, **form, ship="yes")
+        order = shop.ask(OrderQuery("o"))
+        assert (order.status, order.ship_to) == (status, form["ship_to"])
+
+
+async def test_a_product_is_unpublished_or_published_right_after_it_was_saved(site: ShopSite) -> None:
+    merchant, page = await site.merchant(), "/desk/products/sencha"
+    for price, action, button in (("8", "/withdraw", {}), ("9", "", {"sell": "yes"})):
+        form = (await merchant.get(page)).fields(page) | {"price": price}
+        await merchant.post(page, **form)
+        await merchant.post(page + action, **form, **button)
+        product = site.log.shop.product("sencha")
+        assert (product.price_minor, product.is_withdrawn) == (100 * int(price), bool(action))

@@ -69,7 +69,7 @@ class ConvertingCaller:
                 problems[version] = str(error)
                 continue
             try:
-                answer = yield pack((*call, version)) if version else newest
+                answer = yield self._method.with_marked_names(pack((*call, version))) if version else newest
             except CommandFailed as error:
                 active = version_that_refused(error.text)
                 if version == _UNBOUND and active and active not in versions:
@@ -108,7 +108,7 @@ class ConvertingCaller:
             except ValueError:
                 break
             with suppress(IdempotencyConflict):
-                receipt = yield pack(call)
+                receipt = yield self._method.with_marked_names(pack(call))
                 return self._result(codec, receipt.reply), receipt
         raise conflict
 

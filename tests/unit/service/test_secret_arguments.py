@@ -30,6 +30,7 @@ from replog.service.calls.methods import decode_request
 from replog.service.calls.secret_arguments import BLANK, is_blanked
 from replog.service.tools.json import json_form
 from replog.service.tools.json.cli_values import request_from_texts
+from replog.sim import run_seed
 from replog.testing import Sandbox
 from tests.unit.apply.replica_pair import KEY, SESSION, Replicas, request
 
@@ -332,6 +333,16 @@ def test_the_hashes_of_a_secret_depend_on_the_key():
     assert one[2]["password"] != two[2]["password"]
 
 
+class Vault(replog.Service):
+    sizes = replog.Table[str, int]()
+
+    @replog.command
+    def put(self, name: str, password: str, pin: Secret[int], seed: pydantic.SecretStr) -> None:
+        if pin == 3:
+            raise Wrong(password)
+        self.sizes[name] = len(seed.get_secret_value())
+
+
 @dataclasses.dataclass(frozen=True)
 class OldCard:
     number: str
@@ -384,3 +395,9 @@ def test_the_json_schema_of_a_secret_has_the_format_password(method, count):
     schemas = json_form.Schemas()
     arguments = schemas.of_arguments(method_of(method))
     assert json.dumps([arguments, schemas.definitions]).count('"format": "password"') == count
+
+
+@pytest.mark.slow
+def test_the_simulator_accepts_a_log_without_the_secrets():
+    result = run_seed(2, state_machine=f"{__name__}:Vault")
+    assert (result.violation, result.commands_applied > 0) == (None, True)

@@ -83,6 +83,10 @@ class Billing(replog.Service):
         """Return the arguments as Python shows them."""
         return repr((count, ratio, is_final, extra))
 
+    @replog.query
+    def is_valid(self, user: str, pin: replog.Secret[str], password: str | None = None) -> bool:
+        return user == pin
+
     @replog.command
     def _prepare(self) -> None:
         self._secrets["password"] = "hidden text"

@@ -217,6 +217,11 @@ def test_a_form_has_an_input_that_fits_each_parameter(site: Site) -> None:
     assert {site.get(link).status for link in site.get("methods").links("method?")} == {200}
 
 
+def test_a_form_hides_what_is_typed_for_a_secret(site: Site) -> None:
+    page = site.get("method?name=is_valid").html
+    assert re.findall(r'<input id="field-(\d)" type="password"', page) == ["2", "3"]
+
+
 def test_a_page_says_when_the_cluster_is_down(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(site, "is_down", True)
     found = site.get("timers")

@@ -27,6 +27,8 @@ _HOST_TABLES: Final = frozenset({"mimetypes", "gettext", "locale", "platform", "
 _ANY_ARGUMENTS: Final = inspect.CO_VARARGS | inspect.CO_VARKEYWORDS
 _RECORD_PACKAGES: Final = frozenset({"pydantic", "pydantic_core", "attr", "attrs", "msgspec", "tzdata"})
 """The installed packages that replog itself calls during a command."""
+_INDEX_FUNCTION_CALLERS: Final = frozenset({"Index._changes", "Index._entries", "Index._values", "ItemIndex._values"})
+ZONE_FILE_ACTION: Final = "calls ZoneInfo()"
 
 
 class CallSite(NamedTuple):
@@ -58,7 +60,7 @@ def call_site(stack: Sequence[FrameType], source: Source) -> CallSite | None:
     Args:
         stack: The frames of the command, innermost first.
     """
-    frames = list(takewhile(lambda frame: not frame.f_code.co_filename.startswith(_REPLOG), stack))
+    frames = list(takewhile(lambda frame: not is_replog(frame), stack))
     own = _application_frame(frames)
     if own is None:
         return None
@@ -70,12 +72,23 @@ def call_site(stack: Sequence[FrameType], source: Source) -> CallSite | None:
         return None
     is_zone_file = any(_package(frame) == "zoneinfo" for frame in called)
     if is_zone_file:
-        action = "calls ZoneInfo()"
+        action = ZONE_FILE_ACTION
         kind = Kind.TIME_ZONE
     else:
         action = _action(called, source)
         kind = Kind.ENVIRONMENT if _HOST_TABLES.intersection(map(_package, called)) else source.kind
     return CallSite(own.f_code.co_filename, own.f_lineno or 0, _module(own), action, kind)
+
+
+def is_replog(frame: FrameType) -> bool:
+    """Return whether a frame runs replog's own code."""
+    return frame.f_code.co_filename.startswith(_REPLOG)
+
+
+def is_in_index_function(stack: Sequence[FrameType]) -> bool:
+    """Return whether the innermost frames compute the value of an index."""
+    caller = next(filter(is_replog, stack), None)
+    return caller is not None and caller.f_code.co_qualname in _INDEX_FUNCTION_CALLERS
 
 
 def is_application_file(path: str) -> bool:
@@ -106,7 +119,7 @@ def _is_decorator(frame: FrameType) -> bool:
 
 def _application_frame(frames: Sequence[FrameType]) -> FrameType | None:
     """Return the innermost frame outside of libraries. An installed application is the package that replog called."""
-    written = [frame for frame in frames if not is_standard(frame) and not _is_generated(frame)]
+    written = [frame for frame in frames if not is_standard(frame) and not is_generated(frame)]
     if local := [frame for frame in written if is_application_file(frame.f_code.co_filename)]:
         return local[0]
     packages = [_package(frame) for frame in written if _package(frame) not in _RECORD_PACKAGES]
@@ -147,6 +160,6 @@ def is_standard(frame: FrameType) -> bool:
     return frame.f_code.co_filename.startswith(_STANDARD) and not _is_installed(frame.f_code.co_filename)
 
 
-def _is_generated(frame: FrameType) -> bool:
+def is_generated(frame: FrameType) -> bool:
     """Return whether this is the constructor that ``dataclasses`` or ``attrs`` has written for a class."""
     return frame.f_code.co_name == "__init__" and frame.f_code.co_filename.startswith(("<string>", "<attrs "))

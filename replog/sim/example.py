@@ -10,17 +10,15 @@ from functools import partial
 from inspect import BoundArguments, Parameter
 from typing import Any, Final, assert_never
 
-from replog import testing
 from replog.service.calls.methods import KeyedRequest, Method, decode_request
 from replog.service.values.record_codecs import Record
 
 from .made_values import Borrowed, Origin, records_in
 from .service_workload import SIMULATION_START
-from .steps import Call, Pause, Restart, Setup, Step, StepSandbox, TooManyTimers, Upgrade, sources_of
+from .steps import ENDS_OF_RUN, Call, Pause, Restart, Setup, Step, StepSandbox, Upgrade, sources_of
 
 _RUNS: Final = 3
 """A made value that is the same in this many runs is written as a constant."""
-_ENDS_OF_RUN: Final = (testing.InvariantViolated, testing.TimerLoop, TooManyTimers)
 
 
 def program_of(setup: Setup, steps: Sequence[Step], chain_max: int) -> list[str]:
@@ -37,7 +35,7 @@ def program_of(setup: Setup, steps: Sequence[Step], chain_max: int) -> list[str]
         if "" in variables:
             source = f"{variables.pop('')} = {source}"
         reads = {rows: f"sandbox.rows({writer.active_name()}.{table})" for table, rows in variables.items()}
-        with suppress(*_ENDS_OF_RUN):
+        with suppress(*ENDS_OF_RUN):
             refusal, _ = sandbox.run(step, keeps_values=step.number in sources)
             if refusal is not None:
                 source = f"with suppress({type(refusal).__name__}): {source}"
@@ -51,13 +49,11 @@ def program_of(setup: Setup, steps: Sequence[Step], chain_max: int) -> list[str]
 
 def _varying_origins(setup: Setup, steps: Sequence[Step], chain_max: int) -> set[Origin]:
     """Return the origins of the borrowed values that differ between runs of the steps."""
-    sources = sources_of(steps)
     runs = []
     for _ in range(_RUNS):
         sandbox = StepSandbox(setup, chain_max)
-        with suppress(*_ENDS_OF_RUN):
-            for step in steps:
-                sandbox.run(step, keeps_values=step.number in sources)
+        with suppress(*ENDS_OF_RUN):
+            sandbox.run_all(steps)
         runs.append(sandbox.made)
     used = {one.origin for step in steps if isinstance(step, Call) for one in step.borrowed}
     return {origin for origin in used if any(made.get(origin) != runs[0].get(origin) for made in runs)}

@@ -4,7 +4,7 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 import attrs
@@ -15,12 +15,12 @@ from replog.errors import CommandFailed, SchemaChanged, error_text
 from replog.service.service import Service
 from replog.state_machine import StateMachine, version_range
 
+from .draws import Draws
 from .example import StepWriter
-from .made_values import Draws
 from .report import MethodCounts, SeedResult, Violation, ViolationFound
 from .service_workload import SIMULATION_START, own_methods
 from .shrinking import SHRINKING_CHAIN_MAX, Failure, Shrinker, timer_failures_unlogged
-from .steps import Call, Pause, Refusal, Restart, Setup, Step, StepSandbox, TooManyTimers, Upgrade
+from .steps import ENDS_OF_RUN, Call, Pause, Refusal, Restart, Setup, Step, StepSandbox, TooManyTimers, Upgrade
 from .workload import Workload
 
 AWAITED_TIMERS_MAX: Final = 2_000
@@ -28,7 +28,7 @@ AWAITED_TIMERS_MAX: Final = 2_000
 HORIZON: Final = timedelta(days=3650)
 """A run does not wait for a timer that is due later than this after its start."""
 _LATER_AWAITED_TIMERS_MAX: Final = 100
-_RUN_STEPS: Final = (30, 100, 200, 300)
+_RUN_STEPS: Final = (50, 150, 300, 300)
 """Fewer calls start fewer periodic timers, so a short run gets further in log time. A long one builds more state."""
 _CLIENTS: Final = 3
 _PAUSES_S: Final = (0.1, 0.2, 0.5, 2)
@@ -41,6 +41,7 @@ _PAUSE_RATE: Final = 0.1
 _RESTART_RATE: Final = 0.04
 _DEPLOY_RATE: Final = 0.1
 _MIGRATION_RATE: Final = 0.2
+_CLOCK_DOUBT: Final = "an invariant failed, perhaps only because a sandbox moves log time and not the wall clock"
 
 
 class Plan:
@@ -193,12 +194,17 @@ class Search:
         return None
 
     def _explain(self, setup: Setup, steps: list[Step], failure: Failure) -> None:
-        """Raise ``ViolationFound`` with a shrunk example, unless the failure was only a long chain of timers."""
+        """Raise ``ViolationFound`` with a shrunk example, unless a cluster might not have the failure."""
         shrinker = Shrinker(setup, self._chain_max)
         example = shrinker.example(steps, failure)
         self._chain_max = shrinker.chain_max
-        if example is not None:
-            raise ViolationFound(Violation("state machine", example.after(example.failure)))
+        if example is None:  # a long chain of timers that ends
+            return
+        description = example.after(example.failure)
+        if isinstance(failure, testing.InvariantViolated) and _may_be_due_to_clocks(setup, example.steps):
+            self._findings.doubts.setdefault(_CLOCK_DOUBT, description)
+            return
+        raise ViolationFound(Violation("state machine", description))
 
     def _take(self, step: Step, sandbox: StepSandbox) -> None:
         """Run a step, count it, and keep the values that it has made."""
@@ -208,8 +214,7 @@ class Search:
         method = _method_name(step, sandbox) if isinstance(step, Call) else ""
         self._result.steps += 1
         refusal, made = sandbox.run(step, keeps_values=True)
-        for one in made:
-            self._random.add(one, method)
+        self._random.add(made, method, is_command=isinstance(step, Call) and not step.is_query)
         if refusal is not None:
             self._say(f"# {_text_of(refusal)}")
         match step:
@@ -254,6 +259,18 @@ class Search:
     def _say(self, line: str) -> None:
         if self._trace is not None:
             self._trace(line)
+
+
+def _may_be_due_to_clocks(setup: Setup, steps: list[Step]) -> bool:
+    """Return whether failing steps use both clocks, and are not known to fail while those agree as on a cluster."""
+    watched = StepSandbox(setup, SHRINKING_CHAIN_MAX, is_watched=True)
+    with suppress(*ENDS_OF_RUN):
+        watched.run_all(steps)
+    if not watched.mixes_clocks:
+        return False
+    if watched.now > setup.start:
+        return True
+    return Shrinker(setup._replace(start=datetime.now(UTC))).failure_of(steps) is None
 
 
 def _required_methods(machine: StateMachine) -> set[str]:

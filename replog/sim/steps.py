@@ -135,6 +135,9 @@ class TooManyTimers(Exception):
     """A run has fired more than ``FIRED_TIMERS_MAX`` timers."""
 
 
+ENDS_OF_RUN: Final = (testing.InvariantViolated, testing.TimerLoop, TooManyTimers)
+
+
 class StepSandbox(testing.Sandbox):
     """A sandbox that runs steps, and raises ``TooManyTimers`` to bound the work of a pause.
 
@@ -168,6 +171,11 @@ class StepSandbox(testing.Sandbox):
         return self._applier.versions.machine
 
     @property
+    def mixes_clocks(self) -> bool:
+        """Whether a watched service has used both the wall clock and log time."""
+        return self._clocks.is_mixed
+
+    @property
     def is_migrating(self) -> bool:
         return self._applier.versions.migration is not None
 
@@ -190,6 +198,12 @@ class StepSandbox(testing.Sandbox):
         if due_ms is None or due_ms > end.timestamp() * 1000:
             return None
         return timedelta(milliseconds=max(0, due_ms - self._time_ms))
+
+    def run_all(self, steps: Sequence[Step]) -> None:
+        """Run steps, and keep only the values that later ones need."""
+        sources = sources_of(steps)
+        for step in steps:
+            self.run(step, keeps_values=step.number in sources)
 
     def run(self, step: Step, *, keeps_values: bool) -> tuple[Refusal | None, list[Made]]:
         """Run a step. Return the exception with which it was refused, if any, and the values that it has made."""
@@ -254,6 +268,9 @@ class StepSandbox(testing.Sandbox):
         detector = Detector(machine)
         detector.is_enabled &= self._is_watched
         return detector
+
+    def _check_clocks(self) -> None:
+        """Give no warning. The search takes both clocks into account when it judges a failure."""
 
     def _report(self, finding: Finding) -> None:
         raise ViolationFound(Violation("determinism", finding.message))

@@ -16,7 +16,12 @@ from .releases import PREVIOUS, TODAY, Release, Tree
 
 ANNOUNCED_REMOVALS = (
     r"flag replog serve --record(-contents|-bytes-max)?: removed",
-    r"flag replog sim --replay-record: removed",
+    r"flag replog sim --(replay-record|replicas|membership): removed",
+    r"json `replog sim .*` \[\]\.(elections|slots_chosen|reads_linearizable|reads_stale): removed",
+    r"name replog\.sim\.(SeedResult|SimulationReport)\.(elections|slots_chosen|reads_(linearizable|stale)): removed",
+    r"name replog\.sim\.(SeedResult|SimulationReport): parameter \w+ (was removed|moved|can no longer be passed) .*",
+    r"name replog\.sim\.run_seeds?: parameter (replicas|changes) was removed or renamed",
+    r"name replog\.sim\.run_seeds?: parameter state_machine is now required",
     r"name replog\.run_replica: parameter recorder was removed or renamed",
     r"(command|flag|variable \w+ of) replog upgrade finalize( \S+)?: removed",
     r"name replog\.\S+\.finalize_upgrade: removed",

@@ -68,7 +68,7 @@ replog cert client certs admin
 replog cert list certs
 replog cert check certs
 replog cert renew certs
-replog sim --state-machine shop_sm:Shop --seeds 0:1 --jobs 1
+replog sim --seeds 0:1 --jobs 1 {shop}
 bench steady --clients 4 --connections 2 {short}
 bench throughput --clients 4 --connections 2 --value-bytes 175 --replicas 1 --batches 4 {short}
 bench latency --rates 200 --connections 2 {short}
@@ -97,6 +97,7 @@ def describe_outputs(tree: Tree, interface: Interface, folder: Path) -> Interfac
     found: dict[str, Any] = {}
     with Cluster(folder, "shop", 3) as cluster:
         values = {
+            "shop": "--state-machine shop_sm:Shop",
             "short": "--rounds 1 --seconds 1 --warmup 0.1 --results results --data .",
         }
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import attrs
 
+_SIM = ("replog", "sim", "--state-machine", "shop_sm:Shop")
 BAD_NAMES = {
     "markup": "[/]",
     "colour": "\x1b[31mred\x1b[0m",
@@ -250,10 +251,9 @@ NUMBERED: Sequence[tuple[tuple[str, ...], tuple[str, ...]]] = (
     *((("replog", "upgrade", name, *AWAY, "--timeout=@"), ("1e3",)) for name in ("status", "abort", "reindex")),
     (("replog", "dev", "--replicas=@"), ()),
     (("replog", "dev", "--base-port=@"), ()),
-    (("replog", "sim", "--seeds=@", "--steps", "10"), ()),
-    (("replog", "sim", "--seeds", "0:1", "--steps=@"), ()),
-    (("replog", "sim", "--seeds", "0:1", "--steps", "10", "--replicas=@"), ()),
-    (("replog", "sim", "--seeds", "0:1", "--steps", "10", "--jobs=@"), ()),
+    ((*_SIM, "--seeds=@", "--steps", "10"), ()),
+    ((*_SIM, "--seeds", "0:1", "--steps=@"), ()),
+    ((*_SIM, "--seeds", "0:1", "--steps", "10", "--jobs=@"), ()),
     (("replog", "init", "d", "--node", "@", "--member", "n1=127.0.0.1:7101"), ()),
     (("replog", "init", "d", "--node", "n1", "--member", "n1=127.0.0.1:@"), ()),
     (("shop", "stock", "adjust", "tea", "--reference", "r", *NOBODY, "--", "@"), ()),
@@ -329,7 +329,7 @@ USUAL: Mapping[str, tuple[str, ...]] = {
     "recover": ("replog", "recover", "survey", "{T}/good"),
     "cert": ("replog", "cert", "ca", "d", "--cluster", "x"),
     "bundle": ("replog", "debug", "bundle", *QUICK),
-    "sim": ("replog", "sim", "--seeds", "0:1", "--steps", "20"),
+    "sim": (*_SIM, "--seeds", "0:1", "--steps", "20"),
     "completion": ("replog", "completion", "bash"),
     "help": ("replog", "--help"),
     "shop totals": ("shop", "totals", *QUICK),

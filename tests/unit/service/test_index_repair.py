@@ -1,5 +1,6 @@
 """A node finds a changed index function in the background, and a reindex corrects the entries."""
 
+import math
 from contextlib import nullcontext
 from unittest import mock
 
@@ -19,6 +20,12 @@ from tests.unit.service.billing import operator
 def small_steps(monkeypatch):
     monkeypatch.setattr(migration, "STEP_KEYS_MAX", 3)
     monkeypatch.setattr(index_repair, "SCRUBBED_KEYS_MAX", 3)
+
+
+@pytest.fixture
+def plain_batches(monkeypatch):
+    """Let sandboxes run batches without a delta. A leader refuses a command that needs a mismatched index."""
+    monkeypatch.setattr("replog.testing.LOGGED_RESULTS", math.inf)
 
 
 def service(value_of):
@@ -69,6 +76,7 @@ def test_an_unchanged_index_is_compared_once_and_again_after_a_reindex():
     assert sandbox._applier.upkeep.scrub_indexes() == ""
 
 
+@pytest.mark.usefixtures("plain_batches")
 def test_a_missing_entry_is_reported_until_a_reindex_has_corrected_it_between_writes():
     sandbox, fresh = started_with(Signed), Sandbox(Signed())
     for _ in range(2):
@@ -137,6 +145,7 @@ def lookup_service(value_of):
 
 
 @pytest.mark.parametrize("how", range(4))
+@pytest.mark.usefixtures("plain_batches")
 def test_queries_of_each_mismatched_index_fail_until_a_reindex_has_ended_and_commands_of_a_plain_batch_do_not(how):
     old, new = lookup_service(abs), lookup_service(int)
     sandbox = Sandbox(old())

@@ -5,7 +5,7 @@ from typing import Literal
 
 import msgspec
 
-from .commands import ImportDatedProduct, ImportDetailedOrder, Wanted
+from .commands import ImportDatedProduct, ImportDetailedOrder, ImportFigure, Wanted
 from .order_status import Status
 
 type IdKind = Literal["order", "customer", "sku"]
@@ -196,13 +196,29 @@ class ShelvesQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2
 
 
 class StockDoubtsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=25):
-    """Find which of up to 256 products have an outdated stock figure. Clients of release 0.13 also send orders."""
+    """Find which of up to 256 products have an outdated stock figure. Only clients of release 0.14 send it."""
 
     records: list[ImportDetailedOrder | ImportDatedProduct]
 
 
 class ProductsToCountQuery(ProductSearchQuery, frozen=True, tag=26):
     """Read the same page as ``ProductSearchQuery``, but return only its products that are marked as ones to count."""
+
+
+class FigureEffectsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=30):
+    """Find what up to 256 stock figures would do."""
+
+    figures: list[ImportFigure]
+
+
+class PendingGoodsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=31):
+    """Find the imported order lines that the old shop may not have subtracted in a file saved at ``saved_ms``.
+
+    If the file ``is_woocommerce``, that includes the unpaid orders of which the shop knows nothing more.
+    """
+
+    saved_ms: int
+    is_woocommerce: bool
 
 
 Query = (
@@ -231,6 +247,8 @@ Query = (
     | FullAuditQuery
     | ShelvesQuery
     | StockDoubtsQuery
+    | FigureEffectsQuery
+    | PendingGoodsQuery
     | ProductsToCountQuery
 )
 

@@ -73,12 +73,14 @@ from .queries import (
     CustomerOrdersQuery,
     DaysQuery,
     EventsQuery,
+    FigureEffectsQuery,
     FullAuditQuery,
     LoginQuery,
     LowStockQuery,
     OrderQuery,
     OrdersByIdQuery,
     OrdersQuery,
+    PendingGoodsQuery,
     ProductQuery,
     ProductSearchQuery,
     ProductsQuery,
@@ -385,6 +387,8 @@ def some_query(random: random_module.Random, client: int) -> Query:
         AdjustmentsQuery("tea", "", 3),
         LoginQuery(name="Web 0 12"),
         TermsQuery("USD"),
+        FigureEffectsQuery([ImportFigure(VASE, stock=client, saved_ms=10**12)]),
+        PendingGoodsQuery(10**12, is_woocommerce=True),
     ]
     return random.choice(queries)
 

@@ -105,8 +105,8 @@ def pending_goods(view: StateView, saved_ms: int, *, is_woocommerce: bool) -> An
 
 def _notes_and_unpaid_orders(view: StateView) -> Iterator[tuple[bytes, OrderNote | None]]:
     """Yield each noted order once, which may have been paid here, and each unpaid order without a note."""
-    for key, value in view.scan(keys.ORDER_NOTE):
-        yield key[1:], records.decode_order_note(value)
+    notes = {key[1:]: records.decode_order_note(value) for key, value in view.scan(keys.ORDER_NOTE)}
+    yield from notes.items()
     for _, order_id in view.scan(keys.UNPAID):
-        if view.get(keys.ORDER_NOTE + order_id) is None:
+        if order_id not in notes:
             yield order_id, None

@@ -74,6 +74,10 @@ QUERIES: dict[str, queries.Query] = {
     "stock doubts": queries.StockDoubtsQuery(
         [ImportDetailedOrder("#1", "", [ImportedLine(BEST_SELLER, 1, 100)], CURRENCY, 10**12)]
     ),
+    "figure effects": queries.FigureEffectsQuery(
+        [commands.ImportFigure(commands.PutProduct(BEST_SELLER, "Mug", 100, CURRENCY), stock=1)]
+    ),
+    "pending goods": queries.PendingGoodsQuery(10**12, is_woocommerce=True),
     "events": queries.EventsQuery(),
     "terms": queries.TermsQuery(CURRENCY),
     "commands": queries.CommandsQuery(),
@@ -225,6 +229,9 @@ def exemptions(orders: int) -> dict[tuple[str, str], Exemption]:
         (f"POST /desk/products/{BEST_SELLER}/count", "ShelvesQuery"): count,
         (f"POST /desk/products/{BEST_SELLER}/count", "StatusOrdersQuery"): Exemption(
             "A count looks for the product in each open order, and reads its customer too.", orders // 2
+        ),
+        ("pending goods", "PendingGoodsQuery"): Exemption(
+            "A product import reads two rows for each unpaid order.", orders // 4
         ),
         ("full audit", "FullAuditQuery"): Exemption(
             "It checks every record and the records that it names.", 20 * orders

@@ -4,6 +4,7 @@ import csv
 import datetime
 import io
 import random
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from zoneinfo import ZoneInfo
 
@@ -91,6 +92,7 @@ class OldShop:
         self.oddness = oddness
         self.lines_max = 2
         self.shelves = dict.fromkeys(PRICES_MINOR, 400)
+        self.unknown_units: Counter[str] = Counter()  # what has left the shelves without this shop's knowledge
         self.orders: list[Order] = []
 
     def is_odd(self) -> bool:
@@ -100,6 +102,16 @@ class OldShop:
         """Return the units on the shelves that no order in one of ``states`` needs."""
         lines = (line for order in self.orders if order.state in states for line in order.waiting)
         return self.shelves[sku] - sum(line.units for line in lines if line.sku == sku)
+
+    def figure(self, sku: str) -> int:
+        """Return the stock that this shop shows."""
+        return self.free(sku) + self.unknown_units[sku]
+
+    def is_exported(self, order: Order) -> bool:
+        return True
+
+    def name_of(self, order: Order) -> str:
+        return str(order.number)
 
     def revenue_minor(self) -> int:
         return sum(order.total_minor - order.refunded_minor for order in self.orders if order.state == "paid")
@@ -184,7 +196,8 @@ class OldShop:
         raise NotImplementedError
 
     def export_orders(self) -> str:
-        return csv_text([row for order in reversed(self.orders) for row in self.rows_of(order)])
+        orders = filter(self.is_exported, reversed(self.orders))
+        return csv_text([row for order in orders for row in self.rows_of(order)])
 
     def rows_of(self, order: Order) -> Iterator[dict[str, object]]:
         raise NotImplementedError
@@ -192,6 +205,9 @@ class OldShop:
 
 class Shopify(OldShop):
     """Subtracts each order at once, writes times with their zone, and may ship an order in parts."""
+
+    def name_of(self, order: Order) -> str:
+        return f"#{order.number}"
 
     def parcel(self, order: Order) -> list[Line]:
         return order.waiting[:1] if self.is_odd() else order.waiting
@@ -207,7 +223,7 @@ class Shopify(OldShop):
                 "Variant SKU": sku,
                 "Variant Grams": 30 * number,
                 "Variant Inventory Tracker": "shopify",
-                "Variant Inventory Qty": self.free(sku),
+                "Variant Inventory Qty": self.figure(sku),
                 "Variant Price": amount(price_minor),
                 "Variant Compare At Price": amount(price_minor + 100) if number % 2 else "",
                 "Variant Requires Shipping": "true",
@@ -251,7 +267,7 @@ class Shopify(OldShop):
         }
         for line in order.lines:
             yield {
-                "Name": f"#{order.number}",
+                "Name": self.name_of(order),
                 "Email": f"buyer{order.number % 7}@example.test",
                 **(first_row if line is order.lines[0] else dict.fromkeys(first_row, "")),
                 "Created at": self.time_text(order.placed_ms, form),
@@ -269,6 +285,21 @@ class WooCommerce(OldShop):
 
     DATES = ("Paid Date", "Completed Date", "Modification Date")
     date_columns: Sequence[str] = ()
+    has_default_columns = False
+    """The plugin's default columns have the discount with its tax too, and prices after the coupons."""
+    has_default_statuses = False
+    """The plugin's default selection has no closed orders."""
+
+    def figure(self, sku: str) -> int:
+        return self.free(sku, ("on hold", "paid")) + self.unknown_units[sku]
+
+    def is_exported(self, order: Order) -> bool:
+        return order.state in ("pending", "on hold", "paid") or not self.has_default_statuses
+
+    def item_cost_minor(self, order: Order, line: Line) -> int:
+        if not self.has_default_columns:
+            return line.price_minor
+        return round(line.price_minor * (1 - order.discount_minor / order.goods_minor))
 
     def export_products(self) -> str:
         rows: list[dict[str, object]] = [
@@ -281,7 +312,7 @@ class WooCommerce(OldShop):
                 "Is featured?": number % 2,
                 "Visibility in catalog": "visible",
                 "In stock?": 1,
-                "Stock": self.free(sku, ("on hold", "paid")),
+                "Stock": self.figure(sku),
                 "Low stock amount": 5,
                 "Sold individually?": number % 2,
                 "Weight (kg)": "0.35",
@@ -301,6 +332,7 @@ class WooCommerce(OldShop):
         form = "%Y-%m-%d %H:%M"
         statuses = {"pending": "Pending payment", "paid": "Completed" if order.left_ms else "Processing"}
         times_ms = dict(zip(self.DATES, (order.paid_ms, order.left_ms, order.modified_ms), strict=True))
+        with_tax = {"Cart Discount Amount(inc. tax)": amount(order.discount_minor * 11 // 10)}
         for item, line in enumerate(order.lines, 1):
             for coupon in order.coupons or [""]:
                 yield {
@@ -317,6 +349,7 @@ class WooCommerce(OldShop):
                     "Address 1&2 (Shipping)": f"{order.number} High Street",
                     "Payment Method Title": "Card",
                     "Cart Discount Amount": amount(order.discount_minor),
+                    **(with_tax if self.has_default_columns else {}),
                     "Order Subtotal Amount": amount(order.goods_minor),
                     "Shipping Method Title": "Flat rate",
                     "Order Shipping Amount": amount(SHIPPING_MINOR),
@@ -327,7 +360,7 @@ class WooCommerce(OldShop):
                     "Item #": item,
                     "Item Name": line.sku.title(),
                     "Quantity (- Refund)": line.units - line.refunded_units,
-                    "Item Cost": amount(line.price_minor),
+                    "Item Cost": amount(self.item_cost_minor(order, line)),
                     "Coupon Code": coupon,
                     "Discount Amount": "0.50" if coupon else "",
                     "Discount Amount Tax": "0.05" if coupon else "",

@@ -9,7 +9,7 @@ import pytest
 
 from replog.cli_kit import ExitCode
 from shop_sm import commands as c
-from shop_sm.limits import MARKED_STOCK
+from shop_sm.limits import NEWER_FIGURES
 from shop_sm.order_status import Status
 from shop_sm.queries import OrderQuery
 
@@ -30,7 +30,7 @@ WOO = "ID,Type,SKU,Name,Regular price,Stock,Parent\n"
 COUNT = ("--counted-as", "count")
 
 
-def euro_shop(cluster: int = MARKED_STOCK) -> ShopUnderTest:
+def euro_shop(cluster: int = NEWER_FIGURES) -> ShopUnderTest:
     shop = ShopUnderTest(version=4, cluster=cluster)
     for sku in ("mug", "cup"):
         shop.do(c.ImportProduct(c.PutProduct(sku, sku.title(), 1_000, "EUR"), stock=9))
@@ -440,8 +440,7 @@ def test_unavailable_units_are_not_for_sale(log: MemoryLog, run_import: Import) 
 
 def test_an_oversold_product_keeps_its_shortage_in_an_export(log: MemoryLog, shop: Shop, run_import: Import) -> None:
     content = "sku,name,price,stock\nmug,Mug,10,-1\n"
-    for _ in range(2):
-        log.shop = euro_shop()
+    for log.shop in (euro_shop(), ShopUnderTest(version=4)):
         assert run_import("product", content, "--update").code == 0
         assert re.search(r"missing\W+1", shop("product", "show", "mug").out)
         content = shop("product", "export").out

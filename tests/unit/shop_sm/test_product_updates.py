@@ -68,10 +68,9 @@ def test_the_advice_for_an_edited_export_keeps_sold_goods_sold(run_import: Impor
         log.shop.do(command)
     edited = shop("product", "export").out.replace("5.00", "6.00")
     log.shop.do(c.PlaceOrder("o-1", "ann", [c.Wanted("a", 8)]))
-    for options in ((), ("--update",)):
-        assert "--column stock=" in run_import("product", edited, *options).err.partition("refused:")[2]
+    assert "--update" in run_import("product", edited).err.partition("refused:")[2]
     assert exported(shop, "product", "price", "stock") == ["5.00 2"]
-    run_import("product", edited, "--update", "--column", "stock=")
+    assert "a: the stock is skipped" in run_import("product", edited, "--update").err
     assert exported(shop, "product", "price", "stock") == ["6.00 2"]
 
 

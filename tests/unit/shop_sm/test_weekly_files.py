@@ -88,7 +88,7 @@ def test_woocommerce_has_not_subtracted_a_pending_order(
     steps = [("product", WOO_MUGS, "--as-of=2024-01-02T00:00Z"), ("order", woo_order(status))]
     for step in reversed(steps) if orders_first else steps:
         assert run_import(*step, "--currency=EUR").code == 0
-    is_marked = orders_first or status == "pending"
+    is_marked = status == "pending"
     assert marked_mugs(log) == (18, is_marked)
     assert run_import("order", woo_order(outcome), "--update").code == 0
     assert marked_mugs(log) == (free, is_marked)
@@ -107,7 +107,7 @@ def test_an_interrupted_product_import_leaves_no_pending_goods_on_sale(
     with monkeypatch.context() as patch:
         patch.setattr(Sender, "run", run_and_fail)
         assert run_import(*products).code != 0
-    assert (run_import(*products).code, marked_mugs(log)) == (0, (18, True))
+    assert (run_import(*products).code, marked_mugs(log)) == (0, (18, False))
 
 
 @pytest.mark.parametrize(("as_of", "stock"), [("00:00", (18, False)), ("01:00", (18, True)), ("02:00", (20, False))])

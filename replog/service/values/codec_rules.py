@@ -10,11 +10,9 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_18, CODECS_OF_RELEASE_0_3, CODECS_OF_RELEASE_0_4
+from replog.apply.deploys.versions import CODECS_OF_RELEASE_0_3, CODECS_OF_RELEASE_0_4
 from replog.service.context import running
 
-ALL_UNSTORED_FIELDS: Final = CLUSTER_VERSION_18
-"""A record is refused if it would lose a field with ``init=False``, even one that is not compared."""
 NEEDS_VERSION_12: Final = "(this call needs `replog upgrade finalize`)"
 """The name of an extra argument, which older callers add if cluster version 11 would misread the others.
 

@@ -25,7 +25,13 @@ _RANDOM: Final = ("random", "randint", "randrange", "uniform", "choice", "choice
 _SECRETS: Final = ("urandom", "randbytes", "randbits", "randbelow", "token_bytes", "token_hex", "token_urlsafe")
 _VARYING_CALLS: Final = frozenset({*_CLOCKS, *_IDS, *_RANDOM, *_SECRETS})
 """The names of the functions that give another result in each process, whichever library has them."""
-_CLOCKS_BY_DEFAULT: Final = {time.time: 1, time.gmtime: 1, time.localtime: 1, time.ctime: 1, time.strftime: 2}
+_CLOCKS_BY_DEFAULT: Final[dict[object, int]] = {
+    time.time: 1,
+    time.gmtime: 1,
+    time.localtime: 1,
+    time.ctime: 1,
+    time.strftime: 2,
+}
 """The functions that read the clock if they get fewer than this many arguments."""
 _FIELD_FUNCTIONS: Final = ("field", "Field", "ib", "attrib")
 _FACTORY_KEYWORDS: Final = ("default_factory", "factory")
@@ -250,7 +256,7 @@ def _defaults(scope: _Scope, name: str) -> Iterator[ast.expr]:
     values = list(_values_of(scope, name))
     for statement in scope.statements:
         if isinstance(statement, ast.AnnAssign) and _binds(statement.target, name):
-            values += filter(_is_field_call, ast.walk(statement.annotation))
+            values += [node for node in ast.walk(statement.annotation) if _is_field_call(node)]
     for value in values:
         yield from _default_in(value)
 

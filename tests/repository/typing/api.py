@@ -5,7 +5,7 @@ It uses every name that ``replog`` exports, so an incompatible change to a publi
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import assert_type
+from typing import Annotated, NamedTuple, assert_type
 
 import replog
 import replog.blocking
@@ -204,3 +204,11 @@ def step(state: replog.TimerState, migration: replog.Migration) -> type[replog.C
 async def upgrade(client: replog.Client) -> None:
     assert_type(await client.upgrade_status(), replog.UpgradeStatus)
     assert_type((await client.activate_version(2, timeout=60.0)).is_migrating, bool)
+
+
+@replog.dropped("note", fax="none")
+class Task(NamedTuple):
+    owner: Annotated[int, replog.Stored("assignee", default=0)]
+
+
+assert_type(Task(owner=1).owner, int)

@@ -108,7 +108,7 @@ class Trial:
         growth_before = self._growth_bytes
         state = StagedState(self._store, self._timers)
         state.begin()
-        has_succeeded = call_with_moved_limit(_try_command, self._apply, state, command)
+        has_succeeded = call_with_moved_limit(_try_command, self._apply, state, command, is_fixed=False)
         if has_succeeded:
             for key, value in state.staged.items():
                 self._count(self._row_sizes, key, _row_bytes(key, self._store.get(key)), _row_bytes(key, value))

@@ -63,7 +63,7 @@ class Issues(replog.Service):
         lookup = index.find if "value" in options else index.scan
         page = index.page(limit, **options, reverse=reverse)
         paged = list(page.rows)
-        while page.cursor:
+        while page.cursor and len(paged) < 50:
             page = index.page(limit, page.cursor, **options, reverse=reverse)
             paged += page.rows
         return [key for key, _ in lookup(**options, reverse=reverse)], [key for key, _ in paged], index.count(**options)
@@ -148,7 +148,7 @@ async def test_an_operator_pages_through_each_row_once(reverse):
     reader, _ = operator(sandbox)
     wanted = RowFilter(index="by_tag", start="a", is_reverse=reverse)
     pages = [await reader.scan("issues", wanted, limit=1)]
-    while pages[-1].next:
+    while pages[-1].next and len(pages) < 50:
         pages.append(await reader.scan("issues", wanted, after=pages[-1].next, limit=1))
     found = [row.key for page in pages for row in page.rows]
     assert len(pages) > 2

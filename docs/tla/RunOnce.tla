@@ -26,8 +26,8 @@ Plain == [kind |-> "plain"]
 VARIABLES
     log,       \* the chosen value of each slot, or Open
     proposed,  \* the parts of deltas that leaders have proposed
-    leader,    \* for each ballot: its next slot, its state in memory, and its last batch
-    revealed   \* the states that leaders have shown to clients or flushed
+    leader,    \* for each ballot: its next slot, the state in its overlay, and its last batch
+    revealed   \* the states that leaders have stored, and so may show or flush
 
 vars == <<log, proposed, leader, revealed>>
 

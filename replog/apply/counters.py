@@ -1,5 +1,7 @@
 """What an applier has done since it was created, for monitoring. No result depends on anything here."""
 
+from typing import NamedTuple
+
 from replog.paxos.ballot import Slot
 
 from .batch_runner import BatchRunner
@@ -9,6 +11,22 @@ from .execution.command_loop import CommandLoop
 from .execution.method_counters import CountsByKind
 
 
+class LeaderFindings(NamedTuple):
+    """What only the node that runs a batch learns of it, because the delta does not say. It counts once it is chosen.
+
+    Attributes:
+        abort_entries: How many ``AbortActivation`` entries have run, with or without an effect.
+        inserts: How many rows and timers were added to the running migration.
+        misuse: The first invalid call of the state API, or "".
+    """
+
+    abort_entries: int
+    inserts: int
+    submissions_malformed: int
+    timer_late_ms: int
+    misuse: str
+
+
 class ApplyCounters:
     """Adds what the batches that ran here have done to what the stored deltas had done on their leaders."""
 
@@ -16,10 +34,21 @@ class ApplyCounters:
         self._loop = loop
         self._runner = runner
         self._storer = storer
+        self.abort_entries = self.inserts = 0
+        """The sums of the ``LeaderFindings``."""
+        self.misuse = ""
         self.slots_malformed = 0
         self.slots_void = 0
         self.apply_yields = 0
         """How many time slices have ended inside a slot. It shows progress while the applied position stands still."""
+
+    def add(self, findings: LeaderFindings) -> None:
+        """Count a chosen batch that has run on this node."""
+        self.abort_entries += findings.abort_entries
+        self.inserts += findings.inserts
+        self.misuse = self.misuse or findings.misuse
+        self._runner.submissions_malformed += findings.submissions_malformed
+        self._runner.timer_runner.late_ms = findings.timer_late_ms
 
     @property
     def commands_applied(self) -> int:

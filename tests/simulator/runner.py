@@ -535,9 +535,9 @@ class Simulation:
             self.leases.check_final_state()
         appliers = {node: host.driver.applier for node, host in self.hosts.items() if host.is_up}
         states = {
-            node: (applier.committed_through, self.hosts[node].store)
+            node: (applier.applied_through, self.hosts[node].store)
             for node, applier in appliers.items()
-            if applier.committed_through == applier.applied_through
+            if not applier.is_in_doubt
             and not (applier.is_inside_slot or applier.is_stateless or self.hosts[node].driver.jobs.is_installing)
         }
         self.judge = self._new_judge()
@@ -589,7 +589,7 @@ def _has_migrated(leader: Host) -> bool:
 
 
 def _is_committed(host: Host) -> bool:
-    return host.driver.position.committed_through == host.driver.position.applied_through
+    return not (host.driver.batches.is_ahead or host.driver.applier.is_in_doubt)
 
 
 def run_seed(

@@ -59,6 +59,7 @@ class DeltaStorer:
             changes = dict(writes)
             self._snapshots.before_write(changes)
             store.write(changes)
+        self._snapshots.before_write_records(delta.records)
         store.write_records(delta.records)
         self._timers.follow(delta.records)
         self._idempotency.follow(delta.records)

@@ -71,14 +71,14 @@ class OldCertificates:
         self._last = slot, digest
         self._digests[slot] = digest
 
-    def accepted_through(self, applied_through: Slot) -> Slot:
-        """Return the last slot before the first effective one that still needs a certificate."""
-        first = next((slot for slot in self._digests if slot > self._accepted_through), applied_through + 1)
-        return Slot(first - 1)
+    @property
+    def has_uncertified(self) -> bool:
+        """Whether an effective slot is neither certified nor presumed."""
+        return self._accepted_through < self._last[0]
 
     def presume_all(self) -> None:
         """Accept this node's own results, so that it can flush them and then propose them as the cluster's."""
-        if self._accepted_through < self._last[0]:
+        if self.has_uncertified:
             self._accepted_through = self._presumed_through = self._last[0]
 
     @property

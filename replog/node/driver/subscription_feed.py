@@ -31,5 +31,5 @@ class SubscriptionFeed:
         """Send each subscriber a batch, except between installing a snapshot and dropping the slots that it covers."""
         if not self._subscriptions.are_any:
             return False
-        is_whole = self._position.chosen_through <= self._replica.local_state.chosen_through
+        is_whole = self._position.applied_through <= self._replica.local_state.chosen_through
         return is_whole and self._subscriptions.feed(self._read_log, self._is_over)

@@ -162,4 +162,4 @@ def _is_due(host: Host) -> bool:
 
 
 def _is_exposed(host: Host) -> bool:
-    return host.driver.applier.committed_through > host.durable_through
+    return host.driver.applier.may_flush and host.driver.applier.applied_through > host.durable_through

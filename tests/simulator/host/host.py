@@ -331,6 +331,7 @@ class Host:
         except UnsupportedVersion as error:
             self._on_unsupported(error)
             return
+        self.driver.batches.new_run_ahead = WatchedApplier.run_ahead
         if self.options.listens_beyond_loopback:
             self.driver.put(ListensBeyondLoopback())  # before the first turn, in which a sole voter would lead
         if self.options.awaits_commits:
@@ -369,7 +370,7 @@ class Host:
         steps: tuple[tuple[Event, Callable[[], bool]], ...] = (
             (PrepareToStop(), lambda: True),
             (HandOver(), lambda: not driver.replica.is_leading),
-            (StopApplying(), lambda: not driver.is_due and driver.jobs.is_done_flushing),
+            (StopApplying(), lambda: not driver.is_due and driver.is_settled),
         )
         for event, is_done in steps:
             end_s = self.scheduler.now_s + SHUTDOWN_STEP_S_MAX

@@ -1,14 +1,17 @@
 """Wrappers that report the inputs and outputs of the consensus core and the ``Applier`` to the checkers."""
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from operator import sub
 from random import Random
 from typing import Any
 
+from replog.apply.ahead.run_ahead import Proposal, RunAhead
 from replog.apply.applier import Applier
 from replog.apply.buffer_meter import BufferMeter
-from replog.apply.execution.command_loop import Outcome, SlotRun
+from replog.apply.execution.command_loop import Outcome
 from replog.apply.execution.time_slice import never
+from replog.apply.executor import Executor
 from replog.apply.machine_hooks import deterministic_name
 from replog.determinism.detector import Detector
 from replog.node.driver.driver import Driver
@@ -122,8 +125,6 @@ class WatchedApplier(Applier):
         self._behaviour = code.behaviour
         self._detector = Detector(machine)
         self._uncommitted: deque[tuple[Slot, bytes]] = deque()
-        self._run: Run | None = None
-        self._slot_run: SlotRun | None = None
         options = host.options
         super().__init__(
             self._recorder,
@@ -135,7 +136,7 @@ class WatchedApplier(Applier):
             estimate_ms=self._estimate_ms,
         )
         # A subclass would load this class without the wrappers, whose frames decide which commands overflow the stack.
-        self._code._deterministic_machines.setdefault(
+        self.code._deterministic_machines.setdefault(
             deterministic_name(SharedRegister), replay_machine(SharedRegister())
         )
         self.buffer = _HangingBuffer(host.store, self._loop, self._has_new_slots)
@@ -167,34 +168,36 @@ class WatchedApplier(Applier):
 
     def begin(self, slot: Slot, value: bytes) -> None:
         super().begin(slot, value)
-        self._on_begun(slot, is_watched=slot not in self._host.checker.digests)
+        self.on_begun(slot, is_watched=slot not in self._host.checker.digests)
 
-    def begin_ahead(self, slot: Slot, ballot: Ballot, batch: Batch) -> None:
-        host = self._host
-        self._run = Run(host.node, hash_of_rows(host.store), self._behaviour)
-        host.checker.on_ran(BatchName(slot, ballot), self._run)
-        super().begin_ahead(slot, ballot, batch)
-        self._on_begun(slot, is_watched=True)
+    def store_own(self, *arguments: Any) -> None:
+        self._check_release(self.next_slot)
+        counts = self._counts()
+        super().store_own(*arguments)
+        self._count_since(counts)
+        self._report_digests()
 
-    def _on_begun(self, slot: Slot, *, is_watched: bool) -> None:
+    def _counts(self) -> tuple[int, int, int]:
+        return self.counters.commands_applied, self.counters.commands_failed, self.counters.timers_fired
+
+    def _count_since(self, before: tuple[int, int, int]) -> None:
+        applied, failed, fired = map(sub, self._counts(), before, strict=True)
+        self._host.commands_applied += applied
+        self._host.commands_failed += failed
+        self._host.count["timer_fired"] += fired
+
+    def _report_digests(self) -> None:
+        while self._uncommitted and not self.is_in_doubt:
+            self._host.checker.on_applied(self._host.node, *self._uncommitted.popleft())
+
+    def run_ahead(self, ballot: Ballot) -> RunAhead:
+        return _WatchedRunAhead(self, ballot, self._host, self._behaviour)
+
+    def on_begun(self, slot: Slot, *, is_watched: bool) -> None:
         """Prepare a slot. Watching its calls is slow, so only the first replica that runs it does that."""
         self._check_release(slot)
         self._began_s = self._host.scheduler.now_s
         self._flaky_machine.detector = self._detector if is_watched and self._detector.is_enabled else None
-
-    def cut(self) -> None:
-        super().cut()
-        self._note_cut()
-
-    def cut_timers(self) -> bool:
-        if is_cut := super().cut_timers():
-            self._note_cut()
-        return is_cut
-
-    def _note_cut(self) -> None:
-        if self._run is not None and not self._run.is_cut:
-            self._run.is_cut = True
-            self._host.count["batch_cut"] += 1
 
     def _check_release(self, slot: Slot) -> None:
         """Check that the node's code may apply ``slot``: it has the versions in force."""
@@ -210,57 +213,52 @@ class WatchedApplier(Applier):
                 f"but its code supports only state machine versions {oldest} to {newest}",
             )
 
-    def _run_batch(self, batch: Batch, run: SlotRun, *, may_fire_timers: bool = True) -> Iterator[bool]:
-        self._slot_run = run
-        return super()._run_batch(batch, run, may_fire_timers=may_fire_timers)
-
     def _end_slot(self, written_bytes: int = 0) -> None:
         super()._end_slot(written_bytes)
         if not self.is_stateless:
             self._uncommitted.append((self.applied_through, self.digest))
 
-    def _commit(self) -> None:
-        super()._commit()
-        while self._uncommitted and self._uncommitted[0][0] <= self.committed_through:
-            self._host.checker.on_applied(self._host.node, *self._uncommitted.popleft())
-
     def run(self, is_over: Callable[[], bool]) -> list[Outcome] | None:
+        outcomes = self.watch(super().run, self.executor, is_over)
+        self._report_digests()
+        return outcomes
+
+    def watch[T](
+        self,
+        run_slice: Callable[[Callable[[], bool]], T | None],
+        executor: Executor,
+        is_over: Callable[[], bool],
+        run: Run | None = None,
+        cut: Callable[[], None] = lambda: None,
+    ) -> T | None:
+        """Run one time slice of a chosen slot, or of the batch ``run``."""
         host = self._host
-        run = self._run
         may_pause = is_over is not never and not (run is not None and run.is_cut)
         if may_pause and host.scheduler.now_s < self._began_s + host.options.slot_s:
             host.spent_s += host.options.paxos.heartbeat_interval_s / 10
             return None
-        before = self.counters.commands_applied
-        ran_before = self._loop.commands_applied
-        failed_before = self.counters.commands_failed
-        fired_before = self.counters.timers_fired
+        counts = self._counts()
+        ran_before = executor.loop.commands_applied
         depth = int(self._stack_random.random() * STACK_DEPTH_MAX)
         self._flaky_machine.is_applying_log = True
         self._recorder.steps = None if run is None else run.steps
-        outcomes: list[Outcome] | None = _from_deeper(depth, super().run, self._cut(is_over) if may_pause else is_over)
+        result: T | None = _from_deeper(depth, run_slice, self._cut(is_over, cut) if may_pause else is_over)
         self._recorder.steps = None
         self._flaky_machine.is_applying_log = False
         if self._flaky_machine.detector is not None and (found := self._detector.take()):
             raise violation("determinism", found[0].message)
-        if self.misuse:
-            raise ViolationFound(Violation("state machine", f"apply uses its state wrongly: {self.misuse}"))
+        if misuse := self.misuse or executor.loop.state.misuse:
+            raise ViolationFound(Violation("state machine", f"apply uses its state wrongly: {misuse}"))
         if self._flaky_machine.misuse:
             raise ViolationFound(Violation("state machine", f"apply {self._flaky_machine.misuse}"))
         host.count["memory_lack"] += self._flaky_machine.errors_injected
         self._flaky_machine.errors_injected = 0
-        host.commands_applied += self.counters.commands_applied - before
-        host.commands_failed += self.counters.commands_failed - failed_before
-        host.count["timer_fired"] += self.counters.timers_fired - fired_before
-        work_s = host.options.work_s if self._loop.commands_applied > ran_before else 0.0
+        self._count_since(counts)
+        work_s = host.options.work_s if executor.loop.commands_applied > ran_before else 0.0
         host.spent_s += host.options.apply_s + work_s
-        if outcomes is not None and run is not None:
-            run.outcomes = outcomes
-            run.is_cut |= self._slot_run is not None and self._slot_run.is_cut  # by its size
-            self._run = None
-        return outcomes
+        return result
 
-    def _cut(self, is_over: Callable[[], bool]) -> Callable[[], bool]:
+    def _cut(self, is_over: Callable[[], bool], cut: Callable[[], None]) -> Callable[[], bool]:
         """Wrap the time limit check ``is_over`` so that each replica sometimes pauses or cuts a slot."""
         host = self._host
         if not (host.options.cut_rate or host.options.batch_cut_rate):
@@ -268,13 +266,51 @@ class WatchedApplier(Applier):
 
         def is_cut() -> bool:
             if self._cut_random.random() < host.options.batch_cut_rate:
-                self.cut()
+                cut()
             if self._cut_random.random() >= host.options.cut_rate:
                 return is_over()
             host.count["slot_cut"] += 1
             return True
 
         return is_cut
+
+
+class _WatchedRunAhead(RunAhead):
+    """A ``RunAhead`` that reports each batch to the checkers."""
+
+    def __init__(self, chosen: WatchedApplier, ballot: Ballot, host: HostContext, behaviour: Any) -> None:
+        super().__init__(chosen, ballot)
+        self._applier = chosen
+        self._host = host
+        self._behaviour = behaviour
+
+    def begin(self, batch: Batch) -> None:
+        self._report = Run(self._host.node, hash_of_rows(self._overlay), self._behaviour)
+        self._host.checker.on_ran(BatchName(self.next_slot, self.ballot), self._report)
+        super().begin(batch)
+        self._applier.on_begun(self.next_slot, is_watched=True)
+
+    def cut(self) -> None:
+        super().cut()
+        self._note_cut()
+
+    def cut_timers(self) -> bool:
+        if is_cut := super().cut_timers():
+            self._note_cut()
+        return is_cut
+
+    def _note_cut(self) -> None:
+        if self._run is not None and not self._report.is_cut:
+            self._report.is_cut = True
+            self._host.count["batch_cut"] += 1
+
+    def run(self, is_over: Callable[[], bool]) -> Proposal | None:
+        slot_run = self._run
+        proposal = self._applier.watch(super().run, self.executor, is_over, self._report, self.cut)
+        if proposal is not None:
+            self._report.outcomes = self.unchosen[-1].outcomes
+            self._report.is_cut |= slot_run is not None and slot_run.is_cut  # by its size
+        return proposal
 
 
 class _HangingBuffer(BufferMeter):
@@ -345,9 +381,9 @@ class TurnWatch:
         if driver.applier.is_stateless and local_state.is_voting and not local_state.is_witness:
             message_text = f"{node_name(host.node)} is a voter and not a witness, but has no application state"
             raise violation("a voter keeps the state", message_text)
-        if not host.checker.is_chosen(host.store.durable_through):
-            message_text = f"{node_name(host.node)} has flushed slot {host.store.durable_through}"
-            raise violation("flushed is chosen", f"{message_text} before it was chosen (L5)")
+        if not host.checker.is_chosen(driver.applier.applied_through):
+            message_text = f"{node_name(host.node)} has applied slot {driver.applier.applied_through}"
+            raise violation("applied is chosen", f"{message_text} before it was chosen (L5)")
         if (fence := fence_of(driver.replica.fence, driver.applier)) and fence != self._fence:
             self._fence = fence
             host.checker.fences.on_term(driver.replica.promise, fence)
@@ -380,7 +416,7 @@ class TurnWatch:
         passed_s = now_s - self._turn_at_s
         self._turn_at_s = now_s
         self._slow_chunk_s = max(self._slow_chunk_s, host.faults.store_chunk_s)
-        is_done = driver.applier.is_flushed or jobs.flushes != self._flushes or jobs.is_flush_withheld
+        is_done = driver.applier.is_flushed or jobs.flushes != self._flushes or not driver.applier.may_flush
         if is_done or jobs.is_installing or jobs.is_full or host.faults.is_state_hanging:
             self._flushes = jobs.flushes
             self._unflushed_s = 0.0

@@ -4,12 +4,13 @@ import random
 
 import msgspec
 
+from replog.apply.ahead.run_ahead import RunAhead
 from replog.apply.applier import Applier
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.execution.time_slice import never
 from replog.apply.outcomes import Replies
 from replog.apply.submission_format import Commands, FoundCluster, OpenSession
-from replog.paxos.ballot import Ballot, NodeId, Slot
+from replog.paxos.ballot import Ballot, NodeId
 from replog.paxos.values import Batch, encode_value
 from replog.state_machine import StateMachine
 from replog.storage.state.memory_store import MemoryStateStore
@@ -66,10 +67,18 @@ class Node:
         self.store.crash()
         self.applier = Applier(self.machine, self.store, process="test")
         self.applier.part_bytes = self.part_bytes
+        self.ahead = None
         self.follow()
 
     def follow(self):
-        while (slot := self.applier.next_slot) <= len(self.log):
+        """Apply the log. A batch that has run here is stored from memory."""
+        while (ahead := self.ahead) and ahead.unchosen and ahead.awaited_slot <= len(self.log):
+            if not ahead.is_awaited(self.log[ahead.awaited_slot - 1]):
+                self.ahead = None
+                break
+            ahead.on_chosen()
+        while not (self.ahead and self.ahead.unchosen) and (slot := self.applier.next_slot) <= len(self.log):
+            self.ahead = None
             self.applier.apply(slot, self.log[slot - 1])
 
     def flush(self):
@@ -78,21 +87,25 @@ class Node:
         self.applier.end_flush()
 
     def begin(self, *submissions):
-        applier = self.applier
-        batch = Batch(self.time_ms, [msgspec.msgpack.encode(one) for one in submissions])
-        applier.begin_ahead(Slot(applier.applied_through + 1), self.ballot, batch)
+        if self.ahead is None:
+            self.ahead = RunAhead(self.applier, self.ballot)
+        self.ahead.begin(Batch(self.time_ms, [msgspec.msgpack.encode(one) for one in submissions]))
+
+    def finish(self):
+        """Run the batch to its end, and return its proposal and its messages for clients."""
+        return self.ahead.run(never), [message for _, message, _ in self.ahead.unchosen[-1].outcomes]
 
     def run_ahead(self, *submissions):
         """Run a batch, and return its values and its messages for clients."""
         self.begin(*submissions)
-        messages = [message for _, message, _ in self.applier.run(never)]
-        return self.applier.take_proposal().values, messages
+        proposal, messages = self.finish()
+        return proposal.values, messages
 
     def commit(self, *submissions):
         """Run a batch, have it chosen, and return its messages for clients."""
         values, messages = self.run_ahead(*submissions)
         self.log += values
-        self.applier.on_chosen()
+        self.follow()
         return messages
 
     def contents(self):

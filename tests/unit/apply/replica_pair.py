@@ -2,6 +2,7 @@
 
 import msgspec
 
+from replog.apply.ahead.run_ahead import RunAhead
 from replog.apply.applier import Applier
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.execution.activity import Activity
@@ -36,6 +37,7 @@ class Replicas:
         self.time_ms = 1
         self.values: list[bytes] = []
         """What the leaders have proposed."""
+        self.aheads = {}
         self._sequence = 0
         entries = FoundCluster(NEWEST_CLUSTER_VERSION, 1), OpenSession(KEY)
         for applier in self.appliers:
@@ -45,12 +47,14 @@ class Replicas:
         """Run a batch on one applier, and return its replies to the session."""
         applier = self.appliers[leader]
         first = applier.next_slot
-        applier.begin_ahead(first, BALLOT_ZERO, Batch(self.time_ms, list(map(msgspec.msgpack.encode, entries))))
-        outcomes = applier.run(never)
-        values = applier.take_proposal().values
+        ahead = self.aheads.get(leader) or RunAhead(applier, BALLOT_ZERO)
+        self.aheads = {leader: ahead}
+        ahead.begin(Batch(self.time_ms, list(map(msgspec.msgpack.encode, entries))))
+        values = ahead.run(never).values
         self.values += values
+        outcomes = ahead.unchosen[-1].outcomes
         if is_chosen:
-            applier.on_chosen()
+            ahead.choose_oldest()
             for follower in (one for one in self.appliers if one is not applier):
                 for slot, value in enumerate(values, first):
                     follower.apply(slot, value)

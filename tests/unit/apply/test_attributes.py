@@ -3,9 +3,10 @@
 import functools
 import random
 import re
+import sqlite3
 import threading
 from collections import deque
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import timedelta
 from typing import ClassVar
 
@@ -16,6 +17,7 @@ import pytest
 import replog
 from replog.apply.applier import Applier
 from replog.apply.deploys.versions import LOGGED_RESULTS
+from replog.errors import ConfigError
 from replog.recipes import KV
 from replog.testing import Sandbox
 from shop_sm.shop import MALFORMED, Shop
@@ -107,9 +109,9 @@ def test_a_cache_stays_true_while_the_lead_moves(make):
 
 def test_a_leader_keeps_its_cache_between_its_own_commands():
     replicas = Replicas(machine := Counts())
-    for key in (b"a", b"b"):
-        replicas.submit(key)
-    assert machine.cache == {b"a": b"1", b"b": b"1"}
+    replicas.submit(b"a")
+    replicas.stores[0].write({b"a": b"7"})  # only a command that misses its cache would see this
+    assert (replicas.submit(b"a"), machine.cache) == (b"2", {})
 
 
 def test_a_cache_shows_nothing_of_a_batch_that_is_unchosen_or_dropped():
@@ -118,7 +120,7 @@ def test_a_cache_shows_nothing_of_a_batch_that_is_unchosen_or_dropped():
     replicas.submit(b"a")
     applier.begin_flush(), applier.flush(), applier.end_flush()
     replicas.submit(b"a", is_chosen=False)
-    assert applier.query(b"a", is_committed=True) == b"1"
+    assert applier.query(b"a") == b"1"
     assert replicas.submit(b"a", is_chosen=False) == b"3"
     store.drop_unflushed()
     assert Applier(machine, store).query(b"a") == b"1"
@@ -236,13 +238,22 @@ def test_an_old_slot_replays_with_the_cache_that_it_had(version, balance, ending
     assert sandbox.call(app.add, "a", "store") == balance
 
 
-def test_a_cache_that_cannot_be_copied_stays_in_place():
-    machine = Book(lambda book: 1 / 0)
-    connection = machine.connection_cache = [threading.Lock()]
+def test_a_cache_with_a_nested_lock_shows_a_query_no_unchosen_write():
+    machine = Counts()
+    machine.cache = {"parts": [Locked(), threading.Condition(), threading]}
+    machine.place = lambda: machine.cache["parts"][0].rows
     replicas = Replicas(machine)
-    assert "ZeroDivisionError" in replicas.submit(b"")
-    assert replicas.appliers[0].query(b"") == b"unwritten"
-    assert machine.connection_cache is connection
+    assert replicas.submit(b"a", is_chosen=False) == b"1"
+    assert replicas.appliers[0].query(b"a") == b"0"
+
+
+def test_a_cache_that_cannot_be_copied_is_refused():
+    machine = Counts()
+    with (
+        closing(sqlite3.connect(":memory:")) as machine.rows_cache,
+        pytest.raises(ConfigError, match=r"Counts\.rows_cache"),
+    ):
+        Replicas(machine)
 
 
 class Book(replog.StateMachine):

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 import replog as library
+from replog.apply.ahead.run_ahead import RunAhead
 from replog.apply.deploys.versions import LOGGED_RESULTS
-from replog.apply.execution.time_slice import never
 from replog.apply.repairs import RowRepair, etag_of
 from replog.apply.submission_format import ActivateMachine, Repairs
 from replog.paxos.values import Batch
@@ -211,9 +211,8 @@ def test_a_change_of_the_version_ends_its_batch(new_log: NewLog) -> None:
     log = new_log(AccountsV2())
     applier = log.life.applier
     submissions = [msgspec.msgpack.encode(one) for one in (ActivateMachine(2, 1), log.life.commands(1, b"a"))]
-    applier.begin_ahead(applier.next_slot, applier.last_batch.ballot, Batch(applier.log_time_ms, submissions.copy()))
-    applier.run(never)
-    assert applier.take_proposal().rest == submissions[1:]
+    proposal, _ = RunAhead(applier, applier.last_batch.ballot).commit(Batch(applier.log_time_ms, submissions.copy()))
+    assert proposal.rest == submissions[1:]
 
 
 def test_code_without_a_version_of_old_slots_gives_no_answer(replog: Replog, new_log: NewLog) -> None:

@@ -35,7 +35,7 @@ from .machines import Ledger
 class EmptyNode:
     """A node that has applied nothing and knows of no leader."""
 
-    applied_through = committed_through = Slot(0)
+    applied_through = Slot(0)
     applier = Applier(Ledger(), MemoryStateStore())
     can_answer = True
 

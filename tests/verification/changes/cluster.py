@@ -12,11 +12,11 @@ from replog.apply.metadata import begin_new_timeline
 from replog.apply.submission_format import decode_submission
 from replog.node.deploys.upgrade_requests import audited_name
 from replog.node.deploys.upgrades import Upgrades
-from replog.paxos.ballot import Ballot
 from replog.paxos.membership import Membership
-from replog.paxos.values import Batch, decode_value, encode_value
+from replog.paxos.values import Batch, encode_value
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.testing import Sandbox
+from replog.testing.sole_leader import SoleLeader
 from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeRequest, UpgradeState
 
 _RUNS = itertools.count()
@@ -52,24 +52,17 @@ class Leader:
         self.upgrades = Upgrades(replica, SimpleNamespace(applier=applier), _SILENT, lambda: None, lambda: False)
 
 
-class SoleVoter(Applier):
-    """Runs each batch ahead, as a leader does, and chooses it at once. ``archive`` receives the slots."""
+class Archiving(SoleLeader):
+    """Adds each chosen slot to ``archive``."""
 
-    archive: list[bytes]
+    def __init__(self, applier: Applier, archive: list[bytes]) -> None:
+        super().__init__(applier)
+        self._archive = archive
 
-    def begin(self, slot: Any, value: bytes) -> None:
-        if self.has_timeline:
-            self.begin_ahead(slot, Ballot(1, 1), decode_value(value))
-        else:
-            self.archive.append(value)
-            super().begin(slot, value)
-
-    def run(self, is_over: Any) -> Any:
-        outcomes = super().run(is_over)
-        if outcomes is not None and self.is_ahead:
-            self.archive += self.take_proposal().values
-            self.on_chosen()
-        return outcomes
+    def lead(self, *arguments: Any) -> Any:
+        proposal, outcomes = super().lead(*arguments)
+        self._archive += proposal.values
+        return proposal, outcomes
 
 
 class Cluster(Sandbox):
@@ -83,8 +76,7 @@ class Cluster(Sandbox):
         super()._start(machine)
         self._observed.detector.is_enabled = False  # a node does not watch its commands
         self.code = type(machine)
-        self._applier.__class__ = SoleVoter
-        self._applier.archive = self.archive
+        self._leader = Archiving(self._applier, self.archive)
         self._applier.process = f"run {next(_RUNS)}"
         self._applier._reads.clock = itertools.count(step=0.0005).__next__  # a step of a trial has about ten rows
         self.leader = Leader(self._applier)
@@ -129,11 +121,10 @@ class Cluster(Sandbox):
 def version_after_restore(backup: Backup) -> int:
     """Found a new cluster from a backup, let it run without an operator, and return the version in force."""
     begin_new_timeline(store := backup.store(), bytes(16))
-    leader = Leader(applier := SoleVoter(backup.code(), store))
-    applier.archive = []
+    leader = Leader(applier := Applier(backup.code(), store))
     applier.apply(applier.next_slot, encode_value(Batch(applier.log_time_ms, [])))  # the timeline's first batch
     while leader.upgrades.step(0.0):
-        applier.apply(applier.applied_through + 1, encode_value(Batch(applier.log_time_ms, leader.proposed)))
+        SoleLeader(applier).lead(Batch(applier.log_time_ms, leader.proposed.copy()))
         leader.proposed.clear()
     return applier.versions.machine
 

@@ -683,7 +683,7 @@ MUTANTS = (
     Mutant(
         "clients are not asked to resend after a snapshot is installed",
         0,
-        (Change(DRIVER, "drop()\n        self.clients.request_resend()\n", "drop()\n"),),
+        (Change(DRIVER, "discard()\n        self.clients.request_resend()\n", "discard()\n"),),
     ),
     Mutant(
         "cached replies are dropped before the client acknowledges them",
@@ -1010,11 +1010,7 @@ MUTANTS = (
     Mutant(
         "a flush includes a partly applied slot",
         20,
-        (
-            Change(
-                "apply/applier.py", "if self._is_flushing or self._current_steps is not None:", "if self._is_flushing:"
-            ),
-        ),
+        (Change("apply/applier.py", "if self._is_flushing or self.is_inside_slot:", "if self._is_flushing:"),),
     ),
     Mutant(
         "a read is answered from a partly applied slot",
@@ -1027,7 +1023,7 @@ MUTANTS = (
             ),
             Change(
                 "apply/applier.py",
-                '        assert self._current_steps is None, "a read inside a slot would see a part of it"\n',
+                '        assert not self.is_inside_slot, "a read inside a slot would see a part of it"\n',
                 "",
             ),
         ),
@@ -1234,7 +1230,7 @@ MUTANTS = (
         (
             Change(
                 FOLLOWERS,
-                "Slot(min(self._position.chosen_through, subscription.next_slot + subscription.credit - 1))",
+                "Slot(min(self._position.applied_through, subscription.next_slot + subscription.credit - 1))",
                 "Slot(subscription.next_slot + subscription.credit - 1)",
             ),
         ),

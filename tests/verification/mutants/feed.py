@@ -84,8 +84,8 @@ MUTANTS = (
     _mutant(
         "a watch takes its snapshot inside a slot",
         WATCHERS,
-        "not (still_held or self._position.applier.is_inside_slot)",
-        "not still_held",
+        "if not self._position.applier.is_inside_slot:",
+        "if True:",
         WATCH_TESTS,
     ),
     _mutant(
@@ -126,17 +126,10 @@ MUTANTS = (
         WATCH_TESTS,
     ),
     _mutant(
-        "a watch delivers unverified changes",
-        "node/clients/watchers.py",
-        "through = self._position.committed_through\n        is_state_full",
-        "through = self._position.applied_through\n        is_state_full",
-        WATCH_TESTS,
-    ),
-    _mutant(
-        "a watch delivers an unverified snapshot",
+        "a watch delivers a state that is in doubt",
         WATCHERS,
-        "        if position.slot <= through:\n",
-        "        if position.slot <= through or is_first:\n",
+        "if self._position.applier.is_in_doubt:",
+        "if False:",
         WATCH_TESTS,
     ),
     _mutant(

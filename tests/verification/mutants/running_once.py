@@ -6,8 +6,9 @@ APPLIER = "apply/applier.py"
 PARTS = "apply/deltas/parts.py"
 STORER = "apply/deltas/storer.py"
 PROPOSER = "node/driver/batch_proposer.py"
-HELD = "node/driver/held_replies.py"
-READS = "node/clients/reads.py"
+AHEAD = "apply/ahead/run_ahead.py"
+OVERLAY = "apply/ahead/overlay.py"
+PROPOSER_TESTS = ("tests/unit/node/driver/test_batch_proposer.py",)
 STATE = "apply/execution/state_access.py"
 LOOP = "apply/execution/command_loop.py"
 GUARD = "apply/execution/attributes.py"
@@ -34,41 +35,57 @@ MUTANTS = (
         "L4: a new leader runs a batch before it has applied its log",
         44,
         (
-            Change(PROPOSER, "slot != applier.applied_through + 1 or ", ""),
-            Change(PROPOSER, "applier.begin_ahead(slot, ", "applier.begin_ahead(applier.next_slot, "),
+            Change(PROPOSER, "return slot == applier.applied_through + 1", "return True"),
+            Change(PROPOSER, "(ballot, slot) == (ahead.ballot, ahead.next_slot)", "ballot == ahead.ballot"),
         ),
     ),
     _mutant(
         "L5: a leader does not compare the chosen value with its own",
         PROPOSER,
-        "if record.value != unchosen[0].value:",
+        "if not ahead.is_awaited(record.value):",
         "if False:",
         43,
     ),
-    _mutant("L5: a reply leaves before its slot is chosen", HELD, " and held[0][0] <= committed_through", ""),
-    _mutant("L5: held replies survive a dropped slot", HELD, "self._held.clear()", "pass"),
     _mutant(
-        "L5: a read of a slot that is not chosen is answered at once",
-        READS,
-        "if response.applied_through <= self._position.committed_through:",
+        "L5: a leader stores its batch before it is chosen",
+        PROPOSER,
+        "(proposal.values, proposal.rest)\n",
+        "(proposal.values, proposal.rest)\n            self._running.choose_oldest()\n",
+    ),
+    _mutant(
+        "L5: a batch writes its rows to the store",
+        OVERLAY,
+        "            self.write = self._newer.rows.update\n",
+        "            self.write = self._store.write\n",
+    ),
+    _mutant("L5: a batch changes the chosen sessions", "apply/executor.py", "self.sessions.copy()", "self.sessions"),
+    _mutant(
+        "L5: the overlay forgets a batch that is not stored yet",
+        OVERLAY,
+        "if self._older.last_slot <= stored_through:",
         "if True:",
-    ),
-    _mutant("L5: a stale read sees a slot that is not chosen", READS, "(answer, is_committed=True)", "(answer)"),
-    _mutant(
-        "L5: an embedded stale read sees a slot that is not chosen",
-        READS,
-        "min_slot <= applier.applied_through <= applier.committed_through",
-        "min_slot <= applier.applied_through",
+        tests=("tests/unit/apply/test_overlay.py",),
     ),
     _mutant(
-        "L5: a slot is flushed before it is chosen",
+        "L5: a query sees the cache of an unchosen command",
+        AHEAD,
+        "self.executor.loop.caches.isolated(self.executor.run)",
+        "self.executor.run",
+        tests=CACHE_TESTS,
+    ),
+    _mutant(
+        "L5: unchosen keys do not count on a nearly full disk",
         "node/state_jobs/scheduler.py",
-        "if self.set_aside() and not self.is_flush_withheld:",
-        "if self.set_aside():",
+        " + unchosen_keys",
+        "",
+        tests=PROPOSER_TESTS,
     ),
     _mutant("L6: the parts of a broken delta are kept", PARTS, "        if not self.held:\n", "        if True:\n", 42),
     _mutant(
-        "L6: a batch is committed with its first part", PROPOSER, "is_last=slot == last", "is_last=not self.unchosen"
+        "L6: a batch is committed with its first part",
+        AHEAD,
+        "if self.awaited_slot < oldest.batch.name.slot + len(oldest.values):",
+        "if False:",
     ),
     _mutant("D1: a leader does not check its code", PROPOSER, "applier.check_code()", "pass", 45),
     _mutant(
@@ -116,9 +133,9 @@ MUTANTS = (
     _mutant(
         "L6: due timers use up the clients' time",
         PROPOSER,
-        "if self._position.applier.cut_timers():",
+        "if self._running.cut_timers():",
         "if False:",
-        tests=("tests/unit/node/driver/test_batch_proposer.py",),
+        tests=PROPOSER_TESTS,
     ),
     _mutant(
         "a batch that waits for a flush is no stall",
@@ -128,7 +145,10 @@ MUTANTS = (
         46,
     ),
     _mutant(
-        "a batch that the leader delays before it runs sets no timer", PROPOSER, "replica.batch_held_until_s or ", ""
+        "a batch that the leader delays before it runs sets no timer",
+        PROPOSER,
+        "= replica.batch_held_until_s",
+        "= None",
     ),
     _mutant("U1: the switch raises no version", PROPOSER, "if not any(entries_in(batch, Switch)):", "if True:"),
 )

@@ -14,8 +14,8 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = T
 MUTANTS = (
     _mutant(
         "the leader proposes the secrets",
-        "apply/applier.py",
-        "self._runner.without_secrets(batch.submissions)",
+        "apply/ahead/run_ahead.py",
+        "executor.runner.without_secrets(batch.submissions)",
         "batch.submissions",
     ),
     _mutant(

@@ -180,23 +180,21 @@ def test_a_snapshot_install_sends_a_long_query_elsewhere() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_chosen", [True, False])
-def test_a_long_answer_waits_until_its_slot_is_chosen(is_chosen: bool) -> None:
+def test_a_long_query_sees_a_slot_only_once_it_is_chosen() -> None:
     cluster, leader = filled(3)
     for node in cluster.nodes:
         node.drops = lambda message: isinstance(message, Accept)
     leader.submit(request(Accounts.fill, 2))
-    cluster.until(lambda: leader.driver.applier.counters.commands_applied == 2)
+    cluster.until(lambda: leader.driver.batches.has_unchosen)
     link = suspended_query(leader)
     resume(cluster, leader, link)
     assert (running(leader), answers(link)) == (0, [(1, ROWS)])  # a stale read skips the slot
-    link = suspended_query(leader, min_slot=leader.driver.applier.applied_through)
-    resume(cluster, leader, link)
-    assert (running(leader), answers(link)) == (0, [])
-    for node in cluster.nodes if is_chosen else ():
+    for node in cluster.nodes:
         node.drops = lambda _message: False
-    cluster.until(lambda: answers(link) or is_refused(link))
-    assert answers(link) == ([(1, 2 * ROWS)] if is_chosen else [])
+    cluster.until(lambda: not leader.driver.batches.has_unchosen)
+    link = suspended_query(leader)
+    resume(cluster, leader, link)
+    assert answers(link) == [(1, 2 * ROWS)]
 
 
 def test_a_corrupt_row_in_a_long_query_stops_the_node_with_its_own_error(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -51,9 +51,9 @@ class FakeConnections:
 
 
 class Position:
-    applied_through = committed_through = 1
+    applied_through = 1
     can_answer = True
-    applier = SimpleNamespace(refutation=None, is_stateless=False, applied_through=0, committed_through=0)
+    applier = SimpleNamespace(refutation=None, is_stateless=False, applied_through=0)
 
 
 def new_reads(connections: Any, quota: MemoryQuota) -> ClientReads:
@@ -75,7 +75,7 @@ def submit_reads(reads: ClientReads, link: Link, count: int) -> None:
 
 def answer(reads: ClientReads, connections: FakeConnections) -> bool:
     """Answer reads for one driver iteration. Each answer takes a quarter of a connection's limit of unsent bytes."""
-    is_more = reads.answer(lambda _: (bytes(ANSWERS_BYTES_MAX // 4), False), lambda: False)
+    is_more = reads.answer(lambda *_: (bytes(ANSWERS_BYTES_MAX // 4), False), lambda: False)
     connections.send()
     return is_more
 

@@ -22,7 +22,7 @@ class Link:
 
 
 class Position:
-    """A fake node position that counts the reads of ``chosen_through``."""
+    """A fake node position that counts the reads of ``applied_through``."""
 
     def __init__(self) -> None:
         self.through = Slot(10)
@@ -32,7 +32,7 @@ class Position:
         self.gone = Slot(0)
 
     @property
-    def chosen_through(self) -> Slot:
+    def applied_through(self) -> Slot:
         self.asked += 1
         return self.through
 

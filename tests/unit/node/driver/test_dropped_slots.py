@@ -18,7 +18,16 @@ from replog.wire.erasure_messages import EraseRequest, ErasureReport
 from tests.unit.apply.lottery import Lottery
 from tests.unit.node.drivers import SECRET, Drivers
 
-from .test_batch_proposer import commit, drop_unchosen, replies, run_unchosen, succeed, wait_for_all
+from .test_batch_proposer import (
+    commit,
+    drop_unchosen,
+    is_running,
+    replies,
+    run_unchosen,
+    succeed,
+    unchosen_count,
+    wait_for_all,
+)
 
 
 class Slow(Lottery):
@@ -65,7 +74,7 @@ def test_a_session_is_not_reported_as_closed_by_an_unfinished_batch():
     leader.request(close)
     leader.submit(*[b"draw a 8"] * 4)
     leader.turn()
-    assert leader.driver.applier.is_inside_slot
+    assert is_running(leader)
     leader.request(close)
     leader.turn()
     assert leader.received(SessionGone) == []
@@ -88,10 +97,10 @@ def test_the_erasure_report_has_the_last_chosen_mark(tmp_path):
         leader.drops = lambda message: isinstance(message, Accept)
         for number in (1, 2):
             leader.request(EraseRequest(number, "mark"))
-            cluster.until(lambda: len(leader.driver.batches.unchosen) == number)  # noqa: B023
+            cluster.until(lambda: unchosen_count(leader) == number)  # noqa: B023
             assert reported_slot() == before
         leader.drops = lambda _message: False
-        cluster.until(lambda: not leader.driver.batches.unchosen)
+        cluster.until(lambda: not leader.driver.batches.has_unchosen)
         assert reported_slot() == leader.driver.applied_through
 
 
@@ -118,10 +127,10 @@ def test_a_report_inside_a_batch_does_not_show_its_later_commands_to_a_stale_rea
     applier.expect_slow_work()
     leader.submit(b"draw a 8", b"draw b 8", b"draw c 8")
     leader.turn()
-    assert applier.is_inside_slot
+    assert is_running(leader)
     encode_status_part(view_of(leader, directory=tmp_path), "erasure")
-    cluster.until(lambda: leader.driver.batches.unchosen)
-    assert applier.query(b"c") != applier.query(b"c", is_committed=True) == b""
+    cluster.until(lambda: leader.driver.batches.has_unchosen)
+    assert applier.query(b"c") == b""
 
 
 def test_an_erasure_does_not_trust_an_index_check_from_before_its_slot():
@@ -129,7 +138,7 @@ def test_an_erasure_does_not_trust_an_index_check_from_before_its_slot():
     deposed = cluster.leader()
     scrubber = deposed.driver.index_scrubber
     run_unchosen(cluster, deposed, PUSH, PUSH, PUSH, PUSH)
-    dropped_through = deposed.driver.applier.applied_through
+    dropped_through = deposed.driver.applied_through + 4
     scrubber.hurry(deposed.driver.applied_through, cluster.clock.now_s)
     drop_unchosen(cluster, deposed)
     cluster.until(lambda: deposed.driver.applier.upkeep.are_indexes_checked)

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from replog.apply.ahead.run_ahead import RunAhead
 from replog.apply.outcomes import Replies
 from replog.apply.submission_format import Tick
 from replog.node.interface.events import PeerArriving, Written
@@ -42,14 +43,14 @@ class Frozen:
 
 def block_next_slice(cluster, node, seconds, *, has_signs_of_life):
     """Make the node's next command take that long."""
-    applier = node.driver.applier
+    usual = RunAhead.run
 
-    def run(is_over):
-        del applier.run
+    def run(ahead, is_over):
+        RunAhead.run = usual
         stall(cluster, node, seconds, has_signs_of_life=has_signs_of_life)
-        return applier.run(is_over)
+        return usual(ahead, is_over)
 
-    applier.run = run
+    RunAhead.run = run
 
 
 def started(**options):

@@ -1,0 +1,57 @@
+"""``SoleLeader`` runs a sandbox's batches as a leader does, and takes each as chosen at once."""
+
+from collections.abc import Callable
+
+from replog.apply.ahead.run_ahead import Proposal, RunAhead
+from replog.apply.applier import Applier
+from replog.apply.deploys.versions import LOGGED_RESULTS
+from replog.apply.execution.command_loop import Outcome
+from replog.apply.execution.read_runner import ReadRunner
+from replog.apply.execution.time_slice import never
+from replog.paxos.ballot import BALLOT_ZERO
+from replog.paxos.values import Batch, encode_value
+
+
+class SoleLeader:
+    """Leads the cluster of one applier."""
+
+    def __init__(self, applier: Applier) -> None:
+        self._applier = applier
+        self._ahead: RunAhead | None = None
+
+    def lead(self, batch: Batch, after_timer: Callable[[], None] = lambda: None) -> tuple[Proposal, list[Outcome]]:
+        """Run a batch and store it. Return its slots with the submissions that were cut, and its outcomes.
+
+        The batch runs to its end even if ``after_timer`` raises, so that a sandbox stays usable after a violation.
+        """
+        applier = self._applier
+        if not (applier.has_timeline and applier.versions.cluster >= LOGGED_RESULTS):  # the batch founds the cluster
+            value = encode_value(batch)
+            return Proposal([value], []), applier.apply(applier.next_slot, value)
+        if self._ahead is None or self._ahead.next_slot != applier.next_slot:
+            self._ahead = RunAhead(applier, BALLOT_ZERO)
+        ahead = self._ahead
+        timers = ahead.executor.runner.timer_runner
+        fired = timers.fired
+        ahead.begin(batch)
+        try:
+            while (proposal := ahead.run(lambda: True)) is None:  # the shortest time slice ends after each timer
+                if timers.fired > fired:
+                    fired = timers.fired
+                    after_timer()
+        finally:
+            if ahead.executor.failure is None:
+                if not ahead.unchosen:
+                    ahead.run(never)
+                outcomes = ahead.choose_oldest()
+        return proposal, outcomes
+
+    def violations(self) -> list[str]:
+        """Check the invariants. Inside a batch, they see what it has written so far."""
+        if self._ahead is None or self._ahead.executor.steps is None:
+            return self._applier.violations()
+        executor = self._ahead.executor
+        loop = executor.loop
+        reads = ReadRunner(executor.store, loop.methods, loop.caches.fork(), loop.call, has_long_queries=False)
+        reads.decimal_settings = loop.machine._replog_decimal
+        return loop.caches.isolated(reads.violations)(loop.machine)

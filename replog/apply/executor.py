@@ -13,7 +13,6 @@ from replog.storage.state.interface import StateStore
 
 from .batch_runner import BatchRunner
 from .counters import LeaderFindings
-from .deploys.old_certificates import OldCertificates
 from .deploys.version_gate import VersionGate
 from .execution import fixed_stack
 from .execution.activity import Activity
@@ -23,8 +22,9 @@ from .execution.snapshots import Snapshots
 from .execution.state_access import StagedState
 from .execution.time_slice import TimeSlice
 from .execution.traceback_log import TracebackLog
-from .first_release.replay import FirstReleaseReplay
 from .metadata import read_meta, read_restored
+from .old_slots.certificates import OldCertificates
+from .old_slots.first_release import FirstReleaseReplay
 from .sessions.session_handler import SessionHandler
 from .sessions.session_table import SessionOptions, SessionTable
 from .submission_format import SessionSettings

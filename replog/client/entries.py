@@ -5,7 +5,7 @@ from typing import Literal
 
 import attrs
 
-from replog.apply.first_release.submissions import decode_logged_submission
+from replog.apply.old_slots.first_release_submissions import decode_logged_submission
 from replog.apply.submission_format import Commands, MalformedSubmission, Repairs
 from replog.paxos.ballot import node_name
 from replog.paxos.membership import Membership

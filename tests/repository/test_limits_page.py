@@ -53,7 +53,11 @@ def limit_of(what: str) -> str:
 @pytest.mark.parametrize(
     ("what", "limit"),
     [
-        ("One command, timer or migration step", f"`[node] command_limit_s`, {CONFIG.node.command_limit_s:g} s"),
+        (
+            "One command, timer, migration step, plain `query` without `long_queries`, or any query's computation "
+            "between its reads",
+            f"`[node] command_limit_s`, {CONFIG.node.command_limit_s:g} s",
+        ),
         ("One event-loop iteration", f"{LONG_S} s"),
         ("A key", f"1 to {KEY_BYTES_MAX} bytes"),
         ("A value", f"{VALUE_BYTES_MAX:,} bytes"),

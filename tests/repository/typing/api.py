@@ -204,6 +204,7 @@ def step(state: replog.TimerState, migration: replog.Migration) -> type[replog.C
 async def upgrade(client: replog.Client) -> None:
     assert_type(await client.upgrade_status(), replog.UpgradeStatus)
     assert_type((await client.activate_version(2, timeout=60.0)).is_migrating, bool)
+    assert_type(await client.activate_version(2), replog.UpgradeResult)
 
 
 @replog.dropped("note", fax="none")

@@ -401,7 +401,7 @@ class Host:
 
     def end_queries(self) -> None:
         """End the threads of the suspended queries, as the exit of a process would."""
-        self._applier.long_queries.cancel_all()
+        self._applier.queries.long.cancel_all()
 
     def aimed_crash(self, where: str) -> None:
         self.count["aimed_crash"] += 1

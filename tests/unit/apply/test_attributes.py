@@ -174,7 +174,7 @@ def test_the_caches_of_a_service_and_of_its_parts_are_restored():
 
 def test_a_long_query_and_a_later_command_do_not_share_a_cache():
     replicas = Replicas((app := service())())
-    queries = replicas.appliers[0].long_queries
+    queries = replicas.appliers[0].queries.long
     queries.begin(1, request(app.counter.get, "a"))
     replicas.call(app.counter.add, "a")
     assert msgspec.msgpack.decode(queries.resume(1))[1] == 0

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from replog.apply.first_release.submissions import decode_logged_submission
+from replog.apply.old_slots.first_release_submissions import decode_logged_submission
 from replog.apply.outcomes import Replies
 from replog.apply.submission_format import NULL_KEY, CloseSession, Commands, MalformedSubmission
 from replog.errors import StorageError

@@ -175,7 +175,7 @@ def test_a_decimal_does_not_end_a_leaders_step() -> None:
             replicas.run(replicas.commands(*[payload] * 10))
         return enter.call_count
 
-    assert step_count(b"rounded") == 1
+    assert step_count(b"rounded") == 2  # the leader's new loop enters a context too
     assert step_count(b"deeper") > 10
 
 

@@ -85,7 +85,7 @@ def test_snapshots_keep_their_rows_across_writes_flushes_and_compactions(store: 
 def test_every_way_to_read_many_rows_is_suspended_and_sees_one_state(node: DrivenNode, way: str) -> None:
     applier, asked = node.driver.applier, request(Accounts.total, way)
     assert answer_query(applier, asked) is None
-    applier.long_queries.begin(1, asked)
+    applier.queries.long.begin(1, asked)
     for balance in range(2, 7):
         assert resume_query(applier, 1) is None
         write(node, balance, 10 * balance, ROWS - balance)
@@ -96,7 +96,7 @@ def test_every_way_to_read_many_rows_is_suspended_and_sees_one_state(node: Drive
 def test_a_long_query_reads_no_mismatched_index(node: DrivenNode) -> None:
     applier = node.driver.applier
     applier.upkeep._mismatches[Accounts.by_balance.name] = "a row lacks its entry"
-    applier.long_queries.begin(1, request(Accounts.total, "index"))
+    applier.queries.long.begin(1, request(Accounts.total, "index"))
     reply, is_failed = finish(node)
     assert is_failed
     assert b"replog upgrade reindex" in reply
@@ -106,7 +106,7 @@ def test_a_long_query_reads_no_mismatched_index(node: DrivenNode) -> None:
 def test_the_encoding_of_a_large_result_is_suspended(node: DrivenNode, method: object) -> None:
     applier = node.driver.applier
     assert answer_query(applier, request(method)) is None
-    applier.long_queries.begin(1, request(method))
+    applier.queries.long.begin(1, request(method))
     assert resume_query(applier, 1) is None
     assert list(method_of(method).decode_reply(finish(node)[0])) == list(range(10 * ROWS))
 
@@ -132,7 +132,7 @@ def test_a_query_that_catches_its_interruption_is_not_answered(node: DrivenNode)
 
 
 def test_an_error_of_a_long_query_is_its_answer(node: DrivenNode) -> None:
-    node.driver.applier.long_queries.begin(1, request(Accounts.failing))
+    node.driver.applier.queries.long.begin(1, request(Accounts.failing))
     assert finish(node) == (b"ValueError: 300", True)
 
 
@@ -140,7 +140,7 @@ def test_a_storage_error_stops_the_node_even_if_the_long_query_catches_it(node: 
     def fail(*_: object) -> None:
         raise Damaged("as arranged")
 
-    node.driver.applier.long_queries.begin(1, request(Accounts.guarded_total))
+    node.driver.applier.queries.long.begin(1, request(Accounts.guarded_total))
     node.store.window = fail
     with pytest.raises(Damaged):
         finish(node)
@@ -148,7 +148,7 @@ def test_a_storage_error_stops_the_node_even_if_the_long_query_catches_it(node: 
 
 def test_a_query_fails_when_its_snapshot_outgrows_the_limit(node: DrivenNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshots, "UNDO_BYTES_MAX", 1000)
-    node.driver.applier.long_queries.begin(1, request(Accounts.total))
+    node.driver.applier.queries.long.begin(1, request(Accounts.total))
     write(node, 2)
     (snapshot,) = node.driver.applier._loop.snapshots.opened
     assert snapshot.undo_bytes < 2000
@@ -160,10 +160,10 @@ def test_a_query_fails_when_its_snapshot_outgrows_the_limit(node: DrivenNode, mo
 @pytest.mark.parametrize("method", [Accounts.endless, Accounts.guarded_total])
 def test_a_cancelled_query_frees_its_thread_and_snapshot(node: DrivenNode, method: object) -> None:
     applier, others = node.driver.applier, query_threads()
-    applier.long_queries.begin(1, request(method))
+    applier.queries.long.begin(1, request(method))
     assert resume_query(applier, 1) is None
     (thread,) = query_threads() - others
-    applier.long_queries.cancel(1)
+    applier.queries.long.cancel(1)
     thread.join(60)
     assert not thread.is_alive()
     assert applier._loop.snapshots.opened == []
@@ -221,7 +221,7 @@ def test_a_suspended_call_releases_the_lock_that_its_owner_waits_for(
 def test_a_query_that_was_not_resumed_fails_and_reads_nothing_more(
     node: DrivenNode, may_poll: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    outcomes, has_ended, queries = [], threading.Event(), node.driver.applier.long_queries
+    outcomes, has_ended, queries = [], threading.Event(), node.driver.applier.queries.long
 
     def ask(view: StateView, _request: bytes) -> bytes:
         try:

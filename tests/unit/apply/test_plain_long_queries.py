@@ -52,7 +52,7 @@ def node(machine: replog.StateMachine, monkeypatch: pytest.MonkeyPatch) -> Drive
 def test_a_class_that_opts_in_is_paused_and_reads_a_snapshot(node: DrivenNode) -> None:
     applier = node.driver.applier
     assert answer_query(applier, b"sum") is None
-    applier.long_queries.begin(1, b"sum")
+    applier.queries.long.begin(1, b"sum")
     assert resume_query(applier, 1) is None
     fill(node, b"2")
     while (answered := resume_query(applier, 1)) is None:

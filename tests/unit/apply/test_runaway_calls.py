@@ -195,7 +195,7 @@ def long_query(replicas, place):
     """Begin a query that is suspended at each checkpoint, and run its first time slice."""
     (applier,) = replicas.appliers
     applier._reads.clock = count().__next__
-    applier.long_queries.begin(1, request(App.scan, place))
+    applier.queries.long.begin(1, request(App.scan, place))
     assert resume_query(applier, 1) is None
     return applier
 
@@ -209,7 +209,7 @@ def test_each_time_slice_of_a_long_query_is_a_call():
 
 
 def test_the_cleanup_of_a_cancelled_long_query_has_the_limit():
-    long_query(started(App(), "bad"), "bad").long_queries.cancel(1)
+    long_query(started(App(), "bad"), "bad").queries.long.cancel(1)
     assert (len(Script.call.incidents.suspects), Script.call.overdue, Script.call.note[BEGAN]) == (1, "", 0)
 
 
@@ -246,7 +246,7 @@ def test_an_overdue_check_of_the_timers_activates_nothing(monkeypatch):
     replicas = started(Converted(), "timers")
     (applier,) = replicas.appliers
     monkeypatch.setattr(applier._gate, "activation_problem", lambda *_: overrun("timers"))
-    assert applier.activation_problem(2) == "too slow"
+    assert applier.queries.activation_problem(2) == "too slow"
     replicas.run(BeginActivation(version=2, membership_version=1, aborts=0, is_dry_run=False))
     assert applier.versions.migration is None
 

@@ -488,7 +488,7 @@ def test_a_leaked_view_is_unusable_after_its_query() -> None:
 
     run = Run(apply)
     run(b"")
-    run.applier._machine = Keeping(apply)
+    run.applier._machine = run.applier.queries._machine = Keeping(apply)
     assert run.applier.query(b"") == b"a"
     assert run.applier.violations() == ["a", "b"]
     assert run(b"") == [b"2"]

@@ -1,5 +1,6 @@
 """After an internal failure, a node repairs the damage or exits with the reason. It never keeps running partially."""
 
+import shutil
 import threading
 import time
 from collections.abc import Callable
@@ -126,7 +127,7 @@ async def test_a_failure_to_write_the_peers_file_stops_the_node(tmp_path: Path) 
     async with running_cluster(tmp_path, starts=False) as cluster:
         (tmp_path / "n1").mkdir()
         cluster[1].new_node()
-        (tmp_path / "n1").rmdir()
+        shutil.rmtree(tmp_path / "n1")
         await cluster[1].run()
         await cluster[2].start()
         error = await cluster[1].ended()

@@ -164,9 +164,9 @@ def test_the_list_of_failed_timers_has_none_from_after_its_slot():
     """A later slot may be partly applied or unverified when the query gets its first time slice."""
     sliced = SlicedNode()
     record_failures(sliced.node.store, range(3))
-    sliced.applier.long_queries.begin(1, FAILED_TIMERS_QUERY)
+    sliced.applier.queries.long.begin(1, FAILED_TIMERS_QUERY)
     record_failures(sliced.node.store, [3])
-    while (answer := sliced.applier.long_queries.resume(1)) is None:
+    while (answer := sliced.applier.queries.long.resume(1)) is None:
         pass
     assert count_and_slots(answer) == (3, [0, 1, 2])
 

@@ -79,7 +79,7 @@ def test_commands_timers_indexes_and_migrations_round_alike():
 def test_a_long_query_has_the_settings():
     sandbox = Sandbox(rounding_half_up(Till))
     request = method_of(Till.quote).encode_call((), {})
-    queries = sandbox._applier.long_queries
+    queries = sandbox._applier.queries.long
     queries.begin(1, request)
     assert b"0.13" in queries.resume(1)
 

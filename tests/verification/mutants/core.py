@@ -1010,7 +1010,7 @@ MUTANTS = (
     Mutant(
         "a flush includes a partly applied slot",
         20,
-        (Change("apply/applier.py", "if self._is_flushing or self.is_inside_slot:", "if self._is_flushing:"),),
+        (Change("apply/applier.py", "is_busy or self.is_inside_slot:", "is_busy:"),),
     ),
     Mutant(
         "a read is answered from a partly applied slot",

@@ -21,7 +21,7 @@ MUTANTS = (
     _mutant(
         "the leader proposes an activation that breaks timers",
         "node/deploys/upgrade_requests.py",
-        "self._position.applier.activation_problem(target, has_trial)",
+        "self._position.applier.queries.activation_problem(target, has_trial)",
         '""',
         ("tests/unit/node/deploys/test_upgrades.py",),
     ),

@@ -112,8 +112,8 @@ def test_a_long_query_is_one_call_with_the_time_of_its_slices() -> None:
     sandbox.call(App.fill)
     applier, request = sandbox._applier, method_of(App.read).encode_call(("ok",), {})
     applier._reads.clock, applier._loop.methods.clock = itertools.count().__next__, itertools.count().__next__
-    applier.long_queries.begin(1, request)
-    slices = 1 + sum(1 for _ in iter(lambda: applier.long_queries.resume(1) is None, False))
+    applier.queries.long.begin(1, request)
+    slices = 1 + sum(1 for _ in iter(lambda: applier.queries.long.resume(1) is None, False))
     assert slices > 1
     assert applier.counters.take_method_counts()["query"] == {"read": MethodCounts(1, 0, 0, slices, slices)}
 

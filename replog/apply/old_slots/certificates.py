@@ -10,11 +10,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from replog.apply.deploys.versions import Records
 from replog.apply.submission_format import Certificate, CodeInForce, Guard, Switch, VerificationEntry
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.storage.state.interface import StateStore
-
-from .versions import Records
 
 LEDGER_KEY: Final = b"ledger"
 _PRESUMED_KEY: Final = b"presumed slot"

@@ -35,7 +35,7 @@ from replog.paxos.ballot import Slot
 from replog.state_machine import KEY_BYTES_MAX, Command, StateMachine
 from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING, SWITCHED, StateStore
 
-from .submissions import decode_first_release
+from .first_release_submissions import decode_first_release
 
 SWITCH_KEY: Final = b"replog migration"
 """The key that makes a ``SessionSettings`` submission the switch entry. Only a leader can propose settings."""

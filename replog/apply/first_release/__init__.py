@@ -1,1 +1,0 @@
-"""Replays the logs of the first release (log format 3). No other cluster runs this code."""

@@ -21,7 +21,6 @@ from replog.errors import ConfigError, Lacking
 from replog.node.disk_guards.wiped_disk_detector import UNRESPONSIVE_WAIT_S
 from replog.paxos.ballot import NodeId, Slot
 from replog.service.service import Service
-from replog.sim.disk import SimDisk
 from replog.sim.parallel import results_of
 from replog.sim.report import Findings, joined
 from replog.sim.workload import Workload
@@ -37,6 +36,7 @@ from .clients.session_hijacker import SessionHijacker
 from .clients.subscriber import Subscriber
 from .clients.watcher import WATCHERS_MAX
 from .code_versions import Behaviour, releases
+from .disk import SimDisk
 from .faults.certificates import CERTIFICATE_END_RATE, end_certificates
 from .faults.deploys import fail_over_during_deploy
 from .faults.gaps import GAP_ROUNDS, depose_behind_gap

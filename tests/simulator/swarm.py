@@ -18,12 +18,12 @@ from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions
-from replog.sim.disk import JOURNAL_BYTES_LARGE, JOURNAL_BYTES_SMALL
 from replog.storage.log.journal.store import CHECKPOINT_AGE_S
 
 from .clients.client import ClientParameters
 from .clients.links import LinkFaultParameters
 from .clients.watcher import WATCHERS_MAX
+from .disk import JOURNAL_BYTES_LARGE, JOURNAL_BYTES_SMALL
 from .host.options import HostOptions
 from .network import NetworkFaultParameters
 from .scheduler import Scheduler

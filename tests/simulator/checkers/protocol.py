@@ -29,7 +29,7 @@ from replog.paxos.messages import (
 )
 from replog.paxos.shared.outbox import Size
 from replog.paxos.values import NO_OP, BatchName, decode_membership, stamp_of
-from replog.sim.disk import SimLogStore
+from tests.simulator.disk import SimLogStore
 
 from .fences import FenceChecker
 from .membership import MembershipChecker

@@ -5,8 +5,8 @@ from typing import Final
 
 from replog.node.disk_guards.wiped_disk_detector import UNREACHABLE_WAIT_S
 from replog.paxos.ballot import node_name
-from replog.sim.disk import SimDisk
 from replog.storage.state.memory_store import MemoryStateStore
+from tests.simulator.disk import SimDisk
 from tests.simulator.host.host import REFORMATTED_INCARNATION, Host
 
 from .disk import DiskFaults

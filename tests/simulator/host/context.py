@@ -11,10 +11,10 @@ from typing import Any, Protocol
 from replog.node.driver.driver import Driver
 from replog.node.interface.events import Event
 from replog.paxos.ballot import NodeId
-from replog.sim.disk import SimDisk
 from replog.storage.state.memory_store import MemoryStateStore
 from tests.simulator.checkers.protocol import ProtocolChecker
 from tests.simulator.checkers.violations import Violation
+from tests.simulator.disk import SimDisk
 from tests.simulator.scheduler import Scheduler
 
 from .options import DiskFaultParameters, HostOptions

@@ -33,7 +33,6 @@ from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.messages import Message
 from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.replica import Replica
-from replog.sim.disk import SimDisk
 from replog.sim.report import Findings
 from replog.sim.workload import Workload
 from replog.state_machine import StateMachine
@@ -41,6 +40,7 @@ from replog.storage.log.journal.store import JournaledLogStore
 from replog.storage.state.memory_store import MemoryStateStore
 from tests.simulator.checkers.protocol import ProtocolChecker, Violation, ViolationFound
 from tests.simulator.code_versions import Code
+from tests.simulator.disk import SimDisk
 from tests.simulator.network import Network
 from tests.simulator.scheduler import Scheduler
 

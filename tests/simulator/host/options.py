@@ -7,8 +7,8 @@ from replog.apply.deploys.versions import BASE_CLUSTER_VERSION
 from replog.apply.sessions.session_table import SessionOptions
 from replog.node.settings import NodeOptions
 from replog.paxos.options import PaxosOptions
-from replog.sim.disk import JOURNAL_BYTES_SMALL
 from replog.storage.state.interface import UNLIMITED_BYTES
+from tests.simulator.disk import JOURNAL_BYTES_SMALL
 
 STATE_RESERVE_BYTES = 4096
 

@@ -13,8 +13,8 @@ from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions
-from replog.sim.disk import SimDisk
 from tests.simulator.checkers.protocol import ProtocolChecker
+from tests.simulator.disk import SimDisk
 from tests.simulator.host.host import Host
 from tests.simulator.host.options import HostOptions
 from tests.simulator.network import Network, NetworkFaultParameters

@@ -12,8 +12,8 @@ from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.sim.disk import SimDisk
 from replog.storage.log.journal.store import JournaledLogStore
+from tests.simulator.disk import SimDisk
 
 MEMBERS = Membership(1, (NodeId(1), NodeId(2), NodeId(3)))
 BALLOT = Ballot(1, NodeId(1))

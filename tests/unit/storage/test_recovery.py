@@ -10,8 +10,8 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP, Batch, encode_value
-from replog.sim.disk import SimLogStore
 from replog.storage.state.lmdb_store import LmdbStateStore
+from tests.simulator.disk import SimLogStore
 
 N1 = NodeId(1)
 MEMBERS = Membership(1, (N1, NodeId(2), NodeId(3)))

@@ -8,7 +8,7 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Heartbeat, Learn, LearnRequest
 from replog.paxos.values import NO_OP, encode_value
-from replog.sim.disk import SimLogStore
+from tests.simulator.disk import SimLogStore
 from tests.unit.paxos.build import N1, N2, N3, N4, THREE, accept, ballot, record, recovered
 from tests.unit.paxos.test_replica import ThreeReplicas, single_replica
 

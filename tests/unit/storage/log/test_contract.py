@@ -16,13 +16,13 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import RecoveredState
-from replog.sim.disk import SimDisk, SimLogStore
 from replog.storage.datadir.layout import DataDirectory, format_directory, open_directory
 from replog.storage.log.interface import LogStore
 from replog.storage.log.journal import format
 from replog.storage.log.journal.store import JournaledLogStore
 from replog.storage.log.records import Promised, encode_promise
 from replog.storage.log.space import MIB, LogLimits
+from tests.simulator.disk import SimDisk, SimLogStore
 
 CLUSTER = b"cluster of tests"
 NODE = NodeId(2)

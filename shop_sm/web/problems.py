@@ -107,7 +107,9 @@ def failed(
 
     ``instance`` is the URL at which the client can check the outcome. ``again`` is the advice on retrying.
     """
-    cause = str(error).removesuffix(COMMAND_ADVICE)
+    # The first sentence gives this attempt's outcome, which an earlier attempt may contradict. The rest says why.
+    outcome, _, situation = str(error).removesuffix(COMMAND_ADVICE).partition(". ")
+    cause = situation or outcome
     if isinstance(error, Unavailable | Overloaded):
         return Problem(
             503,

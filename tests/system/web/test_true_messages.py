@@ -142,7 +142,8 @@ async def test_an_outage_names_its_cause_and_only_a_merchant_sees_the_details(
 ) -> None:
     merchant, ann = await site.merchant(), await site.customer()
     monkeypatch.setattr("shop_sm.web.pages.request_handling.WITHIN_S", 0.01)
-    monkeypatch.setattr(site.log, "submit", AsyncMock(side_effect=error("10.0.0.2 is down")))
+    monkeypatch.setattr(site.log, "submit", AsyncMock(side_effect=error("definitely not done. 10.0.0.2 is down.")))
     for visit in (merchant, ann):
         page = await visit.post("/cart", **{"quantity:sencha": "1"})
         assert (f"database is {words}" in page.words, "10.0.0.2" in page.words) == (True, visit is merchant)
+        assert "definitely" not in page.words

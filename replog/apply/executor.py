@@ -79,6 +79,8 @@ class Executor:
         """The rest of the slot that is partly applied, if one is."""
         self.failure: BaseException | None = None
         """The error that has left a slot half applied, if any."""
+        self._is_shared = True
+        """Whether every replica runs these slots. Only the leader runs those of a fork."""
 
     def fork(self, overlay: StateStore) -> Executor:
         """Return an executor on ``overlay`` that goes on from here, and changes nothing of this one."""
@@ -93,6 +95,7 @@ class Executor:
             self.activity,
             self._tracebacks,
         )
+        fork._is_shared = False
         fork.log_time_ms = self.log_time_ms
         fork.loop.methods = self.loop.methods
         return fork
@@ -143,7 +146,9 @@ class Executor:
                 context = Context()
                 self.loop.enter(context)
                 self.loop.state.begin()
-                is_over = fixed_stack.call_with_moved_limit(next, steps, None, context=context)
+                is_over = fixed_stack.call_with_moved_limit(
+                    next, steps, None, context=context, is_fixed=self._is_shared
+                )
         self.loop.state.end()
         return is_over is None
 

@@ -3,6 +3,7 @@
 import logging
 import os
 import random
+import sys
 import time
 import uuid
 import warnings
@@ -217,3 +218,41 @@ def test_an_invariant_that_fails_because_of_the_clocks_gives_the_warning() -> No
 
     with pytest.warns(UserWarning, match="now="), pytest.raises(InvariantViolated):
         Sandbox(Past(), now=datetime(2200, 1, 1, tzinfo=UTC)).call(Past.note)
+
+
+class Settings(replog.Service):
+    @replog.command
+    def warn(self) -> None:
+        warnings.warn("this is outdated", DeprecationWarning, stacklevel=1)
+
+    @replog.command
+    def recurse(self, levels: int) -> int:
+        def count(left: int) -> int:
+            return left and 1 + count(left - 1)
+
+        return count(levels)
+
+    @replog.command
+    def lower_limits(self) -> None:
+        sys.setrecursionlimit(100)
+        sys.set_int_max_str_digits(700)
+
+
+def test_a_command_has_the_programs_warning_filters() -> None:
+    with warnings.catch_warnings(action="error"), pytest.raises(replog.CommandFailed) as failed:
+        Sandbox(Settings()).call(Settings.warn)
+    assert type(failed.value.__cause__) is DeprecationWarning
+    with pytest.warns(DeprecationWarning, match="outdated"):
+        Sandbox(Settings()).call(Settings.warn)
+
+
+def test_a_command_has_the_programs_limits_and_cannot_keep_them_changed() -> None:
+    limit, digits = sys.getrecursionlimit(), sys.get_int_max_str_digits()
+    sandbox = Sandbox(Settings())
+    sys.setrecursionlimit(5000)
+    try:
+        sandbox.call(Settings.lower_limits)
+        assert (sys.getrecursionlimit(), sys.get_int_max_str_digits()) == (5000, digits)
+        assert sandbox.call(Settings.recurse, 3000) == 3000
+    finally:
+        sys.setrecursionlimit(limit)

@@ -14,7 +14,9 @@ from typing import Any
 import pytest
 
 import replog
+from replog.apply.deploys.state_compatibility_check import DESCRIPTION_KEY
 from replog.service.calls.optional_fields import list_named_fields
+from replog.service.schema import description as descriptions
 from replog.service.schema.description import schema_at
 from replog.service.tools.json import json_form
 from replog.service.tools.schema_report.report import Report, compare
@@ -25,6 +27,7 @@ from replog.service.values.value_codecs import pack
 from replog.testing import Sandbox
 from tests.unit.cli.data.test_table_import import Import, exported
 from tests.unit.cli.data.test_table_import import run_import as run_import
+from tests.unit.gateway.test_calls import Cluster
 from tests.unit.seeds import long_except
 
 HEAD = """
@@ -343,15 +346,16 @@ def test_a_dropped_name_is_free_again_only_when_no_row_has_it(load: Load) -> Non
     new = load(source(["a: int"], "@replog.dropped('note')"))
     without_line = load(source(["a: int"]))
     sandbox.restart(new.App())
+    sandbox.call(new.App.put, 2, new.Row(2))
     sandbox.restart(new.App())
     for other in ("note: tuple[int, ...] = ()", "note: tuple[str, ...] = ('a',)"):
         with pytest.raises(replog.SchemaChanged, match="another type or default"):
             sandbox.restart(load(source(["a: int", other])).App())
     with pytest.raises(replog.SchemaChanged, match=r"replog\.dropped"):
         sandbox.restart(without_line.App())
-    assert b"text" in sandbox.rows(b"rows/").popitem()[1]
+    assert b"text" in b"".join(sandbox.rows(b"rows/").values())
     sandbox.call(new.App.touch, 1)
-    assert b"text" not in sandbox.rows(b"rows/").popitem()[1]
+    assert b"text" not in b"".join(sandbox.rows(b"rows/").values())
     sandbox.restart(without_line.App())
 
 
@@ -531,3 +535,29 @@ def test_reading_the_source_of_a_rejections_record_is_no_side_effect_of_the_comm
     with pytest.raises(replog.Rejected) as rejection:
         Sandbox(app.App()).call(app.App.refuse)
     assert rejection.value.args == (app.Reason(),)
+
+
+@pytest.mark.slow
+def test_a_follower_that_has_described_another_default_starts_with_the_line_for_the_leaders(load: Load) -> None:
+    leader, follower = (load(source(["a: int", f"at: int = {started}"])) for started in (1, 2))
+    sandbox = deployed(leader, 1)
+    own = descriptions.encode(descriptions.describe(follower.App._replog_layout))
+    sandbox._store.put_record(DESCRIPTION_KEY, own)
+    with pytest.raises(replog.SchemaChanged, match=re.escape("replog.Stored(default=1)")):
+        sandbox.restart(load(source(["a: int", "at: int = time.time_ns()"])).App())
+    new = load(source(["a: int", "at: Annotated[int, replog.Stored(default=1)] = time.time_ns()"]))
+    sandbox.restart(new.App())
+    assert sandbox.call(new.App.touch, 1).at == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["attrs", "model"])
+def test_an_http_caller_keeps_its_names_and_no_repeat_runs_twice_across_the_deploy(load: Load, kind: str) -> None:
+    old, new = builds(load, kind)
+    gateway = Cluster(old.App())
+    row = {"assignee": 1, "fax": "f", "retries": 3, "note": "text"}
+    assert gateway.call("put", "once", key=1, row=row) is None
+    gateway.sandbox.restart(new.App())
+    assert "already used" in str(gateway.call("put", "once", key=1, row=row))  # the first call had the dropped values
+    assert [gateway.call("put", "again", key=1, row=row) for _ in range(2)] == [None, None]
+    assert gateway.call("touch", key=1) == {"assignee": 1, "fax": "none", "retries": 3}

@@ -21,7 +21,7 @@ from replog.paxos.ballot import NodeId, node_name
 INTERVAL_S: Final = 60.0
 HOSTS_MAX: Final = 1024
 REASONS_MAX: Final = 256
-REASON_CHARACTERS_MAX: Final = 1_000
+LINK_REASON_CHARACTERS_MAX: Final = 1_000
 """The length limit for a reason in a log line or status report, because the text may come from a remote host."""
 OTHERS: Final = "others"
 """The shared key for hosts that do not fit in the table."""
@@ -67,7 +67,7 @@ class ConnectionFailureLog:
     def of_peer(self, what: str, peer: NodeId, reason: str, *, is_warning: bool = False) -> None:
         """Count an event on a peer connection, and log each distinct reason at most once a minute."""
         self.counts[what] += 1
-        reason = reason[:REASON_CHARACTERS_MAX]
+        reason = reason[:LINK_REASON_CHARACTERS_MAX]
         self.problems[peer] = reason
         while len(self._peers) >= REASONS_MAX:
             del self._peers[next(iter(self._peers))]
@@ -80,7 +80,7 @@ class ConnectionFailureLog:
         """Count and log an event on a connection from address ``other`` that is not known to be a peer."""
         self.counts[what] += 1
         emit = self.warning if is_warning else self.info
-        emit(f"link_{what}", other=other, reason=reason[:REASON_CHARACTERS_MAX], **claims)
+        emit(f"link_{what}", other=other, reason=reason[:LINK_REASON_CHARACTERS_MAX], **claims)
 
     def of_end(self, what: str, peer: NodeId | None, other: str, reason: str, *, is_warning: bool = False) -> None:
         """Count and log the end of a connection to ``peer``, or to address ``other`` if ``peer`` is None."""

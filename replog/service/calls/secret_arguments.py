@@ -16,8 +16,8 @@ import msgspec
 
 from replog.apply.idempotency_table import encode_keyed
 from replog.service.values.secret_values import (
-    MARK,
     NAME_PARTS,
+    SECRET_MARK,
     has_mark,
     is_secret_name,
     masked_error,
@@ -214,7 +214,7 @@ class _Walk:
         if plain is None:
             return None
         if shape is not None:
-            is_secret |= MARK in shape.constraints or any(map(has_mark, shape.alternatives))
+            is_secret |= SECRET_MARK in shape.constraints or any(map(has_mark, shape.alternatives))
         match shape, plain:
             case Nullable(), _:
                 return self._value(plain, shape.present, is_secret, is_named)

@@ -22,7 +22,7 @@ import msgspec
 from replog.service.context import raise_if_interrupted
 
 from .record_codecs import Record
-from .secret_values import MARK
+from .secret_values import SECRET_MARK
 from .value_codecs import NONE, SCALARS, Constraint, Fixed, Invalid, Items, Nullable, Pairs, Shape, Union
 
 _NUMBERS: Final = (int, float, Decimal)
@@ -137,8 +137,8 @@ def constrained(shape: Shape, metadata: Iterable[Any], *, is_member: bool = Fals
             can_apply = all(issubclass(cls, _RULES[word][2]) for word, _ in limits for cls in shape.classes)
             if not can_apply:
                 continue
-        if one is MARK:
-            found.append(MARK)
+        if one is SECRET_MARK:
+            found.append(SECRET_MARK)
             continue
         applicable.append(one)
         if _is_from("annotated_types", one) and not is_for_pydantic(one) and callable(getattr(one, "func", None)):

@@ -10,9 +10,9 @@ from uuid import UUID
 from .record_codecs import Record
 from .value_codecs import Constraint, Shape
 
-MARK: Final = Constraint("secret", True, None)
+SECRET_MARK: Final = Constraint("secret", True, None)
 
-type Secret[T] = Annotated[T, MARK]
+type Secret[T] = Annotated[T, SECRET_MARK]
 """Marks a parameter, or a field of one, whose value must stay out of the log.
 
 For the caller, the method and a type checker, ``Secret[T]`` is ``T``. What the method stores or returns is not secret.
@@ -34,7 +34,7 @@ _ORDINARY_WORD: Final = re.compile(r".{0,3}|[A-Za-z][a-z ]{0,11}", re.DOTALL)
 class SecretText(Shape):
     """The codec for pydantic's ``SecretStr`` or ``SecretBytes``. A request has the text, as for ``stored``."""
 
-    constraints = (MARK,)
+    constraints = (SECRET_MARK,)
 
     def __init__(self, cls: Any, stored: Shape) -> None:
         self.name = stored.name
@@ -57,7 +57,7 @@ def is_secret_name(name: object) -> bool:
 def has_mark(shape: Shape) -> bool:
     """Return whether a type is marked as secret, or is a container of such a type. Records' fields do not count."""
     parts = () if isinstance(shape, Record) else shape.parts
-    return MARK in shape.constraints or any(map(has_mark, (*parts, *shape.alternatives)))
+    return SECRET_MARK in shape.constraints or any(map(has_mark, (*parts, *shape.alternatives)))
 
 
 def marked_names(parameters: Mapping[str, Shape]) -> frozenset[str]:

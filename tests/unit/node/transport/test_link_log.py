@@ -5,7 +5,7 @@ from typing import Any
 from replog.node.transport.connection_failure_log import (
     HOSTS_MAX,
     INTERVAL_S,
-    REASON_CHARACTERS_MAX,
+    LINK_REASON_CHARACTERS_MAX,
     ConnectionFailureLog,
 )
 from replog.paxos.ballot import NodeId
@@ -86,8 +86,8 @@ def test_a_long_reason_is_truncated_in_the_log_and_the_status() -> None:
     one = LinkLogHarness()
     one.notes.of_peer("refused", NodeId(2), "no" * 2**20, is_warning=True)
     one.notes.of_stranger("refused", "10.0.0.9:1", "no" * 2**20)
-    assert [len(line["reason"]) for line in one.lines.told] == 2 * [REASON_CHARACTERS_MAX]
-    assert len(one.notes.problems[NodeId(2)]) == REASON_CHARACTERS_MAX
+    assert [len(line["reason"]) for line in one.lines.told] == 2 * [LINK_REASON_CHARACTERS_MAX]
+    assert len(one.notes.problems[NodeId(2)]) == LINK_REASON_CHARACTERS_MAX
 
 
 def test_varying_the_refusal_reason_does_not_bypass_the_rate_limit() -> None:

@@ -7,6 +7,8 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
+import time_machine
+
 import replog
 from replog.apply.applier import Applier
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
@@ -15,7 +17,7 @@ from replog.backup.segment_file import Segment, SegmentWriter
 from replog.paxos.ballot import Slot
 from replog.service.calls.method_lookup import method_of
 
-from .sample_backups import CLUSTER, KEY, ReplicaHistory, save
+from .sample_backups import CLUSTER, KEY, MADE_AT_MS, SECOND_MS, ReplicaHistory, save
 
 
 @dataclass(frozen=True)
@@ -104,6 +106,12 @@ class Log:
         self.life.slot(kind(self.life.session, self._sequence, 1, list(payloads), KEY))
         self._sequence += len(payloads)
         return self.last
+
+    def submit_on_time(self, *payloads: bytes, late_s: float = 0.004) -> Slot:
+        """Submit with the wall clock ``late_s`` after the batch's log time, as on a real leader."""
+        log_time_ms = MADE_AT_MS + len(self.life.log) * SECOND_MS
+        with time_machine.travel(log_time_ms / 1000 + late_s):
+            return self.submit(*payloads)
 
     def deploy(self, machine: replog.StateMachine) -> None:
         self.life.flush()

@@ -1,5 +1,6 @@
 """``replog upgrade rehearse`` on a typed service: decoded differences, and the activation of a new version."""
 
+import os
 from collections.abc import Callable
 from datetime import date, timedelta
 from decimal import Decimal
@@ -181,6 +182,7 @@ def test_a_difference_names_the_method_and_shows_decoded_values(replog: Replog, 
         [
             "DIFFERENT: add, in slot 4 at offset 1",
             'call         add(number=1, amount="0.25")',
+            "differs in   invoices[].amount, result",
             'old result   "10.75"',
             'new result   "10.50"',
             "key          invoices[1]",
@@ -188,6 +190,20 @@ def test_a_difference_names_the_method_and_shows_decoded_values(replog: Replog, 
             '  new        {"customer": "ann", "amount": "10.50"}',
         ],
     )
+
+
+class Configured(Billing):
+    def rounded(self, amount: Decimal) -> Decimal:
+        return amount + int(os.environ.get("REHEARSED_FEE", "1"))
+
+
+def test_a_call_that_is_passed_over_is_shown_and_is_not_the_same(replog: Replog, log: Log) -> None:
+    done = rehearse(replog, log, Configured)
+    assert (done.code, "SAME" in done.out) == (0, False)
+    lines = {"INCONCLUSIVE: 1 call could not be compared", 'old result   "10.75"', 'new result   "11.75"'}
+    assert lines <= set(done.out.splitlines())
+    fields = rehearse(replog, log, Configured, "--json").fields
+    assert (fields["verdict"], fields["passed_over"].keys()) == ("INCONCLUSIVE", fields["inconclusive"].keys())
 
 
 def test_a_difference_in_slots_without_results_names_their_methods(replog: Replog, new_log: Callable[..., Log]) -> None:
@@ -219,6 +235,7 @@ def test_code_must_have_only_the_version_in_force_at_the_end(replog: Replog, log
     log.close_segment()
     done = rehearse(replog, log, OnlyV2, "--json")
     assert (done.code, sum(done.fields["inconclusive"].values())) == (0, 2)
+    assert 'call         create(amount="1", customer="Ann", number=3)' in rehearse(replog, log, OnlyV2).out
     assert rehearse(replog, log, Billing).code != 0
 
 

@@ -6,6 +6,7 @@ HISTORY = ("tests/unit/backup/test_history.py",)
 REHEARSAL = ("tests/unit/backup/test_service_rehearsal.py",)
 LOGGED = ("tests/unit/backup/test_logged_results.py",)
 VARYING = ("tests/unit/backup/test_varying_results.py",)
+CLOCKS = ("tests/unit/backup/test_rehearsed_clocks.py",)
 PRIVATE = ("tests/unit/node/clients/test_private_deltas.py",)
 
 
@@ -110,9 +111,23 @@ MUTANTS = (
     ),
     _mutant(
         "a rehearsal passes a whole row of a delta for one random field",
-        "backup/result_comparison.py",
-        "    if logged in runs:",
-        "    if logged in runs or runs[-1] != first:",
+        "backup/field_comparison.py",
+        "if logged in runs:",
+        "if logged in runs or runs[-1] != runs[0]:",
         VARYING,
+    ),
+    _mutant(
+        "a rehearsal leaves out a field that moves with the clock",
+        "backup/field_comparison.py",
+        "if self.is_bounded and runs in (ordered, ordered[::-1]):",
+        "if False:",
+        CLOCKS,
+    ),
+    _mutant(
+        "a rehearsal calls a duration different that is 0 ms in every run",
+        "backup/shifted_clock.py",
+        "traveller.shift(1)",
+        "pass",
+        CLOCKS,
     ),
 )

@@ -1,0 +1,139 @@
+"""Compares a logged result with the results of several runs, field by field.
+
+A field that is equal in all runs must equal the log. One that rises or falls with the runs' clocks must lie between
+their values. Any other, such as a random id, cannot be compared.
+
+Say that three runs, a minute apart, give {"id": "c2", "at": 40, "sum": 10}, {"id": "a7", "at": 100, "sum": 10} and
+{"id": "f0", "at": 160, "sum": 10}. The logged {"id": "5e", "at": 101, "sum": 10} fits them. With "sum": 11 it would
+not, and neither with "at": 900.
+"""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import attrs
+import msgspec
+
+from replog.apply.timers.timer_table import TimerWrites
+from replog.service.values import keys
+
+from .batch_rerun import Result
+
+type Fields = dict[str, Any]
+"""What is compared, by the name that a report shows: ``result``, ``timers`` or a table."""
+
+_MISSING: Final = sentinel("_MISSING")
+
+
+def result_fields(result: Result, *, has_tables: bool) -> Fields:
+    """Decode the reply and the writes of a command. The wording of a rejection or an error may change."""
+    fields: Fields = {"result": _decoded(result.reply)} if result.status == "done" else {result.status: None}
+    for key, value in result.writes.items():
+        if has_tables:
+            prefix, _, encoded_key = key.partition(b"/")
+            table = prefix.decode(errors="replace")
+            row = _decoded_key(encoded_key), _decoded(value)
+        else:
+            table = "state"
+            row = key, _decoded(value)
+        fields.setdefault(f"{table}[]", {})[key] = row
+    return fields
+
+
+def timer_fields(timers: TimerWrites) -> Fields:
+    """Decode the timers of a batch. A timer that has failed counts as removed, because no run repeats it."""
+    decoded = {
+        name: None if timer is None or timer.is_parked else (timer.at_ms, _decoded(timer.payload))
+        for name, timer in timers.items()
+    }
+    return {"timers": decoded}
+
+
+def _decoded(data: bytes | None) -> Any:
+    """Return the fields of a service's value in a tuple. Other bytes are compared as a whole."""
+    try:
+        return data and (msgspec.msgpack.decode(data),)
+    except ValueError, TypeError, RecursionError, OverflowError:
+        return data
+
+
+def _decoded_key(data: bytes) -> Any:
+    """Return the key of a row, or the value of an index entry. Other bytes are compared as a whole."""
+    try:
+        return keys.decode(data)
+    except ValueError, ArithmeticError:
+        return data
+
+
+@attrs.define
+class FieldComparison:
+    """One comparison of a logged value with the values of some runs, which are in the order of their clocks.
+
+    Attributes:
+        in_any_order: Whether a list may have its items in another order.
+        is_bounded: Whether the runs' clocks surround the leader's, so that their values must surround its value.
+        varying: The fields in which the runs differ from each other, and none equals the log.
+        differing: The fields in which the log does not fit the runs.
+    """
+
+    in_any_order: bool
+    is_bounded: bool
+    varying: set[str] = attrs.field(factory=set)
+    differing: set[str] = attrs.field(factory=set)
+
+    def compare(self, logged: Any, runs: Sequence[Any], field: str = "") -> None:
+        """Compare one value, or each of its parts if these correspond in all runs."""
+        if logged in runs:
+            return
+        if all(isinstance(value, dict) for value in (logged, *runs)):
+            self._compare_mappings(logged, runs, field)
+        elif _are_sequences_of_one_length(runs):
+            self._compare_sequences(logged, runs, field)
+        elif self._may_be_another_run(logged, runs):
+            self.varying.add(field)
+        else:
+            self.differing.add(field)
+
+    def _compare_mappings(self, logged: Mapping[Any, Any], runs: Sequence[Mapping[Any, Any]], field: str) -> None:
+        """Compare the items that all runs have by their keys, and those with random keys in their order."""
+        steady = set(runs[0]).intersection(*runs)
+        for key in steady:
+            inner = f"{field}.{key}".removeprefix(".") if isinstance(key, str) else field
+            self.compare(logged.get(key, _MISSING), [run[key] for run in runs], inner)
+        self.compare(_other_items(logged, steady), [_other_items(run, steady) for run in runs], field)
+
+    def _compare_sequences(self, logged: Any, runs: Sequence[Any], field: str) -> None:
+        first = runs[0]
+        if type(logged) is not type(first) or len(logged) != len(first):
+            self.differing.add(field)
+            return
+        if self.in_any_order and isinstance(first, list) and _unordered(logged) == _unordered(first):
+            return
+        for item, *items in zip(logged, *runs, strict=True):
+            self.compare(item, items, field)
+
+    def _may_be_another_run(self, logged: Any, runs: Sequence[Any]) -> bool:
+        """Return whether a further run could give the logged value, which none of ``runs`` has given."""
+        if type(logged) not in map(type, runs) or all(run == runs[0] for run in runs):
+            return False
+        with suppress(TypeError):  # values without an order
+            ordered = sorted(runs)
+            if self.is_bounded and runs in (ordered, ordered[::-1]):
+                return bool(ordered[0] <= logged <= ordered[-1])
+        return True
+
+
+def _are_sequences_of_one_length(values: Sequence[Any]) -> bool:
+    if not all(isinstance(value, list | tuple) for value in values):
+        return False
+    lengths = {len(value) for value in values}
+    return len(lengths) == 1
+
+
+def _unordered(items: list[Any]) -> list[str]:
+    return sorted(map(repr, items))
+
+
+def _other_items(mapping: Mapping[Any, Any], steady: set[Any]) -> tuple[Any, ...]:
+    return tuple(item for item in mapping.items() if item[0] not in steady)

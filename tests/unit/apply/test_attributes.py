@@ -8,6 +8,7 @@ import threading
 from collections import deque
 from contextlib import closing, suppress
 from datetime import timedelta
+from itertools import count
 from typing import ClassVar
 
 import attrs
@@ -17,6 +18,7 @@ import pytest
 import replog
 from replog.apply.applier import Applier
 from replog.apply.deploys.versions import LOGGED_RESULTS
+from replog.apply.execution.suspendable_call import Interrupted
 from replog.errors import ConfigError
 from replog.recipes import KV
 from replog.testing import Sandbox
@@ -236,6 +238,56 @@ def test_an_old_slot_replays_with_the_cache_that_it_had(version, balance, ending
     with suppress(replog.Rejected, replog.CommandFailed):
         sandbox.call(app.add, "a", ending)
     assert sandbox.call(app.add, "a", "store") == balance
+
+
+@pytest.mark.parametrize("caught", [ZeroDivisionError, BaseException], ids=["raises", "catches"])
+def test_an_interrupted_query_leaves_no_half_filled_cache(caught):
+    class Prices(replog.Service):
+        prices = replog.Table[int, int]()
+        price_cache: ClassVar = {}
+
+        @replog.command
+        def fill(self) -> None:
+            self.prices.update(dict.fromkeys(range(100), 1))
+
+        @replog.query
+        def total(self) -> int:
+            if not self.price_cache:
+                with suppress(caught):
+                    for key in range(100):
+                        self.price_cache[key] = self.prices[key]
+            return sum(self.price_cache.values())
+
+    replicas = Replicas(Prices())
+    replicas.call(Prices.fill)
+    replicas.appliers[0]._reads.clock = count().__next__
+    with pytest.raises(Interrupted):
+        replicas.ask(0, Prices.total, is_interruptible=True)
+    assert replicas.ask(0, Prices.total) == 100
+
+
+def test_a_cache_forgets_undone_writes_after_a_command_has_kept_its_state():
+    class Keeping(replog.StateMachine):
+        def __init__(self):
+            self.cache = {}
+
+        def apply(self, state, command):
+            if command.payload == b"keep":
+                kept.append(state)
+            elif command.payload == b"reject":
+                self.cache[b"key"] = b"undone"
+                state.put(b"key", b"undone")
+                state.reject()
+            return self.cache.get(b"key", b"absent")
+
+        def query(self, view, request):
+            return b""
+
+    kept = []
+    replicas = Replicas(Keeping())
+    replicas.submit(b"keep")
+    replicas.submit(b"reject")
+    assert replicas.submit(b"read") == b"absent"
 
 
 def test_a_cache_with_a_nested_lock_shows_a_query_no_unchosen_write():

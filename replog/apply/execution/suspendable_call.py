@@ -58,6 +58,11 @@ class SuspendableCall[T]:
         self._result: T | None = None
         self._error: BaseException | None = None
 
+    @property
+    def is_unwinding(self) -> bool:
+        """Whether the call's result is no longer wanted."""
+        return self._is_cancelled or self.is_overdue
+
     def resume(self) -> T | None:
         """Run the call until it suspends itself or ends. Return its result, or None if it is suspended.
 
@@ -81,11 +86,11 @@ class SuspendableCall[T]:
             Interrupted: The owner has cancelled the call, or has not resumed it in time. In the second case the owner
                 may be running, so the call must unwind without using the owner's objects.
         """
-        if not (self._is_cancelled or self.is_overdue):
+        if not self.is_unwinding:
             set_limit(self._owner_limit)
             self._suspended.release()
             self.is_overdue = not self._wait_for_owner()
-        if self._is_cancelled or self.is_overdue:
+        if self.is_unwinding:
             raise Interrupted
 
     def _wait_for_owner(self) -> bool:

@@ -213,6 +213,28 @@ def test_the_cleanup_of_a_cancelled_long_query_has_the_limit():
     assert (len(Script.call.incidents.suspects), Script.call.overdue, Script.call.note[BEGAN]) == (1, "", 0)
 
 
+class Retrying(App):
+    @replog.query
+    def retry(self) -> None:
+        starts = set()
+        while len(Script.visited) < 3:
+            try:
+                self.rows.get(0)
+            except BaseException:
+                starts.add(Script.call.note[BEGAN])
+                Script.visited.append(len(starts))
+
+
+def test_a_cancelled_long_query_that_catches_everything_does_not_renew_its_limit():
+    (applier,) = started(Retrying()).appliers
+    Script.visited.clear()
+    applier._reads.clock = count().__next__
+    applier.queries.long.begin(1, request(Retrying.retry))
+    assert resume_query(applier, 1) is None
+    applier.queries.long.cancel(1)
+    assert Script.visited == [1, 1, 1]
+
+
 def test_an_overdue_index_check_stops():
     (applier,) = started(App(), "index").appliers
     upkeep = applier.upkeep

@@ -59,5 +59,10 @@ def allow_restart() -> None:
 
 
 def restartable_start() -> ProcessStart | None:
-    """Return how to start this process again, or None if the replica must not."""
+    """Return how to start this process again, or None if the replica must not.
+
+    An IDE's debugger stops all threads at a breakpoint. The watchdog then cannot excuse the call, which looks stuck.
+    """
+    if sys.monitoring.get_tool(sys.monitoring.DEBUGGER_ID) is not None:
+        return None
     return _start

@@ -11,7 +11,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from concurrent import interpreters
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -48,8 +48,10 @@ class Restarter:
     def running(self, stack_path: Path) -> Iterator[None]:
         """Watch the note during the block. Enter it on the thread that runs the calls, whose stack may overflow."""
         with ExitStack() as stack:
-            with suppress(OSError):  # a full disk must not stop the node
+            try:
                 stack.enter_context(_dumping_stacks(stack_path))
+            except OSError:  # the disk may be full, and ``DUMP_SIGNAL`` would end a process that has no handler
+                stack.enter_context(_dumping_stacks(Path(os.devnull)))
             self._terminated = stack.enter_context(_noting_stop_signals())
             self._start_interpreter()
             stack.callback(self._stop)

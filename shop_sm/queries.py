@@ -142,8 +142,7 @@ class OrdersQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=18
         status: List only the orders with this status.
         search: List only the orders that have each of these words in their ID, their customer's ID or name, their
             address, or a line's SKU or product name. Letter case, accents and a ``#`` before the ID are ignored.
-        label: List only the orders with this label; see ``handlers.order_search.labels_of``. A node of release 0.13
-            ignores it, so the caller checks the labels too.
+        label: List only the orders with this label; see ``handlers.order_search.labels_of``.
     """
 
     status: Status | None = None

@@ -461,7 +461,7 @@ def test_an_oversold_product_keeps_its_shortage_in_an_export(log: MemoryLog, sho
 def test_an_import_works_during_an_upgrade(
     log: MemoryLog, run_import: Import, noun: str, content: str, options: tuple[str, ...]
 ) -> None:
-    log.shop = euro_shop(16)
+    log.shop = euro_shop(NEWER_FIGURES - 1)
     assert (run_import(noun, content, *options).code, log.shop.violations()) == (0, [])
 
 

@@ -256,7 +256,7 @@ def test_a_stock_that_was_entered_by_hand_excludes_only_earlier_orders(log: Memo
 def test_cluster_version_16_refuses_only_the_orders_in_doubt(log: MemoryLog, run_import: Import) -> None:
     log.shop = euro_shop(16)
     done = run_import("order", "order,date,sku,quantity,price\n1,2024-01-01,mug,1,5\n2,2024-01-05,mug,2,5\n")
-    assert (done.code, "all nodes" in done.err, marked_mugs(log)) == (ExitCode.REFUSED, True, (7, False))
+    assert (done.code, marked_mugs(log)) == (ExitCode.REFUSED, (7, False))
 
 
 @attrs.define

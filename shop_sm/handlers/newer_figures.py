@@ -17,7 +17,7 @@ from shop_sm.limits import LOG_TIME_MS_MAX, ZONE_AHEAD_MS_MAX, ZONE_BEHIND_MS_MA
 from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
 from shop_sm.model.records import ImportedOrder, MarkedProduct, Product, StockFigure, WatchedFigure
-from shop_sm.order_status import Status
+from shop_sm.order_status import NOT_SHIPPED, Status
 
 from . import catalogue, imported_stock, order_notes, stock_figures
 
@@ -166,8 +166,8 @@ def follow_order(state: State, command: ImportOrder, replaced: ImportedOrder | N
         outdated = changed + outdated if was_subtracted else changed
         state.delete(keys.order_note(command.order))
     elif not note.is_pending:
-        placed_ms = placed_by_ms(command, times)
-        outdated += [sku for sku in deltas if stock_figures.was_first_saved_before(state, sku, placed_ms)]
+        changed_ms = last_dated_ms(command, times)
+        outdated += [sku for sku in deltas if stock_figures.was_first_saved_before(state, sku, changed_ms)]
     for sku in outdated:
         stock_figures.note_later_order(state, sku)
     if command.status is Status.PLACED and imported_stock.times_of(command):
@@ -194,9 +194,14 @@ def changed_skus(
     return skus
 
 
-def placed_by_ms(command: ImportOrder, times: OrderTimes) -> int:
-    """Return the latest time at which an order can have been placed. ``times.placed`` may extend to its payment."""
+def last_dated_ms(command: ImportOrder, times: OrderTimes) -> int:
+    """Return by when an order was placed or, if it is open and its file dates the payment, paid.
+
+    ``times.placed`` extends to the payment. Without a date, that of an open order extends to the file's time.
+    """
     earliest_ms, latest_ms = times.placed
+    if command.status in NOT_SHIPPED and latest_ms < times.saved_ms:
+        return latest_ms
     is_whole_day = command.placed_ms % DAY_MS == 0
     lacks_zone = is_whole_day or command.placed_ms - earliest_ms >= ZONE_AHEAD_MS_MAX
     dated_ms = command.placed_ms + (DAY_MS if is_whole_day else MINUTE_MS)

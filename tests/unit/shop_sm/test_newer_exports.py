@@ -232,6 +232,24 @@ def test_an_export_that_is_saved_again_does_not_undo_an_order(
 
 
 @slow
+@pytest.mark.parametrize(("is_paid_later", "stock"), [(True, (18, True)), (False, (20, False))])
+def test_a_payment_that_is_dated_after_the_export_keeps_its_goods_taken(
+    move: Move, is_paid_later: bool, stock: tuple[int, bool]
+) -> None:
+    placed, paid = move.now(), move.now()
+    move.products(mug=20)
+    if is_paid_later:
+        paid = move.now()
+    row = {
+        "Order Number": "a", "Order Status": "Processing", "Order Date": placed, "Paid Date": paid, "SKU": "mug",
+        "Quantity (- Refund)": 2, "Item Cost": 10,
+    }  # fmt: skip
+    assert move.run("order", csv_text([row])).code == 0
+    move.products(mug=20, price=12)
+    assert move.stock() == stock
+
+
+@slow
 @pytest.mark.parametrize(("newer", "lower"), [(15, 15), (50, 20)])
 def test_an_even_older_export_leaves_the_lower_stock(move: Move, newer: int, lower: int) -> None:
     move.products(mug=20)

@@ -222,6 +222,20 @@ def test_a_call_with_other_arguments_waits_for_the_running_one(visit: Visit) -> 
     assert run(page, "Applied") == "2"
 
 
+def test_a_waiting_call_does_not_hide_the_failure_of_the_running_one(visit: Visit) -> None:
+    page = visit("method?name=visit")
+    page.route("**/call/visit", lambda route: route.abort(), times=1)
+    page.evaluate(HOLD_FETCH)
+    for name in ("lost", "not sent"):
+        page.get_by_label("page").fill(name)
+        page.keyboard.press("Enter")
+    page.evaluate("release()")
+    page.locator("[aria-busy=false]").wait_for()
+    outcome = page.locator("#outcome").inner_text()
+    assert ("may have been applied" in outcome, "not sent" in outcome) == (True, True)
+    assert run(page, "Applied") == "1"
+
+
 def test_a_form_keeps_its_input_without_the_script(visit: Visit) -> None:
     page = visit("method?name=visit", screen=DESKTOP | {"java_script_enabled": False})
     page.get_by_label("page").fill("typed")

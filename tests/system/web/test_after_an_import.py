@@ -4,6 +4,7 @@ import random
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from replog.errors import CommandFailed
 from shop_sm import commands as c
@@ -78,6 +79,14 @@ async def test_a_count_is_refused_if_goods_have_moved_or_it_is_no_number(site: S
 async def test_a_count_holds_back_the_units_of_a_misspelled_line_and_keeps_the_mark(site: ShopSite) -> None:
     merchant = await site.merchant()
     site.log.shop.do(imported("o", "", "SENCHA", Status.PAID))
+    await merchant.post(COUNT, **(await merchant.get(COUNT)).fields(COUNT) | {"units": "10"})
+    product = site.log.shop.ask(queries.ProductQuery("sencha"))
+    assert (product.on_hand, product.needs_count) == (8, True)
+
+
+async def test_a_count_keeps_the_mark_while_an_order_is_partly_shipped(site: ShopSite) -> None:
+    merchant = await site.merchant()
+    site.log.shop.do(replace(imported("o", "", "sencha", Status.PAID), shipped_units=[c.PARTLY_SHIPPED]))
     await merchant.post(COUNT, **(await merchant.get(COUNT)).fields(COUNT) | {"units": "10"})
     product = site.log.shop.ask(queries.ProductQuery("sencha"))
     assert (product.on_hand, product.needs_count) == (8, True)

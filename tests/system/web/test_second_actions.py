@@ -54,6 +54,14 @@ async def test_a_page_adds_the_selected_variant_unless_it_is_sold_out(site: Shop
     }
 
 
+@pytest.mark.parametrize("who", ["guest", "customer"])
+async def test_back_cannot_show_a_stored_page_with_a_cart(site: ShopSite, who: str) -> None:
+    visit = await someone(site, who)
+    await visit.post("/cart", **{"quantity:sencha": "1"})
+    for url in ("/", "/products/sencha", "/cart"):
+        assert (await visit.get(url)).headers["cache-control"] == "no-store", url
+
+
 async def test_paying_and_shipping_accept_an_address_that_the_same_page_has_saved(site: ShopSite) -> None:
     merchant, shop = await site.merchant(), site.log.shop
     shop.do(c.CheckOut("o", "m-1", [c.Wanted("sencha", 1)], ship_to="1 Quay"))

@@ -11,7 +11,8 @@ from replog.cli_kit import ExitCode
 from replog.errors import CommandFailed
 from shop_sm import commands as c
 from shop_sm import results as r
-from shop_sm.limits import NEWER_FIGURES
+from shop_sm.limits import LOG_TIME_MS_MAX, NEWER_FIGURES
+from shop_sm.model import keys
 from shop_sm.order_status import Status
 from shop_sm.queries import FigureEffectsQuery, OrderQuery, PendingGoodsQuery, decode_query
 from shop_sm.shop import NEWEST_VERSION
@@ -102,6 +103,16 @@ def test_the_new_commands_are_malformed_below_their_cluster_version() -> None:
             assert shop.do(sent) == r.Malformed()
             assert r.explained(sent, r.Malformed()) == r.NeedsFinalize()
     assert shop_rows(shop) == {}
+
+
+@pytest.mark.parametrize("cluster", [NEWER_FIGURES - 1, NEWER_FIGURES])
+def test_an_older_cluster_version_keeps_no_note_of_a_pending_order(cluster: int) -> None:
+    shop = ShopUnderTest(version=NEWEST_VERSION, cluster=cluster)
+    times = c.OrderTimes((MONDAY_MS, LOG_TIME_MS_MAX), None, MONDAY_MS, MONDAY_MS)
+    lines = [c.ImportedLine("mug", 2, 1_000)]
+    order = c.ImportDetailedOrder("a", "", lines, "EUR", MONDAY_MS, status=Status.PLACED, times=times)
+    assert shop.do(order) == r.OrderImported("a")
+    assert (keys.order_note("a") in shop_rows(shop)) == (cluster == NEWER_FIGURES)
 
 
 @pytest.mark.parametrize(
@@ -196,6 +207,16 @@ def test_a_pending_order_that_is_paid_here_stays_taken(move: Move) -> None:
         move.orders(a=status)
         move.products(mug=figure)
         assert move.stock() == (28, False)
+
+
+@slow
+def test_a_pending_order_that_is_cancelled_here_is_no_longer_subtracted(move: Move) -> None:
+    move.place("a")
+    move.orders(a="Pending payment")
+    move.products(mug=20)
+    move.do(c.CancelOrder("a"))
+    move.products(mug=30)
+    assert move.stock() == (30, False)
 
 
 @slow

@@ -25,6 +25,7 @@ class SoleLeader:
         The batch runs to its end even if ``after_timer`` raises, so that a sandbox stays usable after a violation.
         """
         applier = self._applier
+        applier.raise_failure()
         if not (applier.has_timeline and applier.versions.cluster >= LOGGED_RESULTS):  # the batch founds the cluster
             value = encode_value(batch)
             return Proposal([value], []), applier.apply(applier.next_slot, value)
@@ -44,6 +45,8 @@ class SoleLeader:
                 if not ahead.unchosen:
                     ahead.run(never)
                 outcomes = ahead.choose_oldest()
+            else:  # refuse further batches, because an interrupted command may still run on the apply thread
+                applier.executor.failure = ahead.executor.failure
         return proposal, outcomes
 
     def violations(self) -> list[str]:

@@ -164,7 +164,7 @@ class StageLatency:
                 slot.decisive = decisive
 
     def on_applied(self, number: Slot, outcomes: Sequence[Outcome]) -> None:
-        """Record that a slot is applied and committed, and send its outcomes to the clients, with any timings."""
+        """Record that a slot is applied, and send its outcomes to the clients, with any timings."""
         timing = None
         clients = self._clients
         if self._unapplied:

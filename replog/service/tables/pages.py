@@ -234,8 +234,7 @@ def _cursor(source: bytes, position: bytes) -> str:
 
 def _position(source: bytes, cursor: str) -> bytes:
     try:
-        padding = "=" * (-len(cursor) % 4)
-        decoded = base64.urlsafe_b64decode(cursor + padding)
+        decoded = base64.b64decode(cursor, altchars=b"-_", padded=False, ignorechars=b"")
         position = source + decoded[:-_CHECKSUM_BYTES]
     except ValueError:
         position = b""

@@ -94,7 +94,8 @@ def test_a_cursor_does_not_widen_the_range(sandbox, reverse, options):
 
 def test_a_damaged_or_foreign_cursor_and_a_bad_limit_are_rejected(sandbox):
     cursor = sandbox.call(Paged.page, "by_value", 1, None, {}).cursor
-    for source, bad in [("rows", cursor), *(("by_value", bad) for bad in (cursor[:-1], cursor + "!", "é", "A", "=="))]:
+    damaged = (cursor[:-1], cursor + "!", "é", "A", "==", "ab/c")
+    for source, bad in [("rows", cursor), *(("by_value", bad) for bad in damaged)]:
         with pytest.raises(replog.Rejected, match="cursor"):
             sandbox.call(Paged.page, source, 1, bad, {})
     with pytest.raises(replog.Rejected, match="limit"):

@@ -6,11 +6,14 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
+from replog.service.values.value_codecs import pack
+
 from .methods import ENVELOPE_START, decode_envelope
 from .secret_arguments import SecretArguments
 
 _SECRET_BITS: Final = 0xFF00
 """The part of a secret's hash that counts. The nodes store a call's identity, so it must not confirm a guess."""
+_JSON_CALL: Final = pack(("?encode", {}))
 
 
 def identifier(secret_arguments: SecretArguments) -> Callable[[bytes], tuple[bytes, int, int]]:
@@ -18,6 +21,8 @@ def identifier(secret_arguments: SecretArguments) -> Callable[[bytes], tuple[byt
 
     def identify_without_secrets(request: bytes) -> tuple[bytes, int, int]:
         request, _, key = _identify(request)
+        if request[2:3] == b"?" and secret_arguments.may_have_secret(request):  # a built-in query has it inside JSON
+            return _JSON_CALL, xxh3_64_intdigest(request) & _SECRET_BITS, key
         blanked = secret_arguments.blank(request)
         variant = xxh3_64_intdigest(request) & _SECRET_BITS if blanked.secrets else 0
         return blanked.payload, variant, key

@@ -19,6 +19,7 @@ from replog.errors import ConfigError
 from replog.node.clients.queries import answer_query, resume_query
 from replog.process.call_clock import BEGAN, MARK
 from replog.service.calls.call_identity import identifier
+from replog.service.values.value_codecs import pack
 from tests.unit.apply.replica_pair import Replicas, request
 
 OVERRUN = "TimeLimitExceeded: too slow"
@@ -308,3 +309,9 @@ def test_the_identity_of_a_call_has_only_eight_bits_of_its_secret():
     assert 200 < len(identities) <= 256
     assert not any(b"guess" in blanked for blanked, _, _ in identities)
     assert identify(request(Logins.log_in, "bob", "guess 1")) not in identities
+
+
+def test_the_identity_of_a_gateways_call_has_only_eight_bits_of_its_json():
+    identify = identifier(Logins._replog_layout.secret_arguments)
+    calls = ({"method": "log_in", "arguments": f'{{"password": "guess {number}"}}'} for number in range(2000))
+    assert 200 < len({identify(pack(("?encode", call))) for call in calls}) <= 256

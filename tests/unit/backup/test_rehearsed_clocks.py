@@ -70,11 +70,6 @@ class Tickets(replog.Service):
         return uuid.uuid4(), left.total_seconds()
 
 
-def _duration_ms() -> int:
-    began = time.time()
-    return int((time.time() - began) * 1000)
-
-
 UNIVERSAL: dict[str, Callable[[], Any]] = {
     "now": lambda: datetime.now(UTC),
     "second": lambda: datetime.now(UTC).second,
@@ -82,7 +77,6 @@ UNIVERSAL: dict[str, Callable[[], Any]] = {
     "countdown": lambda: 2e9 - time.time(),
     "hash": lambda: hashlib.sha256(b"%d" % time.time()).hexdigest(),
     "uuid7": uuid.uuid7,
-    "duration": _duration_ms,
 }
 LOCAL: dict[str, Callable[[], Any]] = {
     "naive": datetime.now,
@@ -138,6 +132,7 @@ def changed(**constants: object) -> Tickets:
         ({"DELAY": timedelta(hours=2)}, REMIND, "timers"),
         ({"CENTS": 101}, ISSUE_LOCALLY, "local[]"),
     ],
+    ids=["amount", "key", "longer", "shorter", "timer", "local"],
 )
 @pytest.mark.parametrize("zone", ["UTC0", pytest.param("IST-5:30", marks=pytest.mark.slow)])
 def test_a_wrong_build_fails_beside_the_clock(
@@ -156,9 +151,13 @@ def test_the_fields_that_vary_are_named(rehearsed: Rehearse) -> None:
 
 
 def test_a_duration_may_have_been_longer_on_the_leader(rehearsed: Rehearse) -> None:
+    """The log has 100, and a run of ordinary speed measures 0."""
+
     class Measuring(Tickets):
         def issue_locally(self) -> None:
-            self.local[0] = _duration_ms(), datetime.now()
+            began_s = time.time()
+            whole_seconds = int(time.time() - began_s)
+            self.local[0] = 1000 * whole_seconds, datetime.now()
 
     assert rehearsed(Measuring(), [ISSUE_LOCALLY]).verdict == "SAME"
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from replog.apply.ahead.run_ahead import Proposal, RunAhead
 from replog.apply.applier import Applier
+from replog.apply.deploys.logged_code import LOGGED_CODE_KEY
 from replog.apply.deploys.versions import LOGGED_RESULTS
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.execution.read_runner import ReadRunner
@@ -48,6 +49,12 @@ class SoleLeader:
             else:  # refuse further batches, because an interrupted command may still run on the apply thread
                 applier.executor.failure = ahead.executor.failure
         return proposal, outcomes
+
+    def log_code(self) -> None:
+        """Record that this code has led, even if it has run no batch. A node does that as soon as it starts."""
+        applier = self._applier
+        if applier.has_logged_code and applier.code_fit.is_due:
+            applier.executor.store.put_record(LOGGED_CODE_KEY, applier.code.own_record())
 
     def violations(self) -> list[str]:
         """Check the invariants. Inside a batch, they see what it has written so far."""

@@ -29,6 +29,8 @@ def restore(sandbox: Sandbox, *, after: timedelta = timedelta(0)) -> None:
     begin_new_timeline(sandbox._store, bytes(16))
     sandbox._start(sandbox._observed.machine)
     outage(sandbox, after)
+    if sandbox._applier.has_logged_code:
+        sandbox._apply()  # such a cluster's first batch is empty (L2)
 
 
 def outage(sandbox: Sandbox, duration: timedelta) -> None:

@@ -25,7 +25,7 @@ def small_steps(monkeypatch):
 @pytest.fixture
 def plain_batches(monkeypatch):
     """Let sandboxes run batches without a delta. A leader refuses a command that needs a mismatched index."""
-    monkeypatch.setattr("replog.testing.LOGGED_RESULTS", math.inf)
+    monkeypatch.setattr("replog.testing.sole_leader.LOGGED_RESULTS", math.inf)
 
 
 def service(value_of):

@@ -51,18 +51,18 @@ def test_top_shows_rates_and_times() -> None:
     assert fields(sight)["members"]["n2"] == {"role": "follower", "state": "ok", "lag_slots": 0, "answers_ms": 1.5}
 
 
-def test_top_counts_a_command_once_and_adds_the_queries_of_all_nodes() -> None:
+def test_top_adds_the_calls_of_all_nodes() -> None:
     pay = MethodActivity(method="pay", calls=4, rejections=2, failures=1, total_ms=2, longest_ms=1.5)
     with fake_cluster(3) as nodes:
         for number, node in enumerate(nodes):
             report = MethodActivity(method="[b]report", kind="query", calls=1, total_ms=30, longest_ms=30 + number)
-            node.status = {"methods": [report, pay]}
+            node.status = {"methods": [report, pay] if number else [report]}
         sight = observe(nodes[0])
     assert [" ".join(line.split()) for line in text_of(sight, 80)[-2:]] == [
-        "pay command 4 2 1 0.50 ms 1.50 ms",
+        "pay command 8 4 2 0.50 ms 1.50 ms",
         "[b]report query 3 0 0 30.00 ms 32.00 ms",
     ]
-    assert fields(sight)["methods"][0]["failures"] == 1
+    assert fields(sight)["methods"][0]["failures"] == 2
 
 
 def test_top_fits_a_narrow_terminal() -> None:

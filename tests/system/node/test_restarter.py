@@ -21,7 +21,6 @@ with Restarter(ProcessStart.of_this_process()._replace(command=command), call.no
 """
 
 
-@pytest.mark.slow
 def test_a_node_restarts_although_it_cannot_create_the_file_for_the_stack(tmp_path):
     words = [sys.executable, "-c", STUCK, tmp_path / "missing" / "stack"]
     ended = subprocess.run(words, capture_output=True, text=True, timeout=120, check=False)

@@ -299,6 +299,15 @@ def test_a_cache_with_a_nested_lock_shows_a_query_no_unchosen_write():
     assert replicas.appliers[0].query(b"a") == b"0"
 
 
+def test_a_cache_with_a_nested_cached_function_shows_a_query_no_unchosen_write():
+    machine = Counts()
+    machine.cache = {"rows": functools.cache(dict)}
+    machine.place = lambda: machine.cache["rows"]()
+    replicas = Replicas(machine)
+    assert replicas.submit(b"a", is_chosen=False) == b"1"
+    assert replicas.appliers[0].query(b"a") == b"0"
+
+
 def test_a_cache_that_cannot_be_copied_is_refused():
     machine = Counts()
     with (

@@ -198,7 +198,8 @@ def _definitions_of(definition: Any) -> tuple[ModuleType, list[_Definition]]:
 def _source_of(module: ModuleType) -> bytes:
     """Read the file of a module through its loader, which also knows a zip archive. A module may have no file."""
     file = getattr(module, "__file__", None)
-    get_data = getattr(getattr(module.__spec__, "loader", None), "get_data", None)
+    spec = getattr(module, "__spec__", None)
+    get_data = getattr(getattr(spec, "loader", None), "get_data", None)
     if file is None:
         return b""
     return Path(file).read_bytes() if get_data is None else bytes(get_data(file))

@@ -90,12 +90,21 @@ async def test_the_shop_keeps_its_rows_and_replays_to_the_same_ones(old: Path) -
     assert [rows_of(folder / name) for name in ("n1", "n2", "n3")] == [expected] * 3
 
 
-async def test_a_node_with_diverged_state_does_not_go_on_with_it_after_the_migration(old: Path) -> None:
-    """It fetches a snapshot, or exits if a heartbeat shows the difference before the cluster version is raised."""
+async def test_replicas_that_have_diverged_do_not_go_on_with_two_states_after_the_migration(old: Path) -> None:
+    """Those that differ from the first leader fetch a snapshot (U2). Any of the three may be that leader.
+
+    n3 exits instead if a heartbeat shows the difference before the cluster version is raised.
+    """
     folder = old / "killed"
     shutil.copy(old / "compacted" / "n3" / "state" / "data.mdb", folder / "n3" / "state")  # other stamps in its rows
     log = folder / "n3.log"
+
+    def has_installed(*names: str) -> bool:
+        return all("state_installed" in (folder / f"{name}.log").read_text() for name in names)
+
     with trio.fail_after(PATIENCE_S), suppress(replog.Unavailable):  # n3 may exit before the cluster counts as started
         async with local_cluster(state_machine=TALLY, data_dir=folder) as cluster:
-            await eventually(lambda: cluster.exit_code("n3") is not None or "state_installed" in log.read_text())
+            await eventually(
+                lambda: cluster.exit_code("n3") is not None or has_installed("n3") or has_installed("n1", "n2")
+            )
     assert "StateDiverged" in log.read_text() or rows_of(folder / "n3") == rows_of(folder / "n1")

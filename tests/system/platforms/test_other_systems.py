@@ -21,7 +21,8 @@ with replog.blocking.connect([sys.argv[1]]) as client:
 """
 
 
-def test_only_one_module_uses_platform_specific_calls() -> None:
+def test_only_one_module_of_each_interpreter_uses_platform_specific_calls() -> None:
+    """A node's subinterpreter has its own, because it must load ``ctypes`` at once, and the first loads it lazily."""
     modules = {"fcntl", "termios", "tty", "resource", "ctypes", "pwd", "grp"}
     calls = {"fsync", "fdatasync", "posix_fallocate", "posix_fadvise", "register_at_fork"}
     users = {
@@ -32,7 +33,7 @@ def test_only_one_module_uses_platform_specific_calls() -> None:
         or (isinstance(node, ast.ImportFrom) and node.module in modules)
         or (isinstance(node, ast.Attribute) and node.attr in calls and ast.unparse(node.value) == "os")
     }
-    assert users == {"operating_system.py"}
+    assert users == {"operating_system.py", "stuck_call_restart.py"}
 
 
 async def test_a_macos_node_serves_a_windows_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -83,12 +83,13 @@ def test_a_backup_and_constant_flushes_do_not_starve_each_other(took_s: float, j
 
 
 @pytest.mark.slow
-def test_a_leader_runs_no_further_batch_while_its_full_buffer_is_not_chosen() -> None:
+def test_unchosen_batches_take_no_room_in_the_buffer_and_are_all_stored_once_chosen() -> None:
     cluster = Drivers(3, lambda _clock: RowsOnTheLeader())
     leader = cluster.leader()
     leader.drops = lambda message: isinstance(message, Accept)
     fill(cluster, leader)
-    assert 0 < leader.driver.applier.counters.commands_applied * ROW_BYTES <= 2 * (LIMIT + 2 * ROW_BYTES)
+    assert leader.driver.batches.has_unchosen
+    assert leader.store.get(b"0") is None
     leader.drops = lambda _message: False
     cluster.until(lambda: all(node.driver.applier.counters.commands_applied == ROWS for node in cluster.nodes))
 

@@ -9,13 +9,14 @@ import re
 import threading
 import time
 from dataclasses import InitVar, dataclass, field
-from datetime import date
+from datetime import UTC, date, datetime
 from typing import Any
 from uuid import UUID, uuid4
 
 import attrs
 import pydantic
 import pytest
+import time_machine
 
 import replog
 
@@ -103,7 +104,10 @@ def ticket(**changes: Any) -> Ticket:
     return changed
 
 
-LOSSY = [User(), AttrsUser(), PydanticUser(), Numbered(), Dated(), Timed(), FactoryDated(), Login("secret")]
+NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
+"""Release 0.14 accepts a field that is read from the clock only while the clock gives the same value."""
+with time_machine.travel(NOON):
+    LOSSY = [User(), AttrsUser(), PydanticUser(), Numbered(), Dated(), Timed(), FactoryDated(), Login("secret")]
 LOSSY += [ticket(state="done"), ticket(owner="ann"), ticket(tries=1)]
 
 
@@ -112,7 +116,7 @@ def test_a_value_that_decoding_would_lose_is_refused_except_in_older_slots(value
     with pytest.raises(TypeError, match="init=False") as caught:
         round_trip(list[type(value)], [value])
     assert "comparison" not in str(caught.value)
-    with in_command(17):
+    with in_command(17), time_machine.travel(NOON):
         round_trip(type(value), value)
 
 

@@ -86,6 +86,11 @@ class Cluster(Sandbox):
         return self._applier.versions
 
     @property
+    def digest(self) -> bytes:
+        """The digest of a node, which a replay of the archive must reach."""
+        return self._applier.digest
+
+    @property
     def is_working(self) -> bool:
         """Whether the cluster has steps to do without an operator."""
         return bool(self.leader.proposed or (self.versions.migration and not self.versions.migration.is_stopped))

@@ -218,6 +218,7 @@ class Judge:
             self._store.pending = [write for step in run.steps.values() for write in step.writes.items()]
             self._last_batch = name
             self.count["delta_spans_slots"] += span.last > span.first
+            run.is_cut |= any(entries_in(batch, ActivateCluster))  # that batch fires no timer (U1)
             self._check_run(span.first, batch, run)
         self._end_slots(span.last)
 

@@ -108,8 +108,8 @@ class Incidents:
         """Return why ``caller`` must not run the call now, or None.
 
         Suppose that a call of session 7 is interrupted at 0 s. It may have been slow by chance, so only session 7 is
-        refused, until 60 s. Session 8 runs it, and is interrupted at 30 s. Everybody is then refused until 90 s. After
-        a third overrun at 100 s, the time doubles, and everybody is refused until 220 s.
+        refused, until 60 s. Session 8 runs it, and is interrupted at 30 s. All callers are refused until 90 s. After
+        a third overrun at 100 s, the time doubles, and all callers are refused until 220 s.
         """
         history = self._since_last_success(mark)
         deaths = [one for one in history if one.ending is Ending.DEATH]

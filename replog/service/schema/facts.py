@@ -112,7 +112,7 @@ def facts_of(
 
 
 def _dropped_fact(filler: Field | None) -> Fact:
-    """Describe a dropped field, with the value that stands in for it if it has one."""
+    """Describe a dropped field, with its placeholder value if it has one."""
     if filler is None:
         return Fact(DROPPED)
     packed = filler.default or b""
@@ -296,7 +296,7 @@ class Type:
         annotation, default_code: The two halves of ``Fact.code``.
         is_keyed: Whether the record is a ``TypedDict``.
         parts: The nested types, by what they add to the path: ``.field``, ``[0]``, ``(Member)`` or `` == 'NAME'``.
-        dropped: The dropped fields of a record, by step. The ``default`` of each is the value that stands in for it.
+        dropped: The dropped fields of a record, by step. The ``default`` of each is its placeholder value.
     """
 
     kind: str

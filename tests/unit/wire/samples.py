@@ -1,5 +1,6 @@
 """A sample of every frame type, used for the golden file and as fuzzing input."""
 
+from replog.apply.execution.incidents import Ending, Incident
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.submission_format import CloseSession, Commands, OpenSession, Repairs, SessionSettings, Submission
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
@@ -171,6 +172,8 @@ SUBMISSIONS: list[Submission] = [
     SessionSettings(10_000, 3_600, 65_536),
 ]
 
+INCIDENTS = [Incident(2**40, 7, -1.5, Ending.OVERRUN, 3, "report at app.py:12"), Incident(5, 8, 0.0, Ending.DEATH)]
+
 
 def frames() -> dict[str, tuple[Kind, bytes]]:
     """Return every sample as an encoded frame, keyed by a descriptive name."""
@@ -186,4 +189,5 @@ def frames() -> dict[str, tuple[Kind, bytes]]:
     for kind, messages in ((Kind.PEER, PEER_MESSAGES), (Kind.CLIENT, CLIENT_MESSAGES), (Kind.NODE, NODE_MESSAGES)):
         for message in messages:
             add(kind, f"{kind.name.lower()}.{type(message).__name__}", encode_frame(kind, [message]))
+    add(Kind.INCIDENTS, "incidents", encode_frame(Kind.INCIDENTS, INCIDENTS))
     return found

@@ -13,7 +13,16 @@ from replog.paxos.values import Batch, NoOp, decode_value, encode_value
 from replog.wire.client_messages import ClientMessage, NodeMessage
 from replog.wire.codec import FrameSplitter, Hello, Kind, Welcome, decode_payload, encode_frame
 
-from .samples import CLIENT_MESSAGES, GREETINGS, MEMBERSHIPS, NODE_MESSAGES, PEER_MESSAGES, SUBMISSIONS, frames
+from .samples import (
+    CLIENT_MESSAGES,
+    GREETINGS,
+    INCIDENTS,
+    MEMBERSHIPS,
+    NODE_MESSAGES,
+    PEER_MESSAGES,
+    SUBMISSIONS,
+    frames,
+)
 
 GOLDEN = Path(__file__).parent / "golden.txt"
 HEADING = """# Frames and what stands inside slots, as hex. Made by `pytest tests/unit/wire --rewrite` and then read: a line
@@ -48,7 +57,7 @@ def test_samples_encode_to_the_golden_bytes(request: pytest.FixtureRequest) -> N
 def test_golden_bytes_decode_to_the_samples() -> None:
     """The bytes in the golden file decode to the original samples."""
     lines = written()
-    expected = [*GREETINGS, *([message] for message in (*PEER_MESSAGES, *CLIENT_MESSAGES, *NODE_MESSAGES))]
+    expected = [*GREETINGS, *([message] for message in (*PEER_MESSAGES, *CLIENT_MESSAGES, *NODE_MESSAGES)), INCIDENTS]
     for (name, (kind, _)), content in zip(frames().items(), expected, strict=True):
         ((found_kind, payload),) = FrameSplitter(frozenset(Kind)).feed(bytes.fromhex(lines[name]))
         assert found_kind is kind

@@ -20,6 +20,7 @@ import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -27,7 +28,7 @@ from rich.console import Console
 from rich.table import Table
 
 from .catalogue import CATALOGUE, MUTANTS
-from .detection import SCENARIOS, Verdict, Witness, judge
+from .detection import SCENARIOS, Verdict, Witness, judge, passing_tests
 from .mutation import ROOT, Mutant, copy_program
 
 WITNESSES = Path(__file__).with_name("witnesses.json")
@@ -87,12 +88,12 @@ def _verdicts(
     before = read_witnesses()
     with tempfile.TemporaryDirectory() as original, ExitStack() as ending:
         copy_program(Path(original))
+        witnesses = [before.get(mutant.name) for mutant, _ in missing]
+        passing = passing_tests(Path(original), {witness for witness in witnesses if isinstance(witness, str)})
+        check = partial(judge, original=Path(original), all_checks=all_checks, passing=passing)
         pool = ThreadPoolExecutor(len(os.sched_getaffinity(0)))
         ending.callback(pool.shutdown, cancel_futures=True)  # or an error or Ctrl-C would wait for all pending mutants
-        running = [
-            pool.submit(judge, mutant, area, Path(original), first=before.get(mutant.name), all_checks=all_checks)
-            for mutant, area in missing
-        ]
+        running = [pool.submit(check, mutant, area, first=before.get(mutant.name)) for mutant, area in missing]
         for number, one in enumerate(as_completed(running), len(chosen) - len(missing) + 1):
             verdict = one.result()
             notes.print(f"{number} of {len(chosen)}: {_describe(verdict)}", highlight=False, markup=False)

@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Collection
 from functools import cache
 from pathlib import Path
 
@@ -52,6 +53,15 @@ for seed in range(int(sys.argv[1]), int(sys.argv[2])):
         break
 """
 """Prints each seed as it starts. A violation follows as its checker and its message, each after a tab."""
+_RUN_LISTED = """
+import sys, pytest
+listed = set(sys.stdin.read().splitlines())
+class Selection:
+    def pytest_collection_modifyitems(self, items):
+        items[:] = [item for item in items if item.nodeid in listed]
+pytest.main(sys.argv[1:], plugins=[Selection()])
+"""
+"""Runs the tests that its input lists. pytest itself would run none if one of them no longer existed."""
 
 
 Witness = int | str
@@ -86,7 +96,13 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 def judge(
-    mutant: Mutant, area: str, original: Path, *, first: Witness | None = None, all_checks: bool = False
+    mutant: Mutant,
+    area: str,
+    original: Path,
+    *,
+    first: Witness | None = None,
+    all_checks: bool = False,
+    passing: Collection[str] = (),
 ) -> Verdict:
     """Run the checks that should catch one mutant, in a temporary copy of the source.
 
@@ -94,6 +110,7 @@ def judge(
         original: The unchanged source, from ``copy_program``.
         first: The check to run first, if it is one of those that count for this mutant.
         all_checks: Continue after the first failure, and also run the unit tests of the Paxos roles.
+        passing: Tests that are known to pass in ``original``, from ``passing_tests``.
     """
     began_s = time.monotonic()
     seed, checker, scenario, test = None, "", "", ""
@@ -119,7 +136,7 @@ def judge(
                 seeds_max = SEEDS_AFTER_SCENARIO_MAX if scenario or mutant.equivalent else SEEDS_MAX
                 seed, checker = _first_violation(folder, range(SEEDS_FIRST, seeds_max), area)
     witness = (test if mutant.tests else scenario) or seed
-    is_caught = witness is not None and _passes(witness, original, area)
+    is_caught = witness is not None and (witness in passing or _passes(witness, original, area))
     seconds = round(time.monotonic() - began_s, 1)
     return Verdict(
         mutant.name, area, mutant.pitfall, checker, seed, scenario, test, witness, is_caught, mutant.equivalent, seconds
@@ -130,6 +147,25 @@ def with_system_tests(files: tuple[str, ...]) -> tuple[str, ...]:
     """Add to each file of unit tests the file of the same name that has its tests with processes, if there is one."""
     twins = (file.replace("tests/unit/", "tests/system/") for file in files)
     return tuple(dict.fromkeys([*files, *(twin for twin in twins if (ROOT / twin).is_file())]))
+
+
+def passing_tests(folder: Path, tests: Collection[str]) -> frozenset[str]:
+    """Return those of ``tests`` that pass in ``folder``. They share one pytest, whose start costs more than most."""
+    files = sorted({test.partition("::")[0] for test in tests})
+    files = [file for file in files if (folder / file).is_file()]
+    if not files:
+        return frozenset()
+    done = subprocess.run(
+        [sys.executable, "-c", _RUN_LISTED, *_PYTEST_OPTIONS, "--maxfail=0", "-rpfE", *files],
+        cwd=folder,
+        env=_environment(folder),
+        input="\n".join(tests),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    lines = set(done.stdout.splitlines())
+    return frozenset(test for test in tests if f"PASSED {test}" in lines)
 
 
 @cache

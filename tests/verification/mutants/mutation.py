@@ -1,6 +1,7 @@
 """Describe a mutant as text replacements, and apply it to a copy of the package."""
 
 import compileall
+import os
 import shutil
 from pathlib import Path
 from typing import NamedTuple
@@ -54,8 +55,13 @@ def copy_program(folder: Path) -> None:
 
 
 def apply_mutant(mutant: Mutant, original: Path, folder: Path) -> None:
-    """Copy ``original`` to ``folder`` and apply the mutant. Raise ``ValueError`` if its text does not match."""
-    shutil.copytree(original, folder, symlinks=True, dirs_exist_ok=True, ignore=shutil.ignore_patterns(".*"))
+    """Hard-link the files of ``original`` into ``folder``, and replace those that the mutant changes.
+
+    Raises:
+        ValueError: The mutant's text does not match.
+    """
+    hidden = shutil.ignore_patterns(".*")
+    shutil.copytree(original, folder, symlinks=True, dirs_exist_ok=True, ignore=hidden, copy_function=os.link)
     for change in mutant.changes:
         _change(change, folder)
 
@@ -65,6 +71,7 @@ def _change(change: Change, folder: Path) -> None:
     text = path.read_text()
     if text.count(change.old) != 1:  # otherwise it would look like a surviving mutant
         raise ValueError(f"{change.path} must contain this text exactly once: {change.old}")
+    path.unlink()  # it may be a hard link to the original
     path.write_text(text.replace(change.old, change.new))
     for compiled in path.parent.glob(f"__pycache__/{path.stem}.*"):  # Python compares only size and time in seconds
         compiled.unlink()

@@ -12,7 +12,7 @@ import pytest
 from . import detection
 from .__main__ import SavedVerdict, read_saved_verdicts
 from .catalogue import MUTANTS
-from .detection import Verdict, judge
+from .detection import Verdict, judge, passing_tests
 from .mutation import ROOT, UNCHECKED, Change, Mutant
 
 
@@ -120,3 +120,11 @@ def test_an_endless_seed_catches_a_mutant_and_a_long_search_does_not(
     mutant = Mutant("endless", 0, (Change("../tests/simulator.py", "SEED = None", f"SEED = {endless_seed}"),))
     verdict = judge(mutant, "core", tmp_path)
     assert (verdict.witness, verdict.is_caught) == (witness, witness is not None)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_without_plugins")
+def test_only_witnesses_that_exist_and_pass_are_known_to_pass(tmp_path: Path) -> None:
+    (tmp_path / "test_three.py").write_text("def test_a(): assert 0\ndef test_b(): pass\ndef test_c(): pass\n")
+    listed = [f"test_three.py::test_{name}" for name in ("a", "b", "renamed")]
+    assert passing_tests(tmp_path, [*listed, "test_moved.py::test_b"]) == {"test_three.py::test_b"}

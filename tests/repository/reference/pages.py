@@ -18,7 +18,8 @@ PAGES: dict[Path, Callable[[], str]] = {
     FOLDER / "cli.md": commands.render,
     FOLDER / "log-events.md": log_events.render,
     FOLDER / "metrics.md": metrics.render,
-    FOLDER / "settings.md": settings.render,
+    FOLDER / "settings.md": settings.render_common,
+    FOLDER / "advanced-settings.md": settings.render_advanced,
 }
 
 

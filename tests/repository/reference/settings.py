@@ -25,7 +25,8 @@ COMMON = {
     "`[node]`": "leader_priority tenant_commands_per_s_max tenant_bytes_per_s_max",
     "Client options": "timeout_s follower_reads tracing",
 }
-"""The settings that users have a reason to change, by section. The page lists all others apart."""
+"""The settings that users have a reason to change, by section. Another page lists all others."""
+COLUMNS = ("Key", "Default", "Meaning")
 
 
 def format_default(default: object) -> str:
@@ -62,17 +63,21 @@ def rows(kind: type) -> Iterator[tuple[str, str, str]]:
             yield f"`{field.name}`", default, line(meanings.get(field.name, ""))
 
 
-def render() -> str:
-    common, advanced, columns = {}, [], ("Key", "Default", "Meaning")
+def render_common() -> str:
+    sections = []
+    for heading, keys in COMMON.items():
+        by_key = {row[0].strip("`"): row for row in rows(SECTIONS[heading])}
+        chosen = [by_key[key] for key in keys.split()]
+        sections.append(f"## {heading}\n\n{table(COLUMNS, chosen)}")
+    return "\n".join(sections)
+
+
+def render_advanced() -> str:
+    sections = []
     for heading, kind in SECTIONS.items():
-        by_key = {row[0].strip("`"): row for row in rows(kind)}
-        summary = line(split_sections(kind.__doc__ or "")[0])
-        if chosen := [by_key.pop(key) for key in COMMON.get(heading, "").split()]:
-            common[heading] = f"### {heading}\n\n{table(columns, chosen)}"
-        if by_key:
-            advanced.append(f"### {heading}, advanced\n\n{summary}\n\n{table(columns, by_key.values())}")
-    advice = (
-        "These defaults suit almost every cluster, and replog is tested mostly with them. "
-        "Change one only if an error message or another page of this manual tells you to.\n"
-    )
-    return "\n".join(["## Common settings\n", *map(common.get, COMMON), "## Advanced settings\n", advice, *advanced])
+        common = COMMON.get(heading, "").split()
+        others = [row for row in rows(kind) if row[0].strip("`") not in common]
+        if others:
+            summary = line(split_sections(kind.__doc__ or "")[0])
+            sections.append(f"## {heading}\n\n{summary}\n\n{table(COLUMNS, others)}")
+    return "\n".join(sections)

@@ -209,9 +209,10 @@ MUTANTS = (
         (
             Change(
                 READS,
-                "        self._ask(self._local_state.membership.voters)\n\n    def on_confirmed",
+                "        self._ask(first_voters)\n",
                 "        self._outbox.reads.append(ReadReady(self._slot, tuple(rounds.clear())))\n"
-                "        self.is_waiting = False\n\n    def on_confirmed",
+                "        self.is_waiting = False\n"
+                "        self.due_s = self._widen_at_s = math.inf\n",
             ),
         ),
     ),

@@ -12,6 +12,7 @@ LONG_READS = "node/clients/long_reads.py"
 SNAPSHOTS = "apply/execution/snapshots.py"
 LONG_TESTS = ("tests/unit/node/clients/test_long_reads.py",)
 ROLE_TESTS = ("tests/unit/paxos/replication/test_follower_reads.py",)
+LEADER_TESTS = ("tests/unit/paxos/replication/test_read_index.py",)
 PRIORITY_TESTS = ("tests/unit/paxos/leader/test_priority.py",)
 CUT_TESTS = ("tests/unit/sim/test_cut_links.py",)
 
@@ -110,6 +111,18 @@ MUTANTS = (
             ),
         ),
         tests=ROLE_TESTS,
+    ),
+    Mutant(
+        "a late round never asks the other voters",
+        0,
+        (Change(LEADER, "self._ask(self._left_out)", "pass"),),
+        tests=LEADER_TESTS,
+    ),
+    Mutant(
+        "only a quorum hears that a watch has begun",
+        0,
+        (Change(LEADER, " or self._local_state.is_watched or ", " or "),),
+        tests=LEADER_TESTS,
     ),
     Mutant(
         "a node ignores min_slot",

@@ -1,14 +1,15 @@
 """The shared confirmation round."""
 
+import math
 from random import Random
 
 import pytest
 
-from replog.paxos.ballot import Slot
+from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import ReadReady, Refusal
 from replog.paxos.messages import Confirm, Confirmed
 from replog.paxos.options import PaxosOptions
-from replog.paxos.replication.read_index import ReadIndex
+from replog.paxos.replication.read_index import RACE_INTERVAL, WIDEN_AFTER_S, ReadIndex
 from replog.paxos.shared.outbox import Outbox
 from tests.unit.paxos.build import N1, N2, N3, N4, ballot, local_state
 
@@ -124,3 +125,64 @@ def test_the_confirmations_of_an_earlier_ballot_count_for_no_later_round() -> No
     assert turn.reads == []
     role.on_confirmed(N2, Confirmed(ballot(2), 1))
     assert turn.reads == [ReadReady(Slot(8), (2,))]
+
+
+def asked(role: ReadIndex, turn: Outbox, now_s: float, *, read: int | None = None) -> list[NodeId]:
+    """Run ``begin_round``, and return the peers that it asks."""
+    turn.sends.clear()
+    if read is not None:
+        role.read(read)
+    role.begin_round(Slot(7), now_s)
+    return [outbound.target for outbound in turn.sends]
+
+
+def confirm(role: ReadIndex, number: int, *voters: NodeId) -> None:
+    for voter in voters:
+        role.on_confirmed(voter, Confirmed(ballot(1), number))
+
+
+def test_a_round_asks_the_last_quorum_and_the_others_only_if_it_is_late() -> None:
+    role, turn = reads()
+    assert asked(role, turn, 0.0, read=1) == [N2, N3]
+    confirm(role, 1, N1, N3, N2)
+    assert asked(role, turn, 1.0, read=2) == [N3]
+    confirm(role, 2, N1)
+    assert role.due_s == 1.0 + WIDEN_AFTER_S
+    assert asked(role, turn, role.due_s) == [N2]
+    assert role.due_s == math.inf
+    confirm(role, 2, N2)
+    assert turn.reads[-1] == ReadReady(Slot(7), (2,))
+    assert asked(role, turn, 2.0, read=3) == [N2]
+    confirm(role, 3, N1, N2)
+    assert role.due_s == math.inf
+
+
+def test_later_rounds_do_not_postpone_the_question_to_the_other_voters() -> None:
+    role, turn = reads()
+    asked(role, turn, 0.0, read=1)
+    confirm(role, 1, N1, N3)
+    asked(role, turn, 1.0, read=2)
+    assert asked(role, turn, 1.004, read=3) == [N3]
+    assert asked(role, turn, 1.0 + WIDEN_AFTER_S) == [N2]
+    confirm(role, 3, N1, N2)
+    assert turn.reads == [ReadReady(Slot(7), (read,)) for read in (1, 2, 3)]
+
+
+def test_some_rounds_ask_all_voters_and_find_a_quicker_quorum() -> None:
+    role, turn = reads()
+    for number in range(1, RACE_INTERVAL):
+        asked(role, turn, float(number), read=number)
+        confirm(role, number, N1, N3)
+    assert asked(role, turn, 100.0, read=100) == [N2, N3]
+    confirm(role, RACE_INTERVAL, N1, N2, N3)
+    assert asked(role, turn, 101.0, read=101) == [N2]
+
+
+def test_all_voters_hear_of_a_watch() -> None:
+    turn, state = Outbox(N1), local_state()
+    role = ReadIndex(PaxosOptions(), turn, state)
+    role.begin_ballot(ballot(1))
+    asked(role, turn, 0.0, read=1)
+    confirm(role, 1, N1, N3)
+    state.is_watched = True
+    assert asked(role, turn, 1.0, read=2) == [N2, N3]

@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple, TypeIs
 
 from .lazy_annotations import annotations_of, resolved
 from .record_kinds import ABSENT, declared_fields, is_record
+from .syntax_trees import is_application_module, parse
 
 _CLOCKS: Final = ("now", "utcnow", "today", "time_ns", "monotonic", "monotonic_ns", "perf_counter")
 _IDS: Final = ("uuid1", "uuid4", "uuid6", "uuid7", "uuid8", "getnode", "getpid", "gethostname", "getfqdn")
@@ -40,8 +41,6 @@ _NAMED: Final = (ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 _BLOCKS: Final = (ast.If, ast.Try, ast.ExceptHandler, ast.With)
 
 type _Definition = ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
-
-_parse = lru_cache(maxsize=16)(ast.parse)
 
 
 class _Scope(NamedTuple):
@@ -116,11 +115,7 @@ class _Search:
     def is_application(self, definition: Any) -> bool:
         """Return whether a module, class or function is neither in the standard library nor in another library."""
         name = definition.__name__ if isinstance(definition, ModuleType) else str(definition.__module__)
-        package = name.partition(".")[0]
-        if package == "replog" or package in sys.stdlib_module_names - {self._package}:
-            return False
-        file = getattr(sys.modules.get(name), "__file__", None) or ""
-        return package == self._package or "-packages" not in file
+        return is_application_module(name, [self._package])
 
     def default_varies(self, cls: type, name: str) -> bool:
         owner = next((one for one in cls.__mro__ if name in annotations_of(one)), cls)
@@ -186,7 +181,7 @@ def _definitions_of(definition: Any) -> tuple[ModuleType, list[_Definition]]:
     is_module = isinstance(definition, ModuleType)
     module = definition if is_module else sys.modules.get(definition.__module__, sys)
     try:
-        found: list[_Definition] = [_parse(_source_of(module))]
+        found: list[_Definition] = [parse(_source_of(module))]
     except OSError, SyntaxError:
         return module, []
     for name in [] if is_module else definition.__qualname__.replace(".<locals>", "").split("."):

@@ -3,6 +3,14 @@
 The speed of a shared machine changes within seconds. All clusters therefore keep running and are loaded one at a time.
 A round gives each of them one slice, so the slices of a round see nearly the same machine. After a few rounds all
 clusters are recreated, because two clusters of the same code can differ in speed for as long as they live.
+
+The steps are:
+
+1. An *instance* starts all clusters in random order in new directories, and warms up a load generator for each.
+2. A round gives each cluster one slice. A round in random order is followed by its mirror image (ABBA), which cancels
+   linear drift.
+3. A slice has 0.1 s of unmeasured ramp-up. The next slice starts when the servers use less than 15% of a core, or after
+   one second.
 """
 
 import random

@@ -1,4 +1,8 @@
-"""The workloads of ``bench log``, which run the same code on replog and on NATS JetStream."""
+"""The workloads of ``bench log``, which run the same code on replog and on NATS JetStream.
+
+The readers of ``readers-100`` and of the deliveries share a second process, and have a connection each. Every reader
+checks each position and value. The log must end at the last acknowledged append.
+"""
 
 import abc
 import asyncio

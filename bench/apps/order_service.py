@@ -1,6 +1,9 @@
 """The shop's order as a typed service, written as ``docs/guide/services.md`` teaches.
 
 It stands for a new user's code, so it must not be tuned.
+
+An order makes the checks of PostgreSQL's stored function, and rewrites three products. It then stores one row with two
+compound indexes, and sets a timer for its expiry. Like PostgreSQL, the service keeps no daily totals.
 """
 
 from dataclasses import dataclass, replace

@@ -3,6 +3,12 @@
     python -m bench.network.trials ROW replog|etcd FOLDER SCALE LIMIT_S
 
 It prints one JSON line, with the times or an ``error``. The parent of ``FOLDER`` has the relay and the certificates.
+
+Plain TCP is one new connection that carries as many bytes over the same link. etcd compacts its log after 6,000 entries
+here, so that a new member needs a snapshot.
+
+Each trial has a new cluster, so each round is one sample of a ratio. A trial fails on wrong data, on an election, or
+after ``--seconds``. The other trials still run.
 """
 
 import asyncio

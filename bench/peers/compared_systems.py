@@ -1,4 +1,11 @@
-"""The registry of systems that ``--peers`` can select."""
+"""The registry of systems that ``--peers`` can select.
+
+Peers use their defaults, with these exceptions. NATS keeps the newest message per subject and allows direct gets, and
+RabbitMQ's queue is capped at the number of keys. PySyncObj sends a batch every millisecond instead of every 0.1 s, and
+retries a connection after 0.1 s instead of 5 s. It gets a new cluster for each slice because it slows down as its log
+grows. ZooKeeper and RabbitMQ get three seconds of load after each start to warm up their JIT compilers. RabbitMQ's
+client uses publisher confirms and coalesces its socket writes.
+"""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,9 @@
-"""The grown shop: many earlier orders with random ids. It is filled once, and each cluster starts on a copy."""
+"""The grown shop: many earlier orders with random ids. It is filled once, and each cluster starts on a copy.
+
+Before a slice, the benchmark reads replog's state files into the page cache. It gives PostgreSQL spare WAL segments, as
+a checkpoint would, because creating one pauses its commits. A slice has 3 s of ramp-up and lasts at least 6 s. The next
+one waits until replog has flushed, or PostgreSQL has vacuumed its products and its standbys have caught up.
+"""
 
 import itertools
 import tempfile

@@ -2,6 +2,8 @@
 
 Only the lowest level is listed. ``uuid4()`` is found because it calls ``os.urandom()``, and an HTTP client because it
 uses a socket.
+
+The environment includes the files that ``mimetypes``, ``gettext``, ``locale``, ``platform`` and ``sysconfig`` read.
 """
 
 import dis

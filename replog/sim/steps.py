@@ -2,6 +2,9 @@
 
 A service sees the faults of a cluster only as the order of its calls, as the log time between them, as late timers,
 and as restarts with the same or other code.
+
+A seed divides its ``--steps`` among a few runs, each in a new sandbox. At its end, a run waits for its timers, be that
+minutes or years.
 """
 
 import inspect

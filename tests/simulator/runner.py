@@ -2,6 +2,22 @@
 
 Checkers run during each simulation and at its end. A failing seed is reported with a one-sentence violation, and can be
 replayed step by step.
+
+Only seeds with a fixed membership (``--membership fixed``) check ``log time is not in the future`` and leave a voter's
+disk full to the end.
+
+In the liveness phase:
+
+- Black holes last until an endpoint notices them.
+- One healed node may stay full, and must then not lead if another voter has space.
+- A simulated operator gives the newest code to a node whose code is refused.
+- If the healed voters can spare one, three leaders are deposed under load, each with a gap among its slots.
+- If they can spare one, a seed without upgrades ends with a failover. With deploys, the lead must then stay with the
+  logged code (D3).
+
+While a snapshot advances, the checker ``progress`` extends its wait for the replica that fetches it, up to four times.
+
+Checks of internal invariants, combined with targeted crashes, need fewer seeds than end-to-end checks.
 """
 
 import os

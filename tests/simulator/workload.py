@@ -1,4 +1,9 @@
-"""The cluster simulator's own workload, and what it adds to the workload and the state machine of an application."""
+"""The cluster simulator's own workload, and what it adds to the workload and the state machine of an application.
+
+The built-in machine gives another result in every run of a command. Its seeds deploy and roll back a build that adds a
+field. Some start with a deterministic machine that every replica runs, at different stack depths. For the shop, one
+seed in eight is also replayed in processes with other hash seeds and another date.
+"""
 
 import random as random_module
 from typing import Any, Final

@@ -3,6 +3,12 @@
 A runaway call exceeds the time limit, or ends its node's process. It may never reach the log, so each new leader would
 run it again. The nodes therefore exchange incidents directly. They merge them as a set, so order and repeats of
 messages do not matter. A refusal only makes a call fail, so safety does not depend on this module.
+
+A call that was interrupted may have been slow by chance. At first the nodes refuse it only for its idempotency key, its
+session or a query's client process.
+
+A crash that leaves no stack counts after three in a row, and names only the method. That is so for ``os._exit``, the
+OOM killer and any crash of an embedded replica.
 """
 
 import enum

@@ -3,6 +3,11 @@
 A *digest certificate* is a log entry that states the digest after an earlier slot. It names the digest of the previous
 certificate, and is void unless that one is still the newest. Only *effective* slots need one: those that write or
 answer something. The ``Switch`` to version 17 is the last such statement (U2).
+
+The first new leader flushes its state, and logs its digest in a ``Switch`` entry, together with version 17. A node with
+another digest fetches a snapshot. Until the entry is chosen, that state is only *presumed*, and the node answers no
+read and gives no backup from it, even after a restart. The ``Switch`` is void if another slot came between. A late
+batch of an old leader after it is void too.
 """
 
 from typing import Final

@@ -13,6 +13,11 @@ The first release acknowledged a command only after all earlier slots were chose
 therefore precedes the switch entry. An old value that a later leader adopts after it was never acknowledged.
 
 The hash of all rows makes the first comparison cover the data from before the migration too.
+
+The first release did not log ``[sessions]``, so a replay uses the node's configuration. An empty replica uses the
+defaults until the first old command, because requests to open a session look alike in both releases. With other
+settings, its result can differ if a session expired or was evicted before the cluster's first command. The first
+comparison after the switch entry then finds that replica's rows wrong.
 """
 
 from collections.abc import Iterator

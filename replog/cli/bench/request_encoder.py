@@ -4,6 +4,9 @@ Only a node can convert text to a request, but asking it before every call would
 few calls in advance. The parts that are equal in all of them are reused. Each other part must be the caller's own
 value, unchanged except for its type. ``apply`` checks each value's type again. It runs neither constraints nor
 pydantic's validators, so a value that has them must not be encoded here.
+
+A node must encode each call for a placeholder in a date, in an argument with constraints, or in a record that omits a
+field. It also must for a method that pydantic validates.
 """
 
 import json

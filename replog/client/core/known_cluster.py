@@ -2,6 +2,9 @@
 
 ``KnownCluster`` compares each handshake with the earlier ones. A new client has no earlier ones, so ``EndpointSurvey``
 compares its first handshake with its other endpoints.
+
+Without a majority of the endpoints, a new client rejects the node if another cluster answers, or if the node is the
+only founder and no other node has joined it.
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,9 @@
-"""Logs a daily warning for each certificate whose renewal is overdue. Nodes, clients and the gateway all use it."""
+"""Logs a daily warning for each certificate whose renewal is overdue. Nodes, clients and the gateway all use it.
+
+A node closes a client's connection within 30 s after its certificate expires. It skips that if its own certificate has
+expired, or expires within 90 s, so that a forgotten renewal does not stop everything. The nodes log an overdue client
+until 5 minutes after its renewal, and miss intermediates that only the client has.
+"""
 
 import math
 import time

@@ -5,6 +5,27 @@ random *process id*. The member is the process that answers at the member's addr
 
 These functions do no I/O. ``copy_guard`` applies the first to a node's peers, and ``embedding.copy_check`` applies the
 second to the node itself.
+
+These rules keep a copy out:
+
+- A peer that has refused a copy keeps refusing it. Otherwise the copy would take over during its original's next
+  restart.
+- A peer's refusal never stops a node, because that peer may belong to a cluster of copies. Instead each node asks at
+  its own address until it has met itself there.
+- If another process with its disk answers there twice, 5 s apart, the node exits and marks its directory as a copy. The
+  mark keeps a supervisor from restarting the copy until its original is down.
+- A node whose configured address differs from the logged one also asks before it listens, and then one answer is
+  enough. Otherwise its clients would be redirected to the original cluster.
+- An abstaining node does not move its address, and does not raise a position that a peer remembers from before. So an
+  outdated copy cannot make its original look rolled back.
+
+Some copies exit late or never:
+
+- A copy that finds itself at its own address keeps running, without a quorum. That happens if its host resolves the
+  node's name to itself. It also happens if its settings give it a new address and the log has none. A cluster from
+  ``replog init`` logs its addresses only at its first change of members. To log them earlier, run
+  ``replog member set-address`` with the current addresses.
+- A copy that cannot reach its original, as behind a firewall, keeps asking. Its pauses grow to a minute.
 """
 
 import enum

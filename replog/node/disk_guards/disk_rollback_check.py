@@ -3,6 +3,9 @@
 The claim arrives in a handshake, and the driver ignores all peer messages until it is resolved. Without TLS the
 handshake can be forged, and a false claim would stop the node. So the peer is queried at its known addresses until it
 answers; a timeout never counts as an answer. With TLS the handshake is authenticated and needs no check.
+
+If no address of the peer is known, the operator must decide. So an attacker who impersonates a departed member can
+silence a node until it restarts. Without TLS, that attacker can already do worse.
 """
 
 import math

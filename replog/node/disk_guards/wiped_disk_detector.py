@@ -14,7 +14,10 @@ hosts can reach it, it gives such members as long to dial as any founder does, b
 The same answers reveal a node that was formatted as a founder although it should have joined a running cluster.
 
 This module makes the decisions and does no I/O. ``wiped_disk_probe`` sends the requests in production,
-and ``sim.host.peer_connections`` sends them in the simulator.
+and ``tests.simulator.host.peer_connections`` sends them in the simulator.
+
+A founder tries another for 3 s if that one accepts no connection, and for 15 s if it accepts one but does not answer.
+With TLS, a member that dials a sole founder needs a node's certificate to count.
 """
 
 from collections.abc import Callable

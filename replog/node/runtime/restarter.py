@@ -1,6 +1,9 @@
 """``Restarter`` runs ``process.stuck_call_restart`` for a node that owns its process (S5, S6).
 
 It also has ``faulthandler`` write the stack of a crash or of a stuck call to a file, which the next start reads.
+
+A signal could not end a stuck call, because user code never runs on the main thread. ``faulthandler``'s timeout would
+kill a process that was only frozen. A watching child cannot kill a container's first process.
 """
 
 import faulthandler

@@ -8,6 +8,17 @@ is all that it contributes to a quorum. Invariants (docs/internals/reconfigurati
 - W2: A full replica also keeps a slot until all full voters have it, or all witnesses do, non-voting ones included. So
   a witness that was offline misses only slots that it need not keep. It resumes at a peer's compaction point, without a
   snapshot.
+
+A witness that requests a snapshot receives one without rows. A full replica never does.
+
+- A non-voting witness resumes at the sender's latest position.
+- A voting witness resumes at the sender's compaction point, if all full voters are known to have passed it. By W2, the
+  compaction point itself proves that if the witness never had the slots below it, unless a snapshot install raised it.
+  Until then the witness counts as down.
+- A compaction point older than the witness proves nothing. So W2 applies from the moment it joins, and it is promoted
+  only after it has reached the current leader's barrier.
+- A witness that was removed while down identifies itself with ``FetchSnapshot.is_witness``. It receives the empty
+  snapshot once M9 holds, and exits.
 """
 
 from collections.abc import Iterable

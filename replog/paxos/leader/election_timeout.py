@@ -10,7 +10,7 @@ the clock from the last timely answer. A reply is *timely* if its heartbeat is y
 timeout.
 
 After the leader's connection has closed, the node is *suspicious*: its rounds are short, and it may campaign before the
-timeout has expired.
+timeout has expired. In those rounds, only replies to new requests count. A neighbour with a live leader ends them.
 """
 
 import enum

@@ -10,6 +10,8 @@ write.
 
 Both extensions are bounded: 600 rounds (a minute by default) for bytes alone, and the time of two slow fsyncs for
 promises. Safety does not depend on this module.
+
+A candidate with a hung disk delays the others for about a second.
 """
 
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot

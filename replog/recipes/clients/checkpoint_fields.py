@@ -6,6 +6,14 @@ a rollback. An untrimmed log needs no such help, because that code replays the r
 That is safe only if the predecessor lists every used field. But a store on disk may have applied a record with newer
 code, and have been rolled back since. So a store marks its list as *incomplete* unless it can show that its class reads
 every record in its snapshot. No checkpoint inherits such a list.
+
+A checkpoint also lists all fields in these cases:
+
+- The log has never been trimmed, and this checkpoint does not trim it. That does no harm, because the earlier code then
+  replays the records.
+- A record after the predecessor was trimmed before the store could check it.
+- A store that resumed from its disk took the predecessor, and found that its earlier records were trimmed or had a
+  field that its class lacks. This can last until the log's next migration.
 """
 
 from contextlib import aclosing, suppress

@@ -14,6 +14,11 @@ taken ahead, and a command that leases it leases no other job.
 The command that ends a job also runs the service's handler, in a savepoint. If the handler fails, the job is dead and
 names that handler, so that ``requeue`` can run it again. The exception may differ between replicas, so it is kept
 outside the job's row (``row_errors``), and only queries show it.
+
+A job that was taken ahead may never have started. So no failure counts if its lease or ``time_limit`` ends before the
+worker has renewed it or reported anything. Its next attempt is not taken ahead. If that next lease runs out too, the
+job has probably caused both crashes. Both attempts then count as failures. If that would make the job dead, only the
+second counts.
 """
 
 import hashlib

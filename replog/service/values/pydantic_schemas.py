@@ -3,6 +3,13 @@
 - Validating by field name.
 - Validating the fields of an instance again. Its raw input and its validation context are gone by then, so a validator
   that fails for lack of either is skipped. All other validators and constraints still apply.
+
+These validators are skipped for a copy:
+
+- A ``before``, ``wrap`` or ``plain`` validator that raises ``TypeError`` or ``AttributeError``, or that misses a key of
+  its input.
+- A validator or ``model_post_init`` that raises because it reads the context, which is ``None`` for a copy. That
+  includes the validator methods of a standard dataclass.
 """
 
 from collections.abc import Callable, Iterator

@@ -1,4 +1,9 @@
-"""Which values are *secret*, and how to remove them from a message. ``calls.secret_arguments`` applies this (L8)."""
+"""Which values are *secret*, and how to remove them from a message. ``calls.secret_arguments`` applies this (L8).
+
+In the text of ``CommandFailed``, a mask replaces a secret, or six or more of its characters. In a rejection, it
+replaces only the whole secret. One that could be an ordinary word is replaced there only if it is in quotes or stands
+alone.
+"""
 
 import json
 import re

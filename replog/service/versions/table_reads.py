@@ -6,6 +6,10 @@ index entries are computed earlier, in the preparation, and would not follow a c
 No declaration says which values reach an index. So the trial converts the row again while the tables seem to be empty,
 or to hold other values, and refuses the version if an entry differs, or a field that an index function names. A
 dependence that these probes miss shows when the nodes compare their indexes after the migration (``index_repair``).
+
+The probes run ``up`` as many as 22 times for one row, and the leader sends no heartbeat meanwhile. They can miss the
+index if ``up``, or a helper of the index function, only tests for one special value, as in ``city == "Paris"``. They
+also give up on a run that exceeds ``determinism.line_budget``.
 """
 
 from collections.abc import Iterator

@@ -5,6 +5,9 @@ and 1 is encoded differently from 1.0. ``cancel`` would miss such a timer, and `
 
 No replicated record says which types have changed. So each ``float`` in the parameters' types is a *place* that may
 have been an ``int``, and the candidates are the names with whole numbers as ints in some of those places.
+
+The candidates can miss a timer that has whole numbers in five or more places. They include its name only if exactly one
+of those was an ``int`` when it was set, or if all were.
 """
 
 from collections.abc import Callable, Iterator

@@ -10,6 +10,8 @@ Each step is durable before the next begins, and an interrupted rejoin resumes a
 3. Recreate the log for the new node.
 4. Write the ``origin`` and ``identity`` files.
 5. Remove the marker.
+
+If the cluster refuses the membership change, the directory stays as it was.
 """
 
 import secrets

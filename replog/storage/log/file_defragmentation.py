@@ -3,6 +3,9 @@
 The log's old slots are deleted first, so the copy is small and the writer makes it in one step. It is unused until the
 rename, so a crash at any step leaves a complete log. Records are copied as they are, including corrupt ones. Records
 below the compaction point, which a crash during a snapshot install leaves behind, are not copied.
+
+The copy has another inode, so the ``origin`` file is deleted before the rename and written again after it, or at the
+next start.
 """
 
 import shutil

@@ -5,6 +5,9 @@ contents. A corrupt or misplaced record can thus be told from an absent one (P10
 
 Records that every transaction writes have fixed big-endian layouts; the rest use msgpack.
 ``docs/internals/log-storage.md`` has diagrams.
+
+A value is split so that two pieces fill a page. An unsplit value would need adjacent pages, and LMDB would search its
+whole free list for them in every transaction.
 """
 
 import struct

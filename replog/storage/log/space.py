@@ -6,6 +6,9 @@ can safely be retried.
 
 There are two thresholds. Once ``is_nearly_full`` is true, the node refuses new commands, while promises, in-flight
 accepts and compaction use the remaining space. Only when that is exhausted does a write raise ``StorageFull``.
+
+Promises and compaction may use the last pages, and a promise without a reservation goes directly to LMDB. A promise
+queued behind a waiting acceptance waits too, because the core relies on write order.
 """
 
 import contextlib

@@ -14,6 +14,9 @@ is not a failure: the group waits for space, which looks like a slow disk to the
 
 On a fast disk, the caller may write on its own thread (``write_inline``). If such a write hangs, the caller cannot
 report that. The idle log thread detects the stall instead.
+
+The event loop writes inline while recent commits are fast, which saves two thread switches (``wait_for_commit_s_max``,
+``leader_wait_for_commit_s_max``). Readers use short transactions and never wait for a commit.
 """
 
 import math

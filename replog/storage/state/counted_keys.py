@@ -7,6 +7,8 @@ The cache mirrors the file, so the write buffers apply on top of it. While a flu
 was before or after the commit. The flushing buffer hides that difference, and ``apply_flush`` removes it.
 
 No answer depends on what is cached. Only queries count through the cache, and only one thread at a time uses it.
+
+The cache is dropped after a flush of more than 2,048 keys, or when it is full and has refused 1 GiB of keys.
 """
 
 from bisect import bisect_left, bisect_right

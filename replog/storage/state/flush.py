@@ -1,4 +1,7 @@
-"""Write buffered changes to a state file in one LMDB transaction."""
+"""Write buffered changes to a state file in one LMDB transaction.
+
+Keys are written in sorted order, so each leaf is touched once.
+"""
 
 from collections.abc import Iterator
 from itertools import islice

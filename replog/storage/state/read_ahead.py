@@ -6,6 +6,10 @@ For a random key it wastes the disk's time, and evicts useful pages from the cac
 The setting (``madvise``) applies to the whole map, so it follows the workload. A long scan or a large value turns
 read-ahead on, which also serves the row lookups of an index scan. The next flush or scrub turns it off. No result
 depends on the setting. A system other than Linux always reads ahead.
+
+Point reads fill a cold page cache slowly. So a node that starts on Linux reads its state file once in the background,
+up to the last used page. So does ``backup create --directory``. Both skip a state that exceeds half of the available
+memory, or half of its cgroup's limit.
 """
 
 import threading

@@ -12,6 +12,9 @@ body     ["b", version, name, applied_through] | ["r", tree, [[key, stored], ...
 
 Rows are sent as stored, with their original checksums, and both sides verify them. A snapshot always has the same name
 and bytes, for any reader and any chunk size.
+
+The sender remembers about 100 bytes per frame, so it can serve any position to several peers. Each side holds at most
+one transaction and one frame in memory.
 """
 
 import hashlib

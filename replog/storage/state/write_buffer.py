@@ -6,6 +6,14 @@ which sorts in only the keys added since the previous scan.
 
 The sorted keys form a few runs, as in a log-structured merge (LSM) tree. New keys go into a short run, because an
 insertion into one long list would cost more with every key in the buffer.
+
+The limit on a generation's size has three exceptions:
+
+- One slot may write more, because a flush cannot divide a slot.
+- A flush waits for the slots that the leader has run and that are not chosen yet. The leader starts no further batch
+  meanwhile.
+- If the disk has refused the flush, each KiB counts as a key towards ``unflushed_keys_max``. The node can then reach
+  the commands that delete data.
 """
 
 from bisect import bisect_left, bisect_right, insort

@@ -3,6 +3,13 @@
 At most a minority of the nodes is lost permanently, through a wiped disk or a corrupt promise or accepted value. Any
 number may crash, hang or be partitioned temporarily. ``FaultInjector.end`` heals a random majority and leaves each
 other node broken in a random way.
+
+Of the counts that ``--json`` prints, ``wiped_disk``, ``damaged_promise`` and ``damaged_acceptance`` count the disks
+that lost their votes. ``rejoined`` counts the nodes that returned under a new id, and ``removed_node_ended`` those that
+exited after their removal.
+
+Lasting clock jumps affect only a minority of the voters, or a single voter. A brief step of all clocks must not
+move log time, unless a majority restarts meanwhile.
 """
 
 from collections import Counter

@@ -7,6 +7,8 @@ cluster version 17 has no connection to today's. It logs no digest certificates,
 
 A narrower range of state machine versions stands for older or newer application code. A node that refuses to run is
 started again with the newest release and the full range, as an operator would do after reading the error.
+
+The model of an earlier release has no file ``revealed``.
 """
 
 from collections.abc import Iterator

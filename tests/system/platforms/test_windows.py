@@ -1,4 +1,7 @@
-"""The client and its commands on Windows, against nodes on this system. ``systems`` provides the Windows."""
+"""The client and its commands on Windows, against nodes on this system. ``systems`` provides the Windows.
+
+Wine 8.0 lacks one socket request that trio makes at its start, so the tests substitute that request.
+"""
 
 import errno
 import gzip

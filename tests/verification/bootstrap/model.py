@@ -7,6 +7,9 @@ two steps. A requested change outlives its sender.
 Paxos is abstracted: a quorum of intact voters commits data or the next membership. The model makes the two assumptions
 that docs/internals/bootstrap.md states: a surviving member dials an empty founder within the founding delay, and a
 member has met the members of each membership that it knows.
+
+The tests explore every state for up to three hosts, and random executions for up to five. The random ones must also end
+with every host voting if a quorum survived. Four variants that each omit a rule must fail.
 """
 
 import random

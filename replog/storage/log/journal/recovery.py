@@ -11,6 +11,11 @@ followed by a later record.
 
 A sector that a torn write missed keeps its old content, so zeros are corruption wherever a stamp is known to have been.
 That is everywhere in a stamped ring. In an earlier release's journal, it is only where records have been.
+
+An unmarked journal (J21) has zeros in its unused sectors. In such a journal, a zeroed sector counts as old from the
+third row of "Torn or corrupt" in docs/internals/log-storage.md on. The exception is a sector that is known to have been
+written, because a record's stamp lies at least 256 KiB after it. Zeros in the newest record's header or body can
+therefore make it look torn.
 """
 
 import enum

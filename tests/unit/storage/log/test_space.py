@@ -2,6 +2,12 @@
 
 ``pages_bound`` and ``file_bound`` derive the bound: the pages for the retained slots and one compaction step, three
 times the turnover of one transaction, and the preallocated space.
+
+For 100,000 retained slots, written in groups of 64 and deleted in steps of 256, the bound on the file's size is:
+
+- 25.1 MiB for slots of 200 bytes, with 23.3 MiB of pages in use
+- 134.5 MiB for slots of 1,000 bytes, with 132.0 MiB in use
+- 1,597 MiB for slots of 16,000 bytes, with 1,583 MiB in use
 """
 
 import errno

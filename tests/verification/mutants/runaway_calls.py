@@ -24,7 +24,7 @@ MUTANTS = (
         "1e9",
         WATCHDOG_TESTS,
     ),
-    _mutant("S4: a first overrun refuses everybody", INCIDENTS, "first.caller != caller", "False", RULE_TESTS),
+    _mutant("S4: a first overrun refuses all callers", INCIDENTS, "first.caller != caller", "False", RULE_TESTS),
     _mutant(
         "S4: a refusal hides a recorded result",
         "apply/execution/limited_commands.py",

@@ -20,7 +20,7 @@ from typing_extensions import is_typeddict
 
 from . import constraints, pydantic_models, value_codecs
 from .codec_rules import Mode, in_mode, is_field_default
-from .field_changes import Stored, dropped_fields, without_stored
+from .field_changes import Stored, dropped_fields, type_of_filler, without_stored
 from .lazy_annotations import annotations_of, unhide_types
 from .pydantic_validation import Declaration, IterableAsList, RecordValidator
 from .record_codecs import Field, Keyed, Record
@@ -36,7 +36,7 @@ from .record_kinds import (
     kind_of,
     mutable_ids,
 )
-from .secret_values import SecretText
+from .secret_values import SECRET_MARK, SecretText, is_secret_name
 from .time_zones import ZONE, Zone
 from .value_codecs import ANY, NONE, SCALARS, Constraint, Mismatch, Shape
 from .varying_values import has_varying_declaration, has_varying_default
@@ -367,7 +367,8 @@ class Resolver:
                 packed, is_mutable = inner._packed_default(hint, shape, default, place)
                 field = Field(name, alias, shape, packed is None if kind else is_required, packed, is_mutable)
                 field = field._replace(has_input_default=is_field and has_constant_default(default))
-                if packed is not None and default and has_varying_default(cls, name):
+                may_vary = isinstance(default, int | float) or default  # ``today().weekday()`` is 0 on Mondays
+                if packed is not None and may_vary and has_varying_default(cls, name):
                     field = field._replace(own_default=packed, is_always_stored=True)
                 if len(stored) > 1:
                     raise TypeError(f"{place} has two replog.Stored; pass the name and the default to one")
@@ -400,6 +401,11 @@ class Resolver:
         """Return a field with the name and the default that a ``Stored`` gives it."""
         if stored.name:
             field = field._replace(name=stored.name, renamed_to=field.attribute)
+            is_text = field.shape.present.name in ("str", "bytes", "UUID")
+            if self._is_strict and is_text and is_secret_name(field.attribute) and not is_secret_name(field.name):
+                field = field._replace(
+                    shape=field.shape.with_constraints([SECRET_MARK])
+                )  # a call has only the old name
         if stored.default is ABSENT:
             return field
         packed, _ = self._packed_default(hint, field.shape, stored.default, where)
@@ -415,7 +421,9 @@ class Resolver:
         fillers = []
         for name, value in dropped_fields(cls).items():
             if value is not ABSENT:
-                shape = self.shape(type(value), f"{where}: the value for the dropped field {cls.__name__}.{name}")
+                shape = self.shape(
+                    type_of_filler(value), f"{where}: the value for the dropped field {cls.__name__}.{name}"
+                )
                 fillers.append(Field(name, name, shape, True, value_codecs.pack(shape.unstructure(value))))
         return fillers
 

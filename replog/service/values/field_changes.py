@@ -4,6 +4,7 @@ None of this is state. A client, a watch and a backup read a row with the class 
 """
 
 from collections.abc import Callable
+from types import GenericAlias
 from typing import Annotated, Any, Final, NotRequired, ReadOnly, Required, get_args, get_origin
 
 import attrs
@@ -35,15 +36,15 @@ def dropped[C: type](*names: str, **values: object) -> Callable[[C], C]:
     Args:
         names: The stored names of the fields that had a default.
         values: For each field that had no default, the value that older clients and a rollback get in its place. It is
-            None, a scalar, an enum member, a record or an empty collection.
+            None, a scalar, an enum member, a record, a tuple of these, or an empty collection.
 
     Raises:
-        TypeError: A name is no string, or a value is a collection with items.
+        TypeError: A name is no string, or a value is a list, set or dict with items.
     """
     if not all(isinstance(name, str) for name in names):
         raise TypeError('replog.dropped takes the names of fields, as in @replog.dropped("note")')
     for name, value in values.items():
-        if type(value) in (list, tuple, set, frozenset, dict, frozendict) and value:
+        if type(value) in (list, set, frozenset, dict, frozendict) and value:
             raise TypeError(f"the value for the dropped field {name} must be an empty collection, not {value!r:.100}")
 
     def decorate(cls: C) -> C:
@@ -61,6 +62,13 @@ def dropped_fields(cls: type) -> dict[str, Any]:
             found |= dropped_fields(origin)
     found.update(vars(cls).get(_DROPPED, {}))
     return found
+
+
+def type_of_filler(value: object) -> Any:
+    """Return the annotation for the value of a dropped field. A tuple with items stands for one of fixed length."""
+    if type(value) is tuple and value:
+        return GenericAlias(tuple, tuple(map(type_of_filler, value)))
+    return type(value)
 
 
 def without_stored(hint: Any) -> tuple[Any, list[Stored]]:

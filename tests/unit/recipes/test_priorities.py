@@ -163,6 +163,24 @@ def test_a_job_keeps_its_priority_when_its_lease_expires_or_its_key_is_pushed_ag
     assert drained(app) == [2, 1]
 
 
+def test_a_job_of_low_priority_keeps_it_through_a_delay() -> None:
+    app = Sandbox(App())
+    app.call(App.work.push, 1, SECOND, priority=-1)
+    app.call(App.work.push, 2)
+    app.advance(SECOND)
+    assert drained(app) == [2, 1]
+
+
+def test_released_jobs_line_up_among_those_of_their_priority() -> None:
+    app = Sandbox(App())
+    for value, priority in ((1, 1), (2, 1), (3, -1)):
+        app.call(App.work.push, value, priority=priority)
+    first, second = app.call(App.work.take), app.call(App.work.take)
+    for job in (second, first):
+        app.call(App.work.release, job.id, job.attempt)
+    assert drained(app) == [2, 1, 3]
+
+
 def test_a_schedule_pushes_with_its_priority() -> None:
     app = Sandbox(App())
     app.call(App.work.push, 1)

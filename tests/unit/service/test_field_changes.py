@@ -264,6 +264,14 @@ def test_json_and_files_that_omit_a_field_get_the_new_default_and_reset_no_row(
     assert sandbox.rows(old.App.rows)[3] == old.Row(assignee=3, fax="none", retries=5)
 
 
+def test_a_stored_row_that_lacks_a_field_has_the_old_default_and_json_has_the_new(load: Load) -> None:
+    new = load(source(NEW, DROP).partition("class App")[0])
+    shape = Resolver({}).shape(new.Row, "row")
+    assert shape.unstructure(new.Row(owner=1, retries=3)) == {"assignee": 1, "fax": "none"}
+    assert shape.structure({"assignee": 1, "fax": "f", "note": "text"}) == new.Row(owner=1, retries=3)
+    assert json_form.from_json(shape, {"assignee": 1}) == new.Row(owner=1, retries=5)
+
+
 def deployed(old: ModuleType, *values: Any) -> Sandbox:
     sandbox = Sandbox(old.App())
     sandbox.call(old.App.put, 1, old.Row(*values))
@@ -322,6 +330,8 @@ class Place:
         ("Color", "Color.RED", "'BLUE'"),
         ("Literal['a', 'b']", "'a'", "None"),
         ("dict[str, int]", "{}", "''"),
+        ("tuple[float, tuple[str, int]]", "(0.0, ('', 0))", "()"),
+        ("tuple[int, ...]", "()", "(1,)"),
         ("Place", "Place('')", "[]"),
     ],
 )
@@ -400,6 +410,14 @@ def test_a_record_in_a_key_can_rename_a_field_and_cannot_drop_one(load: Load) ->
         sandbox.restart(load("@replog.dropped('b')\nclass Key(NamedTuple):\n    a: int" + table).App())
 
 
+@pytest.mark.parametrize("kind", ["attrs", "model"])
+@pytest.mark.parametrize(("name", "stored"), [("password", "pw"), ("pw", "password")])
+def test_a_renamed_field_is_secret_if_either_name_is(load: Load, kind: str, name: str, stored: str) -> None:
+    app = load(source(["a: int", f"{name}: Annotated[str | None, replog.Stored({stored!r})]"], kind=kind))
+    request = pack(("put", {"key": 1, "row": {"a": 1, stored: "horse battery"}}))
+    assert b"horse" not in app.App._replog_layout.secret_arguments.blank(request).payload
+
+
 def test_a_reader_of_a_log_that_has_dropped_a_field_lacks_nothing(load: Load) -> None:
     texts = [source(["a: int", "place: Place | None = None"]), source(["a: int"], "@replog.dropped('place')")]
     modules = [load(TYPES + text.partition("class App")[0]) for text in texts]
@@ -462,6 +480,7 @@ def is_stored(load: Load, declaration: str, kind: str = "attrs") -> bool:
     "declaration",
     [
         "a: date = date.today()",
+        "a: bool = date.today().year < 2000",
         "a: float = time.time()",
         "a: str = time.strftime('%F')",
         "a: str = new_id().hex",

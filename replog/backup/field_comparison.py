@@ -8,6 +8,7 @@ Say that three runs, a minute apart, give {"id": "c2", "at": 40, "sum": 10}, {"i
 not, and neither with "at": 900.
 """
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -97,29 +98,32 @@ class FieldComparison:
 
     def _compare_mappings(self, logged: Mapping[Any, Any], runs: Sequence[Mapping[Any, Any]], field: str) -> None:
         """Compare the items that all runs have by their keys, and those with random keys in their order."""
-        steady = set(runs[0]).intersection(*runs)
-        for key in steady:
-            inner = f"{field}.{key}".removeprefix(".") if isinstance(key, str) else field
-            self.compare(logged.get(key, _MISSING), [run[key] for run in runs], inner)
-        self.compare(_other_items(logged, steady), [_other_items(run, steady) for run in runs], field)
+        common_keys = set(runs[0]).intersection(*runs)
+        for key in common_keys:
+            values = [run[key] for run in runs]
+            self.compare(logged.get(key, _MISSING), values, _inner_field(field, key))
+        other_items = [_items_without(run, common_keys) for run in runs]
+        self.compare(_items_without(logged, common_keys), other_items, field)
 
     def _compare_sequences(self, logged: Any, runs: Sequence[Any], field: str) -> None:
         first = runs[0]
         if type(logged) is not type(first) or len(logged) != len(first):
             self.differing.add(field)
             return
-        if self.in_any_order and isinstance(first, list) and _unordered(logged) == _unordered(first):
+        if self.in_any_order and _is_permutation(logged, first):
             return
         for item, *items in zip(logged, *runs, strict=True):
             self.compare(item, items, field)
 
     def _may_be_another_run(self, logged: Any, runs: Sequence[Any]) -> bool:
         """Return whether a further run could give the logged value, which none of ``runs`` has given."""
-        if type(logged) not in map(type, runs) or all(run == runs[0] for run in runs):
+        is_constant = all(run == runs[0] for run in runs)
+        has_other_type = type(logged) not in map(type, runs)
+        if is_constant or has_other_type:
             return False
         with suppress(TypeError):  # values without an order
             ordered = sorted(runs)
-            if self.is_bounded and runs in (ordered, ordered[::-1]):
+            if self.is_bounded and runs in (ordered, ordered[::-1]):  # the value rises or falls with the clock
                 return bool(ordered[0] <= logged <= ordered[-1])
         return True
 
@@ -131,9 +135,19 @@ def _are_sequences_of_one_length(values: Sequence[Any]) -> bool:
     return len(lengths) == 1
 
 
-def _unordered(items: list[Any]) -> list[str]:
-    return sorted(map(repr, items))
+def _is_permutation(one: Any, other: Any) -> bool:
+    """Return whether two lists have the same items. The order of a tuple always counts."""
+    if not isinstance(one, list):
+        return False
+    return Counter(map(repr, one)) == Counter(map(repr, other))
 
 
-def _other_items(mapping: Mapping[Any, Any], steady: set[Any]) -> tuple[Any, ...]:
-    return tuple(item for item in mapping.items() if item[0] not in steady)
+def _inner_field(field: str, key: Any) -> str:
+    """Return the name under which a report shows the item ``key`` of ``field``. Only a text key extends the name."""
+    if not isinstance(key, str):
+        return field
+    return f"{field}.{key}" if field else key
+
+
+def _items_without(mapping: Mapping[Any, Any], left_out: set[Any]) -> tuple[Any, ...]:
+    return tuple((key, value) for key, value in mapping.items() if key not in left_out)

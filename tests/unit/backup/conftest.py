@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from replog import StateMachine
+from replog.backup import result_comparison
 from tests.system.faults.directories import quick_path
 
 from .billing import Log
@@ -25,3 +26,10 @@ def new_log(tmp_path: Path) -> Iterator[Callable[..., Log]]:
             return log
 
         yield start
+
+
+@pytest.fixture(autouse=True)
+def few_further_runs(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten a quick test's search for a rare branch, which precedes each difference beside a random id."""
+    if request.node.get_closest_marker("slow") is None:
+        monkeypatch.setattr(result_comparison, "_FURTHER_RUNS_MAX", 50)

@@ -37,8 +37,8 @@ from replog.storage.log.journal.format import (
     unframe,
 )
 from replog.storage.log.journal.store import CHECKPOINT_AGE_S, JournaledLogStore
-from replog.storage.log.memory_store import MemoryLogStore
 from replog.storage.log.records import JournalMark
+from tests.simulator.memory_log_store import MemoryLogStore
 
 
 class SimLogStore(MemoryLogStore):

@@ -13,7 +13,7 @@ from replog.paxos.messages import AcceptedSlot
 from replog.storage.datadir.layout import DataDirectory, open_directory
 from replog.storage.log.journal import format
 from replog.storage.log.journal.store import JournaledLogStore
-from replog.storage.log.memory_store import MemoryLogStore
+from tests.simulator.memory_log_store import MemoryLogStore
 from tests.system.faults.acknowledged import JOURNALED, LIMITS, RING_BYTES
 from tests.system.faults.directories import formatted
 

@@ -15,9 +15,8 @@ from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import RecoveredState
 from replog.storage.files.fail_stop import Failure
-
-from .interface import Identity
-from .records import JournalMark, Position
+from replog.storage.log.interface import Identity
+from replog.storage.log.records import JournalMark, Position
 
 
 class MemoryLogStore:

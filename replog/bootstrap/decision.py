@@ -220,7 +220,7 @@ def _enter(
             if member.incarnation == own.incarnation:  # B2: this very directory is a founder's
                 return Format(member.node, membership, genesis)
     former = _namesakes(placement, membership)
-    retired = tuple(dict.fromkeys(member for answer in running for member in answer.retired))
+    retired = tuple(dict.fromkeys(*answer.retired for answer in running))
     # B5: a label that an operator removed stays out until the operator adds it again.
     if not former and any(has_label(placement.label, member.incarnation) for member in retired):
         return Wait(

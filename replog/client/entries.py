@@ -90,7 +90,7 @@ def decode_entry(entry: LogEntry) -> DecodedEntry:
                 addresses={node_name(member.node): member.address for member in value.described if member.address},
             )
         case Batch():
-            commands = tuple(command for data in value.submissions for command in _commands(data))
+            commands = tuple(*_commands(data) for data in value.submissions)
             return DecodedEntry(slot=entry.slot, kind="commands", time_ms=value.time_ms, commands=commands)
 
 

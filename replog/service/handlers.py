@@ -108,7 +108,7 @@ def handlers_of(layout: Layout) -> Mapping[tuple[str, str], list[Handler]]:
 
 def _declared(cls: type, owner: Attachable | None) -> Iterator[Handler]:
     """Yield the handlers in one class. An override without a decorator inherits that of the method it overrides."""
-    members = [(name, value) for base in reversed(cls.__mro__) for name, value in vars(base).items()]
+    members = [*vars(base).items() for base in reversed(cls.__mro__)]
     by_name: dict[str, dict[tuple[str, str, int], Handler]] = {}
     for name, value in members:
         if hasattr(getattr(value, "__func__", None), _ATTRIBUTE):
@@ -125,7 +125,7 @@ def _declared(cls: type, owner: Attachable | None) -> Iterator[Handler]:
         elif inherited := by_name.get(name):
             last = next(reversed(inherited.values())).function
             inherited |= {key: one._replace(function=value) for key, one in inherited.items() if one.function is last}
-    return (handler for handlers in by_name.values() for handler in handlers.values())
+    return (*handlers.values() for handlers in by_name.values())
 
 
 def _check(layout: Layout, handler: Handler, others: list[Handler]) -> None:

@@ -67,7 +67,7 @@ def prepare_timer(frame: Frame, method: Method, args: tuple[Any, ...], kwargs: d
         if isinstance(form, ConvertedMethod):
             _cancel_earlier(frame, form.converting, args, kwargs, method, name)
     if Float in method.shape_classes and frame.state.versions.cluster >= WIDENED_TIMERS:
-        earlier_names += [with_ints for one in names for with_ints in names_with_ints(method, one)]
+        earlier_names += [*names_with_ints(method, one) for one in names]
     for earlier_name in earlier_names:
         _cancel_if_set(frame, earlier_name)
     if version > 1 and (older or frame.state.versions.cluster >= VERSIONED_TIMERS):

@@ -66,7 +66,7 @@ class ColumnMatch:
         advice = self._key_advice(names, options)
         self.key = [self._column(name, advice) for name in options.key or [key_header(fields)]]
         self.fields = {name: self._column(one, "check --column") for name, one in options.columns.items()}
-        self.ignored = {at for name in options.ignored for at in self._ignored_columns(name)}
+        self.ignored = {*self._ignored_columns(name) for name in options.ignored}
         taken = self.ignored | set(self.fields.values())
         for name in names:
             if name in self.fields:

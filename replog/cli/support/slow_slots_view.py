@@ -35,7 +35,7 @@ def show_slow(endpoints: tuple[str, ...], *, timeout_s: float, is_json: bool) ->
     async def ask() -> ClusterObservation:
         return answered(await poll_cluster(endpoints, timeout_s=timeout_s))
 
-    found = [slot for status in trio.run(ask).statuses.values() for slot in status.slow]
+    found = [*status.slow for status in trio.run(ask).statuses.values()]
     slots = sorted(found, key=lambda slot: -slot.total_ms)[:SHOWN]
     if is_json:
         print_json({"slow": [attrs.asdict(slot) for slot in slots]})

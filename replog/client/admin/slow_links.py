@@ -41,7 +41,7 @@ def round_trips(members: Sequence[MemberReport]) -> Iterator[RoundTrip]:
 def link_problems(members: Sequence[MemberReport]) -> Iterator[tuple[str, str]]:
     """Yield a description of each kind of slow connection, and what to do about it."""
     trips = list(round_trips(members))
-    behind = {node for member in members for node in member.slow_links}
+    behind = {*member.slow_links for member in members}
     if saturated := [trip for trip in trips if _is_saturated(trip, behind)]:
         yield (
             f"the link {_between(saturated)} is too slow for the writes",

@@ -54,7 +54,7 @@ def _field(name: str, schema: Schema, definitions: Mapping[str, Schema], *, is_r
     field = FormField(
         name=name, kind="json", type_name=type_name, is_required=is_required, is_nullable=len(branches) < len(every)
     )
-    values = [value for one in branches for value in one.get("enum", (True, False))]
+    values = [*one.get("enum", (True, False)) for one in branches]
     is_enumerable = all("enum" in one or one.get("type") == "boolean" for one in branches)
     if is_enumerable and len(values) <= _CHOICES_MAX:
         choices = {json.dumps(value): value if isinstance(value, str) else json.dumps(value) for value in values}
@@ -78,7 +78,7 @@ def _branches(schema: Schema, definitions: Mapping[str, Schema]) -> list[Schema]
         title = name.removeprefix("Tagged").removesuffix("Input")
         return [{**one, "title": title} for one in _branches(definitions[name], definitions)]
     if "anyOf" in schema:
-        return [branch for one in schema["anyOf"] for branch in _branches(one, definitions)]
+        return [*_branches(one, definitions) for one in schema["anyOf"]]
     return [schema]
 
 

@@ -258,7 +258,7 @@ class Slowest:
 
     def slots(self, time_ms: int) -> list[SlowSlot]:
         """Return up to ``SLOW_KEPT`` of the slowest slots of at least the last ten minutes, slowest first."""
-        found = sorted((slot for span in self._spans for slot in span), key=_total_ms, reverse=True)
+        found = sorted((*span for span in self._spans), key=_total_ms, reverse=True)
         return [slot for slot in found if slot.at_ms > time_ms - 2 * SLOW_FOR_MS][:SLOW_KEPT]
 
 

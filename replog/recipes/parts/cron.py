@@ -39,7 +39,7 @@ class _Field(NamedTuple):
 
     def values(self, items: list[str]) -> list[int]:
         """Return the numbers that the comma-separated items select, in ascending order."""
-        return sorted({value for item in items for value in self._range(item)})
+        return sorted({*self._range(item) for item in items})
 
     def _range(self, item: str) -> range:
         if (match := _RANGE.fullmatch(item)) is None:
@@ -101,7 +101,7 @@ class Cron:
         self._months = _MONTH.values(months)
         self._days = {_LAST} if "L" in days else set()
         self._days.update(_DAY.values([item for item in days if item != "L"]))
-        self._weekdays = {pair for item in weekdays for pair in _weekdays(item)}
+        self._weekdays = {*_weekdays(item) for item in weekdays}
         self._needs_both_days = days[0].startswith("*") or weekdays[0].startswith("*")
         """Whether a date must match both day fields. As in crontab(5), one is enough if neither starts with ``*``."""
         self._is_every_hour = hours[0].startswith("*") and len(self._hours) == 24

@@ -347,7 +347,7 @@ class _Check:
         self._pages.used[0:2] = b"\1\1"
         self._walk_main(self._newest)
         lists = self._free_lists(self._newest)
-        return sorted(number for freed_by, numbers in lists if freed_by < freed_before for number in numbers)
+        return sorted(*numbers for freed_by, numbers in lists if freed_by < freed_before)
 
     def _walk_free(self, root: Root) -> int:
         """Check that no page on the free list is in use or listed twice, and return the number of free pages."""

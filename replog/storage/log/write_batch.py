@@ -156,7 +156,7 @@ def join_writes(writes: list[LogWrite], *, floor: Slot) -> MergedWrites:
 
 def _newest_above(floor: Slot, writes: list[LogWrite]) -> list[AcceptedSlot]:
     """Return the last record of each slot above ``floor``, in slot order. Already ordered input is the fast path."""
-    records = [record for write in writes for record in write.slots]
+    records = [*write.slots for write in writes]
     if len(records) == 1 and records[0].slot > floor:
         return records
     slots = [record.slot for record in records]

@@ -25,7 +25,7 @@ MUTANTS = (
     _mutant(
         "recovery does not replay the journal",
         JOURNALED,
-        "        writes = [write for body in found.bodies for write in decode_body(body)]\n",
+        "        writes = [*decode_body(body) for body in found.bodies]\n",
         "        writes: list[LogWrite] = []\n",
     ),
     _mutant(

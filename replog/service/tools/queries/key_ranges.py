@@ -166,6 +166,6 @@ def _common_shape(values: Sequence[Any]) -> Shape:
     elif len(set(map(len, present))) == 1:
         shape = Fixed([_common_shape(column) for column in zip(*present, strict=True)])
     else:
-        shape = Items(tuple, _common_shape([item for value in present for item in value]), tuple)
+        shape = Items(tuple, _common_shape([*value for value in present]), tuple)
     has_none = len(present) < len(values)
     return Nullable(shape) if has_none and shape is not ANY else shape

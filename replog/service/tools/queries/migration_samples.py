@@ -24,7 +24,7 @@ def sample_rows(context: QueryContext, given: dict[str, Any]) -> bytes:
     layout = context.layout.at(new)
     with entered(Frame(layout, context.frame.state, new, None)) as frame:
         converted = sorted(layout.converted_tables(old, new))
-        return json.dumps([sample for name in converted for sample in _samples(frame, layout.tables[name])]).encode()
+        return json.dumps([*_samples(frame, layout.tables[name]) for name in converted]).encode()
 
 
 def _samples(frame: Frame, table: Table[Any, Any]) -> Iterator[dict[str, Any]]:

@@ -77,7 +77,7 @@ class StoredValues:
     def __init__(self, machine: StateMachine, *, is_exact: bool = False) -> None:
         self._layouts = list(layouts_of(machine))
         self._is_exact = is_exact
-        self._tables = {name: table for one in reversed(self._layouts) for name, table in one.tables.items()}
+        self._tables = {**one.tables for one in reversed(self._layouts)}
         self._names = {table._prefix[:-1]: name for name, table in self._tables.items()}
         self.is_service = bool(self._layouts)
 

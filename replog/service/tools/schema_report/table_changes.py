@@ -148,7 +148,7 @@ def _can_avoid_down(comparison: Comparison, migrated: set[str]) -> bool:
 
     A part's values need ``down=`` for their clients anyway. A class that already has one keeps its form.
     """
-    declared = (one for table in comparison.layout.tables.values() for one in table._migrations)
+    declared = (*table._migrations for table in comparison.layout.tables.values())
     has_down = any(one.to == comparison.target and one.down for one in declared)
     if not migrated or has_down:
         return False

@@ -6,6 +6,8 @@ from concurrent.futures import Future
 from typing import Final
 
 import anyio
+import attrs
+from anyio.abc import TaskGroup
 
 from replog.errors import leaves
 from replog.wire.flow_control import FlowControl
@@ -49,36 +51,64 @@ class Window(FlowControl):
         The calls may reach the node in any order. A call's exception is raised in its turn, and cancels the later
         calls. No task outlives this method.
         """
-        calls: deque[tuple[anyio.Event, Future[Result]]] = deque()
-        unstarted: deque[tuple[Item, int, anyio.Event, Future[Result]]] = deque()
-
-        async def ask() -> None:
-            item, pieces, ended, result = unstarted.popleft()  # trio starts tasks in any order
-            try:
-                result.set_result(await self.timed(pieces, call(item)))
-            except Exception as error:
-                result.set_exception(error)
-            ended.set()
-
-        async def take_oldest() -> None:
-            ended, result = calls.popleft()
-            await ended.wait()
-            take(result.result())
-
+        calls = _CallQueue(self, call)
         try:
             async with anyio.create_task_group() as tasks:
                 for item in items:
                     if self.width == 1 and not calls:
                         take(await self.timed(1, call(item)))
                         continue
-                    calls.append((anyio.Event(), Future()))
-                    unstarted.append((item, sum(not ended.is_set() for ended, _ in calls), *calls[-1]))
-                    tasks.start_soon(ask)
+                    calls.start(tasks, item)
                     while len(calls) >= self.width:
-                        await take_oldest()
+                        take(await calls.take_oldest())
                 while calls:
-                    await take_oldest()
+                    take(await calls.take_oldest())
             return
         except BaseExceptionGroup as group:
             failure = next(leaves(group))
         raise failure
+
+
+@attrs.frozen
+class _Call[Item, Result]:
+    """One call of ``Window.run``. ``pieces`` counts it and the calls that were in flight when it was started."""
+
+    item: Item
+    pieces: int
+    ended: anyio.Event = attrs.field(factory=anyio.Event)
+    result: Future[Result] = attrs.field(factory=Future)
+
+
+class _CallQueue[Item, Result]:
+    """The calls of one ``Window.run`` whose results have not been taken, oldest first."""
+
+    def __init__(self, window: Window, call: Callable[[Item], Awaitable[Result]]) -> None:
+        self._window = window
+        self._call = call
+        self._calls: deque[_Call[Item, Result]] = deque()
+        self._unstarted: deque[_Call[Item, Result]] = deque()
+        """The calls that no task runs yet. Each task takes the oldest, because trio starts tasks in any order."""
+
+    def __len__(self) -> int:
+        return len(self._calls)
+
+    def start(self, tasks: TaskGroup, item: Item) -> None:
+        in_flight = sum(not earlier.ended.is_set() for earlier in self._calls)
+        call: _Call[Item, Result] = _Call(item, in_flight + 1)
+        self._calls.append(call)
+        self._unstarted.append(call)
+        tasks.start_soon(self._run_next)
+
+    async def _run_next(self) -> None:
+        call = self._unstarted.popleft()
+        try:
+            call.result.set_result(await self._window.timed(call.pieces, self._call(call.item)))
+        except Exception as error:
+            call.result.set_exception(error)
+        call.ended.set()
+
+    async def take_oldest(self) -> Result:
+        """Wait for the oldest call, and return its result or raise its exception."""
+        call = self._calls.popleft()
+        await call.ended.wait()
+        return call.result.result()

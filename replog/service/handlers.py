@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from .calls.methods import MARKER_ATTRIBUTE
+from .calls.methods import MARKER_ATTRIBUTE, check_since
 from .class_members import Attachable, Layout
 from .context import Frame
 
@@ -20,6 +20,14 @@ class _Mark(NamedTuple):
     """What a decorator stores on a method. ``part`` is the object that the class body names."""
 
     part: Attachable
+    event: str
+    since: int
+
+
+class _Subject(NamedTuple):
+    """What a method handles. An override that is decorated with the same subject replaces that handler."""
+
+    part_attribute: str
     event: str
     since: int
 
@@ -64,8 +72,7 @@ def mark_handler[F: Callable[..., Any]](function: F, part: Attachable, event: st
         TypeError: ``function`` is not an ordinary method.
         ValueError: ``since`` is not a version.
     """
-    if type(since) is not int or since < 1:
-        raise ValueError(f"since must be a version number of at least 1, not {since!r}")
+    check_since(since)
     if not inspect.isfunction(function):
         raise TypeError(f"{event} must decorate an ordinary method, not {function!r:.100}")
     lazy = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR | inspect.CO_GENERATOR
@@ -109,7 +116,7 @@ def handlers_of(layout: Layout) -> Mapping[tuple[str, str], list[Handler]]:
 def _declared(cls: type, owner: Attachable | None) -> Iterator[Handler]:
     """Yield the handlers in one class. An override without a decorator inherits that of the method it overrides."""
     members = [*vars(base).items() for base in reversed(cls.__mro__)]
-    by_name: dict[str, dict[tuple[str, str, int], Handler]] = {}
+    by_name: dict[str, dict[_Subject, Handler]] = {}
     for name, value in members:
         if hasattr(getattr(value, "__func__", None), _ATTRIBUTE):
             raise TypeError(f"{value.__func__.__qualname__} must be an ordinary method, not static or a classmethod")
@@ -121,7 +128,7 @@ def _declared(cls: type, owner: Attachable | None) -> Iterator[Handler]:
                 if not isinstance(own := getattr(cls if owner is None else owner, attribute, None), Attachable):
                     raise TypeError(f"the queue of the handler {value.__qualname__} must be an attribute of its class")
                 handler = Handler(own, event, since, value, owner, attribute)
-                by_name.setdefault(name, {})[attribute, event, since] = handler
+                by_name.setdefault(name, {})[_Subject(attribute, event, since)] = handler
         elif inherited := by_name.get(name):
             last = next(reversed(inherited.values())).function
             inherited |= {key: one._replace(function=value) for key, one in inherited.items() if one.function is last}

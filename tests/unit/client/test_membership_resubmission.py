@@ -170,7 +170,7 @@ CALLS: dict[str, Callable[[Client, Path], Awaitable[object]]] = {
         PlannedChange(
             Members(version=1, voters=THREE),
             Members(version=2, voters=TWO),
-            membership_changes.Plan(TWO, (), gone=("n3",)),
+            membership_changes.MembershipPlan(TWO, (), gone=("n3",)),
         ),
         timeout_s=3,
     ),

@@ -13,7 +13,7 @@ import pytest
 from replog.errors import StorageError
 from replog.paxos.ballot import Ballot, NodeId
 from replog.paxos.recovered_state import RecoveredState
-from replog.storage.datadir.inspection import Finding, inspect, verify
+from replog.storage.datadir.inspection import VerifyFinding, inspect, verify
 from replog.storage.datadir.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDER, open_directory
 from replog.storage.log.journal import format
 from replog.storage.log.read_only import open_pinned_log
@@ -100,7 +100,7 @@ def formats(path: Path) -> tuple[bool, bool]:
     return has_older_format((path / IDENTITY_FILE).read_bytes()), has_older_format(stored)
 
 
-def log_findings(path: Path) -> list[Finding]:
+def log_findings(path: Path) -> list[VerifyFinding]:
     return [finding for finding in verify(path).findings if finding.place.startswith(LOG_FOLDER)]
 
 

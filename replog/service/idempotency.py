@@ -225,7 +225,8 @@ def _normal(shape: Shape, plain: Any, has_zone_names: bool) -> Any:
             ignored = set(shape.dropped)
             if has_cluster_version(LOGGED_RESULTS):  # another node fills in another default for the same JSON
                 ignored.update(field.name for field in shape.fields if field.is_always_stored)
-            return {name: normal(shape.shapes.get(name, ANY), plain[name]) for name in sorted(plain.keys() - ignored)}
+            names = sorted(plain.keys() - ignored)
+            return {name: normal(shape.shapes.get(name, ANY), plain[name]) for name in names}
         case value_codecs.Nullable():
             return normal(shape.parts[0], plain)
         case value_codecs.Union():

@@ -116,7 +116,8 @@ def _code_checksum(machine: StateMachine, limit_s: float) -> int:
     checksum = xxhash.xxh3_64(repr(limit_s).encode())
     for name, module in sorted(sys.modules.copy().items()):
         path = inspect.getattr_static(module, "__file__", None)  # a lazy module must stay unloaded
-        if isinstance(path, str) and (name.partition(".")[0] == package or is_application_file(path)):
+        is_in_package = name.partition(".")[0] == package
+        if isinstance(path, str) and (is_in_package or is_application_file(path)):
             with suppress(OSError):
                 checksum.update(Path(path).read_bytes())
     return checksum.intdigest()

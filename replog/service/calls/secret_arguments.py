@@ -141,9 +141,11 @@ class SecretArguments:
                 marked = marked.union(name for name in names if type(name) is str)
         try:
             method = self._form_of(request.method, request.version)
-            parameters, typed = method.parameters, method.marked_names
+            parameters = method.parameters
+            typed = method.marked_names
         except LookupError, TypeError:
-            parameters, typed = {}, frozenset()
+            parameters = {}
+            typed = frozenset()
         return _Walk(marked, typed, secrets).fields(request.arguments, parameters, is_secret=False)
 
     def mask_error(self, payload: bytes, text: bytes) -> bytes:

@@ -110,7 +110,8 @@ def _mark_passwords(properties: Schema, shapes: Mapping[str, Shape]) -> None:
     """Give the format ``password`` to the texts that are secret by their names."""
     for name, shape in shapes.items():
         if is_secret_name(name) and shape.present.name in ("str", "bytes"):
-            properties[name] = any_of(list(map(_as_password, properties[name].get("anyOf", [properties[name]]))))
+            branches = properties[name].get("anyOf", [properties[name]])
+            properties[name] = any_of(list(map(_as_password, branches)))
 
 
 def _as_password(branch: Schema) -> Schema:

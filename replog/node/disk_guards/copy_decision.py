@@ -88,7 +88,7 @@ def admission_of(
     return Admission.REFUSE_COPY
 
 
-class Finding(enum.Enum):
+class AddressFinding(enum.Enum):
     """What a node learns from asking at its own address."""
 
     ITSELF = enum.auto()
@@ -101,7 +101,7 @@ class Finding(enum.Enum):
     """The same other process has answered twice in a row, so this node is a copy."""
 
 
-def finding_of(own: bytes, occupant: Occupant | None, previous: Occupant | None) -> Finding:
+def finding_of(own: bytes, occupant: Occupant | None, previous: Occupant | None) -> AddressFinding:
     """Decide what the answer at a node's own address means.
 
     For example, n2 has moved to a new host and runs as process 9. The old host wakes up, and its process 7 answers at
@@ -114,11 +114,11 @@ def finding_of(own: bytes, occupant: Occupant | None, previous: Occupant | None)
         previous: The process that answered the previous question, or None.
     """
     if occupant is None:
-        return Finding.NOTHING
+        return AddressFinding.NOTHING
     if occupant.process == own:
-        return Finding.ITSELF
+        return AddressFinding.ITSELF
     if occupant.is_abstaining:
-        return Finding.NOTHING
+        return AddressFinding.NOTHING
     if occupant == previous:
-        return Finding.ORIGINAL
-    return Finding.ANOTHER
+        return AddressFinding.ORIGINAL
+    return AddressFinding.ANOTHER

@@ -71,11 +71,11 @@ MUTANTS = (
     _mutant(HANDSHAKE, "a node that abstains does not say so", "self._driver.peer_handler.distrusts_disk,", "False,"),
     _mutant(RUNNER, "a copy never asks at its own address", "nursery.start_soon(stop_if_copy, node)", "pass"),
     _mutant(RUNNER, "a copy at another address serves clients", "await refuse_if_original_runs(node)", "pass"),
-    _mutant(CHECK, "a copy can stop a node that has met itself", "if finding is Finding.ITSELF:", "if False:"),
+    _mutant(CHECK, "a copy can stop a node that has met itself", "if finding is AddressFinding.ITSELF:", "if False:"),
     _mutant(
         CHECK,
         "a copy waits for minutes for its second answer",
-        "        if finding is Finding.ANOTHER:",
+        "        if finding is AddressFinding.ANOTHER:",
         "        if False:",
     ),
     _mutant(LAYOUT, "a marked copy starts again", "        refuse_marked_copy(path)\n", ""),

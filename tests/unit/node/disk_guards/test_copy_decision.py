@@ -2,7 +2,7 @@
 
 from itertools import product
 
-from replog.node.disk_guards.copy_decision import Admission, Finding, Occupant, admission_of, finding_of
+from replog.node.disk_guards.copy_decision import AddressFinding, Admission, Occupant, admission_of, finding_of
 
 PROCESSES = (b"one", b"two", b"three")
 """The decisions only compare ids, so three ids stand for all."""
@@ -36,12 +36,20 @@ def test_a_caller_is_remembered_as_a_copy_only_if_it_cannot_be_the_member():
 def test_a_node_stops_asking_only_when_it_has_met_itself():
     for own, occupant, previous in QUESTIONS:
         is_itself = occupant in (Occupant(own), Occupant(own, is_abstaining=True))
-        assert (finding_of(own, occupant, previous) is Finding.ITSELF) == is_itself, (own, occupant, previous)
+        assert (finding_of(own, occupant, previous) is AddressFinding.ITSELF) == is_itself, (own, occupant, previous)
 
 
 def test_only_two_answers_of_the_same_trusting_process_make_a_node_a_copy():
     for own, occupant, previous in QUESTIONS:
         rivals = [Occupant(other) for other in PROCESSES if other != own]
         finding = finding_of(own, occupant, previous)
-        assert (finding in (Finding.ANOTHER, Finding.ORIGINAL)) == (occupant in rivals), (own, occupant, previous)
-        assert (finding is Finding.ORIGINAL) == (occupant in rivals and previous == occupant), (own, occupant, previous)
+        assert (finding in (AddressFinding.ANOTHER, AddressFinding.ORIGINAL)) == (occupant in rivals), (
+            own,
+            occupant,
+            previous,
+        )
+        assert (finding is AddressFinding.ORIGINAL) == (occupant in rivals and previous == occupant), (
+            own,
+            occupant,
+            previous,
+        )

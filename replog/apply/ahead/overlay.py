@@ -63,7 +63,15 @@ class Overlay:
         newer = self._newer.rows.pairs
         older = self._older.rows.pairs
         stored = iter(self._store.get_all([key for key in keys if key not in newer and key not in older]))
-        return [newer[key] if key in newer else older[key] if key in older else next(stored) for key in keys]
+        values = []
+        for key in keys:
+            if key in newer:
+                values.append(newer[key])
+            elif key in older:
+                values.append(older[key])
+            else:
+                values.append(next(stored))
+        return values
 
     def window(
         self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
@@ -96,5 +104,6 @@ class Overlay:
 
     def _stored_records(self, start: bytes, stop: bytes | None, count: int, *_: object) -> Window:
         stored = self._store.scan_records(b"", start)
-        rows = list(islice(takewhile(lambda row: stop is None or row[0] < stop, stored), count))
+        in_range = takewhile(lambda row: stop is None or row[0] < stop, stored)
+        rows = list(islice(in_range, count))
         return rows, rows[-1][0] if len(rows) == count else None

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from replog.errors import Refused
-from replog.process.operating_system import UNSUPPORTED_ERRNOS, fsync, naming, require_supported
+from replog.process.operating_system import fsync, naming, require_supported, suppress_unsupported
 from replog.support.file_status import exists, is_file, is_symlink, real_path
 
 
@@ -74,9 +74,7 @@ def fsync_directory(path: Path) -> None:
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        fsync(descriptor, path)
-    except OSError as error:
-        if error.errno not in UNSUPPORTED_ERRNOS:
-            raise
+        with suppress_unsupported():
+            fsync(descriptor, path)
     finally:
         os.close(descriptor)

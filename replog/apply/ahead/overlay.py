@@ -7,6 +7,7 @@ however many batches wait for their votes: the older one goes when all its batch
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import islice, takewhile
+from typing import Final
 
 from replog.apply.execution.state_access import scan_range
 from replog.paxos.ballot import BEFORE_LOG, Slot
@@ -31,6 +32,10 @@ class _Layer:
         self.last_slot = BEFORE_LOG
 
 
+_NO_LAYER: Final = _Layer()
+"""The older layer while the store lacks none of the earlier batches. Only the newer layer is ever written."""
+
+
 class Overlay:
     """The part of ``StateStore`` that a batch uses. It never writes to ``store``.
 
@@ -39,7 +44,7 @@ class Overlay:
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
-        self._older = _Layer()
+        self._older = _NO_LAYER
         self._newer = _Layer()
         self._batch_records: Changes = {}
         self.write = self._newer.rows.update
@@ -47,7 +52,7 @@ class Overlay:
     def begin_batch(self, slot: Slot, stored_through: Slot) -> Changes:
         """Free the layers that the store has caught up with. Return the dict that collects the batch's records."""
         if self._older.last_slot <= stored_through:
-            self._older = self._newer if self._newer.last_slot > stored_through else _Layer()
+            self._older = self._newer if self._newer.last_slot > stored_through else _NO_LAYER
             self._newer = _Layer()
             self.write = self._newer.rows.update
         self._newer.last_slot = slot

@@ -6,7 +6,7 @@ A record is stored by field name, whatever its kind. To support another kind, ad
 import dataclasses
 import inspect
 import types
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache
 from typing import Annotated, Any, Final, NamedTuple
 
@@ -16,6 +16,7 @@ import msgspec
 from replog.service.context import raise_if_interrupted
 
 from .lazy_annotations import signature_of
+from .source_code import is_plain_name
 from .value_codecs import SCALARS
 
 ABSENT: Final[Any] = sentinel("ABSENT")
@@ -259,6 +260,26 @@ def slot_setter(cls: type, name: str) -> Callable[[Any, Any], None] | None:
     """Return the function that assigns a slot of an instance, or None if the attribute is in its ``__dict__``."""
     member = inspect.getattr_static(cls, name, None)
     return member.__set__ if type(member) is types.MemberDescriptorType else None
+
+
+def blank_class(cls: type, names: Collection[str]) -> type | None:
+    """Return a plain class whose instances can take the attributes ``names``, and then become instances of ``cls``.
+
+    Python assigns the attributes of such an object faster than those of a frozen one. There is no such class if the
+    memory layouts would differ, as they do if ``cls`` inherits slots.
+    """
+    if hasattr(cls, "__del__") or not all(is_plain_name(name) and not name.startswith("__") for name in names):
+        return None
+    members = {"__slots__": cls.__slots__} if hasattr(cls, "__slots__") else {}
+    try:
+        blank = type(cls.__name__, (), members)
+        probe = blank()
+        for name in names:
+            setattr(probe, name, None)
+        probe.__class__ = cls
+    except TypeError, AttributeError:
+        return None
+    return blank
 
 
 def restored(cls: Any, arguments: Mapping[str, Any]) -> Any:

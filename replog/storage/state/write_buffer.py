@@ -79,19 +79,16 @@ class EmptyRanges:
     only an optimisation, and is cleared when inserts fragment it too much.
     """
 
-    __slots__ = ("_edges",)
+    __slots__ = ("edges",)
 
     def __init__(self) -> None:
-        self._edges: list[bytes] = []
+        self.edges: list[bytes] = []
         """Alternating starts and ends of the ranges, sorted. A key is in a range if it follows an odd number of them.
         """
 
-    def __len__(self) -> int:
-        return len(self._edges)
-
     def add(self, start: bytes, end: bytes | None) -> None:
         """Record that ``start <= key < end`` has no rows (None: unbounded), merging with adjacent ranges."""
-        edges = self._edges
+        edges = self.edges
         end = _AFTER_ALL_KEYS if end is None else end
         first = bisect_left(edges, start)
         last = bisect_right(edges, end)
@@ -101,20 +98,20 @@ class EmptyRanges:
 
     def put(self, key: bytes) -> None:
         """Record that ``key`` now has a row, splitting the empty range that contains it."""
-        at = bisect_right(self._edges, key)
+        at = bisect_right(self.edges, key)
         if at % 2:
-            if len(self._edges) < _EDGES_MAX:
-                self._edges[at:at] = key, key + b"\0"
+            if len(self.edges) < _EDGES_MAX:
+                self.edges[at:at] = key, key + b"\0"
             else:
-                self._edges.clear()
+                self.edges.clear()
 
     def beyond(self, start: bytes, stop: bytes | None, *, is_reverse: bool) -> tuple[bytes, bytes | None]:
         """Return the scan range, narrowed to skip the empty range in which the scan would start."""
         if is_reverse:
-            at = bisect_left(self._edges, _AFTER_ALL_KEYS if stop is None else stop)
-            return (start, self._edges[at - 1]) if at % 2 else (start, stop)
-        at = bisect_right(self._edges, start)
-        return (self._edges[at], stop) if at % 2 else (start, stop)
+            at = bisect_left(self.edges, _AFTER_ALL_KEYS if stop is None else stop)
+            return (start, self.edges[at - 1]) if at % 2 else (start, stop)
+        at = bisect_right(self.edges, start)
+        return (self.edges[at], stop) if at % 2 else (start, stop)
 
 
 class Generation:
@@ -160,7 +157,7 @@ class Generation:
 
         Before the first scan, ``pairs.update`` is equivalent.
         """
-        if self.emptied:
+        if self.emptied.edges:
             for key, value in changes.items():
                 if value is not None:
                     self.emptied.put(key)

@@ -96,6 +96,6 @@ def test_empty_ranges_are_cleared_when_inserts_fragment_them() -> None:
     lengths = []
     for number in range(60_000):
         emptied.put(b"%05d" % (number * 7919 % 60_000))
-        lengths.append(len(emptied))
+        lengths.append(len(emptied.edges))
     assert max(lengths) <= 2_002
     assert lengths[-1] == 0

@@ -5,7 +5,7 @@ from typing import Literal
 
 import msgspec
 
-from .commands import ImportDatedProduct, ImportDetailedOrder, ImportFigure, Wanted
+from .commands import ImportDatedProduct, ImportFigure, Wanted
 from .order_status import Status
 
 type IdKind = Literal["order", "customer", "sku"]
@@ -197,7 +197,7 @@ class ShelvesQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2
 class StockDoubtsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=25):
     """Find which of up to 256 products have an outdated stock figure. Only clients of release 0.14 send it."""
 
-    records: list[ImportDetailedOrder | ImportDatedProduct]
+    records: list[ImportDatedProduct]
 
 
 class ProductsToCountQuery(ProductSearchQuery, frozen=True, tag=26):

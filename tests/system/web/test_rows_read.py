@@ -21,7 +21,6 @@ from replog.apply.machine_wrapper import MachineWrapper
 from replog.state_machine import Command, version_range
 from shop_sm import Shop, commands, queries
 from shop_sm.answers import InvalidQuery, NotFound
-from shop_sm.commands import ImportDetailedOrder, ImportedLine
 from shop_sm.handlers.expiry import TIMER
 from shop_sm.limits import PAY_WITHIN_MS_MAX, SEARCHED_PER_QUERY_MAX
 from shop_sm.order_status import Status
@@ -72,7 +71,7 @@ QUERIES: dict[str, queries.Query] = {
     "full audit": queries.FullAuditQuery(),
     "shelves": queries.ShelvesQuery([BEST_SELLER], "count"),
     "stock doubts": queries.StockDoubtsQuery(
-        [ImportDetailedOrder("#1", "", [ImportedLine(BEST_SELLER, 1, 100)], CURRENCY, 10**12)]
+        [commands.ImportDatedProduct(commands.PutProduct(BEST_SELLER, "Mug", 100, CURRENCY), stock=1)]
     ),
     "figure effects": queries.FigureEffectsQuery(
         [commands.ImportFigure(commands.PutProduct(BEST_SELLER, "Mug", 100, CURRENCY), stock=1)]

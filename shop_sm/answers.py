@@ -409,7 +409,7 @@ class Verdict(enum.Enum):
     CONFIRMED = "confirmed"
     """It repeats the last figure, and no order has changed that. Like the first two, it sets the stock."""
     REPEATED = "repeated"
-    """It repeats the last figure despite later orders. It can only lower the stock."""
+    """It repeats the last figure despite later orders, or in a file that looks edited. It can only lower the stock."""
     REVERTED = "reverted"
     """It repeats a figure that a later one has replaced. It can only lower the stock."""
     KNOWN = "known"
@@ -431,6 +431,7 @@ class FigureEffect(msgspec.Struct, array_like=True, frozen=True, gc=False):
         own_units: The units of this shop's own orders, which the figure includes.
         is_marked: Whether the product is one to count afterwards.
         is_restocked_here: Whether it replaces a cancellation or return in this shop, which the old shop may not know.
+        has_fallen: Whether the figure is new and below the last one, as after a sale in the old shop.
     """
 
     verdict: Verdict
@@ -439,6 +440,7 @@ class FigureEffect(msgspec.Struct, array_like=True, frozen=True, gc=False):
     own_units: int = 0
     is_marked: bool = False
     is_restocked_here: bool = False
+    has_fallen: bool = False
 
 
 class FigureEffects(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=26):

@@ -6,6 +6,10 @@ booked, and clears the product's mark.
 
 A file's time is when it was last saved, so an old export looks new after an edit. A figure that an earlier file had is
 therefore in doubt if the old shop's stock has changed since. It can then only lower the stock, and marks the product.
+
+Order files do not show every change. A file has 20 mugs, and an earlier order for 2 then turns up as paid, without a
+date. Its import leaves 18 and a mark. A new export with 20 proves that the payment came first, but an edited one proves
+nothing. So a repeated figure counts only if the file's text is the same too, or if its other figures show a sale.
 """
 
 from typing import NamedTuple
@@ -90,7 +94,8 @@ def effect_of(view: StateView, command: ImportFigure) -> FigureEffect:
     elif verdict in (Verdict.REPEATED, Verdict.REVERTED):
         free = min(free_before, free_by_figure)
         is_marked = is_marked or free_by_figure != free_before or command.may_be_too_low
-    return FigureEffect(verdict, free, free_by_figure, own_units, is_marked, is_restocked_here)
+    has_fallen = verdict is Verdict.NEW and any(command.stock < last for last in history.figures[-1:])
+    return FigureEffect(verdict, free, free_by_figure, own_units, is_marked, is_restocked_here, has_fallen)
 
 
 def judge(view: StateView, command: ImportFigure, history: History) -> Verdict:
@@ -110,7 +115,7 @@ def judge(view: StateView, command: ImportFigure, history: History) -> Verdict:
     if command.saved_ms < figure.last_saved_ms:
         return Verdict.OLDER_FILE
     if is_last:
-        is_confirmed = is_current(figure) and command.is_new_export is not False
+        is_confirmed = is_current(figure) and is_new_export(command, figure)
         return Verdict.CONFIRMED if is_confirmed else Verdict.REPEATED
     if command.stock in history.figures and not command.is_new_export:
         return Verdict.REVERTED
@@ -120,6 +125,17 @@ def judge(view: StateView, command: ImportFigure, history: History) -> Verdict:
 def is_current(figure: StockFigure | None) -> bool:
     """Return whether no imported order has changed a figure. That is unknown for one from below cluster version 18."""
     return isinstance(figure, WatchedFigure) and not figure.has_later_orders
+
+
+def is_new_export(command: ImportFigure, figure: StockFigure) -> bool:
+    """Return whether a file counts as exported again. Unless its other figures tell, its text must be unchanged."""
+    if command.is_new_export is not None:
+        return command.is_new_export
+    return command.file_digest == digest_of(figure)
+
+
+def digest_of(figure: StockFigure | None) -> bytes:
+    return figure.file_digest if isinstance(figure, WatchedFigure) else b""
 
 
 def book(state: State, command: ImportFigure, effect: FigureEffect, context: CommandContext) -> None:
@@ -135,7 +151,8 @@ def book(state: State, command: ImportFigure, effect: FigureEffect, context: Com
     earlier = stock_figures.find_figure(state, sku)
     dated = stock_figures.dated_figure(state, sku, min(command.saved_ms, context.now_ms), is_repeat=not is_new)
     has_later_orders = not (is_new or is_current(earlier))
-    watched = WatchedFigure(dated.first_saved_ms, dated.last_saved_ms, dated.order_file, has_later_orders)
+    digest = digest_of(earlier) if is_in_doubt else command.file_digest
+    watched = WatchedFigure(dated.first_saved_ms, dated.last_saved_ms, dated.order_file, has_later_orders, digest)
     state.put(keys.stock_figure(sku), records.encode(watched))
 
     product = catalogue.find_product(state, sku)

@@ -104,11 +104,12 @@ class StockUpdate:
                 pending_units=min(pending_units[sku], ADJUSTMENT_MAX),
                 may_be_too_low=sku in unclear_skus,
                 is_own_export=self._file.is_own_export,
+                file_digest=self._file.digest,
             )
         await self._read_effects(list(self._figures))
         is_new_export = self._is_new_export()
         if is_new_export is not None:
-            lines = self._lines_with(Verdict.REVERTED if is_new_export else Verdict.CONFIRMED)
+            lines = self._lines_with(*IN_DOUBT) if is_new_export else self._lines_with(Verdict.CONFIRMED)
             for line in lines:
                 self._figures[line] = replace(self._figures[line], is_new_export=is_new_export)
             await self._read_effects(lines)
@@ -117,9 +118,11 @@ class StockUpdate:
         """Judge the whole file by its figures. Return None if they do not tell whether it is a new export.
 
         An old export that was saved again has only earlier figures, except for the few that the merchant has edited.
+        A merchant may well type in a delivery, so a new export must also show a sale.
         """
         new_count = len(self._lines_with(Verdict.NEW))
-        if new_count > len(self._lines_with(Verdict.REVERTED)):
+        shows_sale = any(effect.has_fallen for effect in self.effects.values())
+        if shows_sale and new_count > len(self._lines_with(Verdict.REVERTED)):
             return True
         return False if len(self._lines_with(*IN_DOUBT)) > new_count else None
 

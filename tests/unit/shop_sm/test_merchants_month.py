@@ -274,11 +274,7 @@ class MovingMerchant(Merchant):
         """Live through a trial and a month. Only a merchant who ``imports_products`` ends each round with them."""
         rng = self._rng
         self.work(rng.choice([3, 10]))
-        self.old.place(self._new.now_ms, is_odd=True)
-        self.import_new_products()
-        for order in self.old.orders:
-            if order.state == "pending" and rng.random() < 0.5:  # between the two exports
-                self.old.pay(order, self._new.now_ms)
+        self._export_beside_unpaid_orders()
         self._import_round(imports_products=imports_products)
         chores = [self.restock_the_old_shop, self.take_a_delivery]
         if imports_products:
@@ -295,8 +291,20 @@ class MovingMerchant(Merchant):
                 self._do(c.RegisterCustomer("ann", "Ann"))
                 self._has_products = True
 
+    def _export_beside_unpaid_orders(self) -> None:
+        """Import a product export, and let some of its pending orders be paid before an order file shows them."""
+        for _ in range(3):
+            self.old.place(self._new.now_ms, is_odd=True)
+        self._new.wait(2 * MINUTE_MS)
+        self.import_new_products()
+        for order in self.old.orders:
+            if order.state == "pending" and self._rng.random() < 0.7:
+                self.old.pay(order, self._new.now_ms)
+
     def _import_round(self, *, imports_products: bool) -> None:
         self.import_new_orders()
+        if self._rng.random() < 0.5:
+            self.import_edited_export()
         if imports_products:
             self.import_new_products()
         self.check_round(has_products=imports_products)

@@ -253,6 +253,22 @@ def test_an_export_that_is_saved_again_does_not_undo_an_order(
 
 
 @slow
+@pytest.mark.parametrize(
+    ("edit", "cups_later"), [({"price": 12}, 20), ({"price": 12}, 19), ({"cup": 50}, 19), ({"jug": 5}, 20)], ids=str
+)
+def test_an_edited_export_does_not_settle_an_undated_payment(move: Move, edit: dict[str, int], cups_later: int) -> None:
+    figures = {"mug": 20, "cup": 20}
+    move.place("a")
+    move.products(**figures)
+    move.orders(a="Processing")  # it may have been pending at the export
+    for _ in range(2):
+        assert "saved again" in move.products(**figures | edit).err
+        assert move.stock() == (18, True)
+    move.products(mug=20, cup=cups_later)
+    assert move.stock() == (20, False)
+
+
+@slow
 @pytest.mark.parametrize(("is_paid_later", "stock"), [(True, (18, True)), (False, (20, False))])
 def test_a_payment_that_is_dated_after_the_export_keeps_its_goods_taken(
     move: Move, is_paid_later: bool, stock: tuple[int, bool]

@@ -460,6 +460,19 @@ class PendingGoods(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2
     lines: list[PendingLine]
 
 
+class GuestCartAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=28):
+    """The copy of a guest's cart. Its ``revision`` is 0 if the shop has none."""
+
+    revision: int
+    content: str
+
+
+class CachedReplies(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=29):
+    """The encoded result for each key that has one."""
+
+    replies: list[bytes]
+
+
 Answer = (
     NotFound
     | InvalidQuery
@@ -484,6 +497,8 @@ Answer = (
     | StockDoubts
     | FigureEffects
     | PendingGoods
+    | GuestCartAnswer
+    | CachedReplies
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -220,6 +220,19 @@ class PendingGoodsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, 
     is_woocommerce: bool
 
 
+class GuestCartQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=32):
+    """Get the copy of a guest's cart that ``KeepGuestCart`` has stored."""
+
+    guest: str
+
+
+class CachedRepliesQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=33):
+    """Get the results that ``Once`` has cached for up to 256 of a customer's idempotency keys."""
+
+    customer: str
+    keys: list[str]
+
+
 Query = (
     ProductQuery
     | ProductsQuery
@@ -249,6 +262,8 @@ Query = (
     | FigureEffectsQuery
     | PendingGoodsQuery
     | ProductsToCountQuery
+    | GuestCartQuery
+    | CachedRepliesQuery
 )
 
 _encoder = msgspec.msgpack.Encoder()

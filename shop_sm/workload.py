@@ -34,6 +34,7 @@ from .commands import (
     ImportOrder,
     ImportProduct,
     ImportUnclearOrder,
+    KeepGuestCart,
     MarkRead,
     MarkToCount,
     NoteOrder,
@@ -337,10 +338,11 @@ def newer_exports(random: random_module.Random, client: int, number: int) -> lis
 
 
 def sessions(random: random_module.Random, client: int, number: int) -> list[SingleCommand]:
-    """Return the logout of one session of a login that all clients share."""
+    """Return the logout of one session of a login that all clients share, and a change of a guest's cart."""
     return [
         SignUp("shared", "Shared", "$argon2id$"),
         EndSession("shared", f"s-{client}-{number}", random.randint(1, 5_000)),
+        KeepGuestCart("guest", number, f"tea={client + 1}"),
     ]
 
 

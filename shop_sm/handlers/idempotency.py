@@ -2,13 +2,15 @@
 
 from collections.abc import Callable
 
-from replog.state_machine import State
+from replog.state_machine import State, StateView
+from shop_sm.answers import Answer, CachedReplies, InvalidQuery
 from shop_sm.commands import Once, SingleCommand
-from shop_sm.limits import REPLIES_FORGOTTEN_PER_COMMAND_MAX, REPLY_KEPT_MS
+from shop_sm.limits import BATCH_COMMANDS_MAX, REPLIES_FORGOTTEN_PER_COMMAND_MAX, REPLY_KEPT_MS
 from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
-from shop_sm.model.records import CachedReply
+from shop_sm.model.records import CachedReply, GuestCart
 from shop_sm.model.validation import identifier_refusal, is_identifier
+from shop_sm.queries import CachedRepliesQuery
 from shop_sm.results import InvalidField, KeyReused, Result, SingleResult, encode_result
 from shop_sm.results import decode_result as decode
 
@@ -38,12 +40,24 @@ def run_once(
     if context.next_forgotten <= keys.due(context.now_ms):
         delete_expired_replies(state, context)
     result = run(state, once.command, context)
-    until_ms = context.now_ms + REPLY_KEPT_MS
-    state.put(key, records.encode(CachedReply(once.request, encode_result(result), until_ms)))
-    until = keys.due(until_ms)
+    cached = CachedReply(once.request, encode_result(result), context.now_ms + REPLY_KEPT_MS)
+    put_expiring(state, key, cached, context)
+    return result
+
+
+def cached_replies(view: StateView, query: CachedRepliesQuery) -> Answer:
+    if len(query.keys) > BATCH_COMMANDS_MAX or not all(map(is_identifier, [query.customer, *query.keys])):
+        return InvalidQuery("keys", f"must be at most {BATCH_COMMANDS_MAX} valid IDs of a valid customer")
+    found = [view.get(keys.reply(query.customer, key)) for key in query.keys]
+    return CachedReplies([records.decode_reply(stored).reply for stored in found if stored is not None])
+
+
+def put_expiring(state: State, key: bytes, record: CachedReply | GuestCart, context: CommandContext) -> None:
+    """Store a record with its entry in the expiry index."""
+    state.put(key, records.encode(record))
+    until = keys.due(record.until_ms)
     state.put(keys.REPLY_UNTIL + until + key[1:], b"")
     context.next_forgotten = min(context.next_forgotten, until)
-    return result
 
 
 def delete_expired_replies(state: State, context: CommandContext) -> None:

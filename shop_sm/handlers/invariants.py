@@ -336,7 +336,7 @@ def check_reader(view: StateView, key: bytes, value: bytes, books: Books) -> Ite
 
 
 def check_reply(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
-    until_ms = records.decode_reply(value).until_ms
+    until_ms = records.decode_expiring(value).until_ms
     books.book("kept replies", key[1:], 1)  # S13
     if view.get(keys.REPLY_UNTIL + keys.due(until_ms) + key[1:]) is None:  # S13
         yield f"the cached reply under {key!r} has no entry in the expiry index"

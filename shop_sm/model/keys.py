@@ -24,6 +24,7 @@
     b <customer>                     Cart
     v <currency>                     Terms              tax and shipping settings
     i <customer> 00 <key>            CachedReply        the reply to a request with an idempotency key
+    i 00 <guest>                     GuestCart          a copy of a guest's cookies, which expires like a reply
     x <until> <customer> 00 <key>    nothing            cached replies by expiry time
     e <number>                       Event              the change feed
     f <reader>                       number             the last event that a reader has processed
@@ -156,6 +157,11 @@ def order_import(order: str) -> str:
 def reply(customer: str, key: str) -> bytes:
     """Return the state key of the cached reply for a customer's idempotency key."""
     return REPLY + customer.encode() + SEPARATOR + key.encode()
+
+
+def guest_cart(guest: str) -> bytes:
+    """Return the state key of a guest's cart. No customer has an empty ID, so no cached reply has this key."""
+    return reply("", guest)
 
 
 def event(number: int) -> bytes:

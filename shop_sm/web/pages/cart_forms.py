@@ -5,24 +5,25 @@ The cart's form sets quantities. Its ``seen:SKU`` fields hold the quantities sho
 has changed, and an outdated page is refused.
 """
 
+from contextlib import suppress
+
 from starlette.responses import Response
 
-from shop_sm.answers import ProductAnswer
+from replog.errors import CommandFailed
+from shop_sm.answers import CachedReplies, ProductAnswer
 from shop_sm.commands import FillCart, Once, Wanted
 from shop_sm.limits import QUANTITY_MAX
 from shop_sm.model.validation import short
-from shop_sm.queries import ProductQuery
-from shop_sm.results import CartChanged, CartDiffers, InvalidField, Refusal, UnknownSku
+from shop_sm.queries import CachedRepliesQuery, ProductQuery
+from shop_sm.results import CartChanged, CartDiffers, InvalidField, Refusal, UnknownSku, decode_result
 from shop_sm.web.forms import parse_hidden, parse_quantity
 from shop_sm.web.problems import Problem
 
 from .catalogue import product_page
-from .request_handling import SignInFirst, View, problem_for
+from .request_handling import ADDITIONS, SignInFirst, View, problem_for
 from .storefront import CART_DIFFERS, cart_page, unavailable_in
 from .wording import obstacle_to_buying
 
-ADDITIONS = "additions"
-"""The cookie with the idempotency keys of a guest's latest additions."""
 ADDITIONS_KEPT = 10
 TRIES_MAX = 5
 UPDATED = "Cart updated."
@@ -69,14 +70,12 @@ async def set_quantities(view: View) -> str:
         if is_outdated(seen, changes, {line.product.sku: line.quantity for line in cart.lines}):
             raise Problem(409, "CartDiffers", CART_DIFFERS)
         if view.visitor is None:
-            await fill_guest_cart(view, changes)
+            is_saved = not changes or await fill_guest_cart(view, changes, view.cookie(ADDITIONS))
+        else:
+            is_saved = await fill_customer_cart(view, changes, cart.revision)
+        if is_saved:
             return UPDATED
-        result = await view.run(FillCart(view.customer, [Wanted(*line) for line in changes.items()], cart.revision))
-        if not isinstance(result, CartDiffers):
-            break
-    if isinstance(result, Refusal):
-        raise problem_for(result)
-    return UPDATED
+    raise Problem(409, "CartDiffers", CART_DIFFERS)
 
 
 def is_outdated(seen: dict[str, int], changes: dict[str, int], held: dict[str, int]) -> bool:
@@ -90,12 +89,24 @@ def is_outdated(seen: dict[str, int], changes: dict[str, int], held: dict[str, i
     return any(held.get(sku, 0) not in (quantity, changes.get(sku, 0)) for sku, quantity in seen.items())
 
 
-async def fill_guest_cart(view: View, wanted: dict[str, int]) -> None:
+async def fill_customer_cart(view: View, wanted: dict[str, int], revision: int) -> bool:
+    """Set quantities, and return False if another request has changed the cart first."""
+    result = await view.run(FillCart(view.customer, [Wanted(*line) for line in wanted.items()], revision))
+    if isinstance(result, CartDiffers):
+        return False
+    if isinstance(result, Refusal):
+        raise problem_for(result)
+    return True
+
+
+async def fill_guest_cart(view: View, wanted: dict[str, int], additions: str) -> bool:
+    """Set quantities, and return False if another request has changed the cart first."""
     added = {sku for sku, quantity in wanted.items() if quantity}
     if unknown := added - (await view.products(added, "stale")).keys():
         raise problem_for(UnknownSku(short(min(unknown))))
     lines = {line.sku: line.quantity for line in view.guest_cart()} | wanted
-    view.keep_guest_cart([Wanted(sku, quantity) for sku, quantity in lines.items() if quantity])
+    kept = [Wanted(sku, quantity) for sku, quantity in lines.items() if quantity]
+    return await view.change_guest_cart(kept, additions)
 
 
 async def add(view: View) -> str:
@@ -105,21 +116,41 @@ async def add(view: View) -> str:
     if not line.quantity:
         raise Problem(422, "InvalidField", "Enter a quantity of at least 1.")
     product = await view.ask(ProductQuery(sku), ProductAnswer, consistency="stale")
+    key = view.form_key.hex()
     if obstacle := obstacle_to_buying(product, line.quantity):
+        if await was_added(view, key):  # while the product was still on sale
+            return ADDED_BEFORE
         raise Problem(409, "OutOfStock", f"{obstacle} Nothing was added.")
-    return await (add_for_customer if view.visitor else add_for_guest)(view, line, view.form_key.hex())
+    return await (add_for_customer if view.visitor else add_for_guest)(view, line, key)
+
+
+async def was_added(view: View, key: str) -> bool:
+    """Return whether the form with this idempotency key has already added its product."""
+    if view.visitor is None:
+        await view.restore_guest_cart("linearizable")
+        return key in view.cookie(ADDITIONS).split("/")
+    with suppress(CommandFailed):  # a node of release 0.14 lacks this query
+        cached = await view.ask(CachedRepliesQuery(view.customer, keys_of_tries(key)), CachedReplies)
+        return any(isinstance(decode_result(reply), CartChanged) for reply in cached.replies)
+    return False
+
+
+def keys_of_tries(key: str) -> list[str]:
+    return [f"add-{key}-{number}" for number in range(TRIES_MAX)]
 
 
 async def add_for_guest(view: View, line: Wanted, key: str) -> str:
-    done = view.request.cookies.get(ADDITIONS, "").split("/")
-    if key in done:
-        return ADDED_BEFORE
-    quantity = line.quantity + sum(one.quantity for one in view.guest_cart() if one.sku == line.sku)
-    if quantity > QUANTITY_MAX:
-        raise problem_for(InvalidField("quantity", f"must be 0 to {QUANTITY_MAX}"))
-    await fill_guest_cart(view, {line.sku: quantity})
-    view.cookies[ADDITIONS] = "/".join([*done, key][-ADDITIONS_KEPT:])
-    return UPDATED
+    for _ in range(TRIES_MAX):
+        done = view.cookie(ADDITIONS).split("/")
+        if key in done:
+            return ADDED_BEFORE
+        quantity = line.quantity + sum(one.quantity for one in view.guest_cart() if one.sku == line.sku)
+        if quantity > QUANTITY_MAX:
+            raise problem_for(InvalidField("quantity", f"must be 0 to {QUANTITY_MAX}"))
+        additions = "/".join([*done, key][-ADDITIONS_KEPT:])
+        if await fill_guest_cart(view, {line.sku: quantity}, additions):
+            return UPDATED
+    raise Problem(409, "CartDiffers", CART_DIFFERS)
 
 
 async def add_for_customer(view: View, line: Wanted, key: str) -> str:
@@ -127,11 +158,11 @@ async def add_for_customer(view: View, line: Wanted, key: str) -> str:
 
     Each try has its own key. A repeated form gets the stored result of each, and so stops at the one that succeeded.
     """
-    for number in range(TRIES_MAX):
+    for key_of_try in keys_of_tries(key):
         cart = await view.cart()
         quantity = line.quantity + sum(one.quantity for one in cart.lines if one.product.sku == line.sku)
         fill = FillCart(view.customer, [Wanted(line.sku, quantity)], cart.revision)
-        result = await view.run(Once(view.customer, f"add-{key}-{number}", view.form_key, fill))
+        result = await view.run(Once(view.customer, key_of_try, view.form_key, fill))
         if not isinstance(result, CartDiffers):
             break
     if isinstance(result, Refusal):

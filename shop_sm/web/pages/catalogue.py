@@ -83,6 +83,7 @@ def merge_variants(variants: Variants) -> tuple[answers.ProductAnswer, bool]:
 
 
 async def product(view: View) -> Response:
+    view.identify_guest()
     return await product_page(view, view.parameter("sku"))
 
 

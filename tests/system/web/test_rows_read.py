@@ -57,6 +57,8 @@ QUERIES: dict[str, queries.Query] = {
     "customer": queries.CustomerQuery(name=REGULAR_LOGIN.upper()),
     "login": queries.LoginQuery(REGULAR),
     "cart": queries.CartQuery(REGULAR),
+    "guest cart": queries.GuestCartQuery("guest"),
+    "cached replies": queries.CachedRepliesQuery(REGULAR, ["key"]),
     "order": queries.OrderQuery(OLD_ORDER),
     "orders by id": queries.OrdersByIdQuery([order_id(number) for number in range(50)]),
     "orders of a customer": queries.CustomerOrdersQuery(REGULAR, limit=50),

@@ -33,6 +33,7 @@ def test_the_commands_of_version_1_never_change() -> None:
         commands.ImportedLine,
         commands.Departure,
         commands.OrderTimes,
+        commands.KeepGuestCart,
         *get_args(commands.FinalizedCommand),
         *get_args(commands.MarkingCommand),
         *get_args(commands.FigureCommand),
